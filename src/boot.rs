@@ -163,13 +163,15 @@ fn releases(config: &Config) -> Result<SystemReleases, Failure> {
 
 /// What runs replicas of workloads, if this host is to run any, or has ever run some.
 fn replica_runner(config: &Config, clock: Arc<dyn Clock>) -> Result<Option<Arc<dyn ReplicaRunner>>, Failure> {
-    let (data, is_host) = (&config.node.data, config.workload.run);
+    let data = &config.node.data;
+    let is_host = config.workload.run;
     if !is_host && !replicas::directory(data).exists() {
         return Ok(None);
     }
     let processes = SystemReplicaRunner::open(data, is_host)?.allowing(config.workload.users.clone());
     let Some(socket) = config.workload.engine.clone().filter(|_| is_host) else { return Ok(Some(Arc::new(processes))) };
-    let (engine, fence) = (SystemEngine::open(data, socket, &config.workload)?, SystemFence::open(data)?);
+    let engine = SystemEngine::open(data, socket, &config.workload)?;
+    let fence = SystemFence::open(data)?;
     let processes = Arc::new(processes.with_volumes_of(engine.clone()));
     let containers = Arc::new(ContainerRunner::new(Arc::new(engine), Arc::new(fence), clock));
     Ok(Some(Arc::new(KindRunner { processes, containers })))
@@ -209,7 +211,8 @@ pub(crate) fn not_joined(config: &Config) -> Failure {
 
 /// Why a node was not created, for people.
 pub(crate) fn setup_failure(error: &SetupError) -> Failure {
-    let (code, text) = (error.code(), error.to_string());
+    let code = error.code();
+    let text = error.to_string();
     match error {
         SetupError::AlreadyJoined { .. } => Failure::refused(code, text).hint(
             "Choose another directory with --data. To reuse this one, start its node, make it leave its cluster, and \
@@ -264,7 +267,8 @@ pub fn mark_left(databases: &Databases) -> Result<(), Failure> {
 pub fn run(loaded: &Loaded) -> Result<(), Failure> {
     let result = Runtimes::start()?.run(|carriage| async move {
         // First, since opening a large store takes seconds in which SIGTERM would end the process at once.
-        let (orders, started) = (Orders::new()?, Started::new(loaded));
+        let orders = Orders::new()?;
+        let started = Started::new(loaded);
         let opened = open(&loaded.config, &carriage)?;
         run_until_stopped(&loaded.config, opened, orders, &started).await
     });
@@ -373,7 +377,8 @@ async fn run_until_stopped(
         let stop = match instruction {
             Instruction::Stop(cause) => Some(cause),
             Instruction::HandOver { force } => {
-                let (api, console) = (&mut serving, console.as_ref());
+                let api = &mut serving;
+                let console = console.as_ref();
                 Handover { node: &node, requests: &requests, media: &media, api, console }.run(&mut orders, force).await
             }
         };
@@ -410,7 +415,9 @@ async fn run_until_stopped(
         Why::Signal(_) => Ok(()),
         Why::Left => mark_left(&databases),
         Why::Removed => {
-            let (name, cluster, data) = (&context.name, &context.cluster, quoted_path(&config.node.data));
+            let name = &context.name;
+            let cluster = &context.cluster;
+            let data = quoted_path(&config.node.data);
             let message = format!("{name} was removed from {cluster}, so it has stopped");
             Err(Failure::refused("NODE_REMOVED", message).hint(format!(
                 "To return, remove {data} and join again with a new token: postroad token create, on a control node"

@@ -52,7 +52,8 @@ impl Plan {
     /// changes.
     pub(crate) fn new() -> Result<Self, Failure> {
         pinned::begin(pinned::Texts::default());
-        let (own, arguments) = (Program::own().map_err(failed)?, env::args_os().skip(1).collect());
+        let own = Program::own().map_err(failed)?;
+        let arguments = env::args_os().skip(1).collect();
         Ok(Self { own, was_root: geteuid().is_root(), arguments, environment: Vec::new() })
     }
 

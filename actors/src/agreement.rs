@@ -42,7 +42,8 @@ pub(crate) async fn follow<B: Behavior>(
     leadership_changed: impl Fn(Option<u64>) -> B::Event,
     state_changed: impl Fn(&ClusterState) -> B::Event,
 ) {
-    let (mut leadership, mut applied) = (consensus.leadership(), consensus.applied());
+    let mut leadership = consensus.leadership();
+    let mut applied = consensus.applied();
     let mut known = None;
     loop {
         let leading = leadership.get();
@@ -71,7 +72,8 @@ pub(crate) fn propose<B: Behavior>(
 ) {
     let action = Action::Capability(action.into());
     let command = Command { at: node.wall(), proposer: node.me, expected: None, action };
-    let (consensus, back) = (consensus.clone(), me.clone());
+    let consensus = consensus.clone();
+    let back = me.clone();
     me.spawn_in_trace(async move {
         if let Err(error) = consensus.propose(command).await {
             tracing::debug!(%error, actor = %back.path(), "a proposal failed and will be retried");

@@ -112,7 +112,8 @@ impl Alerts {
         let outgoing = self.outgoing(&id, AlertMessage::test(self.node.wall()));
         let mut tests = JoinSet::new();
         for integration in self.sender.integrations() {
-            let (sending, node) = (self.sender.send(integration, outgoing.clone()), Arc::clone(&self.node));
+            let sending = self.sender.send(integration, outgoing.clone());
+            let node = Arc::clone(&self.node);
             tests.spawn(async move {
                 let began = node.now();
                 let sent = tokio::select! {
@@ -134,7 +135,8 @@ impl Alerts {
     }
 
     fn outgoing(&self, id: &str, message: AlertMessage) -> OutgoingAlert {
-        let (cluster, node) = (self.node.cluster.clone(), self.node.name.clone());
+        let cluster = self.node.cluster.clone();
+        let node = self.node.name.clone();
         OutgoingAlert { id: format!("{cluster}-{id}"), cluster, node, message }
     }
 }

@@ -230,11 +230,13 @@ impl std::error::Error for StartError {}
 /// # Errors
 /// See [`StartError`]. If a port cannot be opened, the connections stay there for another worker.
 pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<BalancerHandle, StartError> {
-    let (clock, network) = (Arc::clone(&options.clock), Arc::clone(&options.network));
+    let clock = Arc::clone(&options.clock);
+    let network = Arc::clone(&options.network);
     let memory = options.store.map(|store| MemoryStore::new(store, "nodes"));
     let shared = Shared::new("balancer".to_owned(), PARCEL_KIND.to_owned(), clock, network, options.config, memory);
     for listener in &shared.frontends {
-        let (port, address) = (listener.port, listener.address());
+        let port = listener.port;
+        let address = listener.address();
         listener.open(&*options.network).map_err(|error| StartError::Port { port, address, error })?;
     }
     shared.take_over(handover, &options.nodes);
@@ -291,7 +293,9 @@ impl DatabaseHandler {
                 continue;
             }
             let child = format!("{node}-{}", self.shared.probers.fetch_add(1, Ordering::Relaxed));
-            let (shared, of, at) = (Arc::clone(&self.shared), node.clone(), address.clone());
+            let shared = Arc::clone(&self.shared);
+            let of = node.clone();
+            let at = address.clone();
             supervisor.add_actor(&child, Restart::Permanent, move |_| {
                 let prober = Prober::new(of.clone(), at.clone(), &shared.config.settings);
                 Ok((prober, ProberHandler::new(&shared, of.clone(), at.clone())))

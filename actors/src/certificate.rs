@@ -113,7 +113,8 @@ impl Certificates {
         heard.retain(|_, (at, _)| now.duration_since(*at) < REPORT_STALE);
         let reports = heard.iter().map(|(node, (_, report))| (*node, report.clone())).collect_map();
         drop(heard);
-        let (hosts, now) = (state.secure_hosts(None), self.node.wall().max(state.time));
+        let hosts = state.secure_hosts(None);
+        let now = self.node.wall().max(state.time);
         decide(&Situation { records: &state.certificates, hosts: &hosts, reports: &reports, now })
     }
 }
@@ -143,7 +144,8 @@ impl Component for Certificates {
     }
 
     fn heard(&self, from: NodeId, report: &FleetReport) {
-        let (now, report) = (self.node.now(), &report.certificates);
+        let now = self.node.now();
+        let report = &report.certificates;
         let mut heard = lock(&self.heard);
         if report.hosts.is_empty() {
             heard.remove(&from);

@@ -186,7 +186,8 @@ impl NodeContext {
     }
 
     fn note_departed_signers(&self, before: &ActiveSnapshot, after: &ActiveSnapshot) {
-        let (now, mut departed) = (self.now(), lock(&self.snapshot.departed));
+        let now = self.now();
+        let mut departed = lock(&self.snapshot.departed);
         departed.retain(|_, (_, ends)| now < *ends);
         for (signer, issuer) in &before.content.issuers {
             if !after.content.issuers.contains_key(signer) {

@@ -78,7 +78,8 @@ pub(crate) async fn dial(
     // A refusal may say that this node was removed, which the silence of another address must not hide.
     let refusal = OnceLock::new();
     let attempt = |found| {
-        let (transport, refusal) = (Arc::clone(&transport), &refusal);
+        let transport = Arc::clone(&transport);
+        let refusal = &refusal;
         async move {
             context.outbound.connect(found, protocol, expect, transport).await.inspect_err(|error| {
                 if !matches!(error.failure, ConnectFailure::TimedOut(_) | ConnectFailure::Invalid(_)) {

@@ -189,7 +189,9 @@ impl NodeIdentity {
 
     /// Takes the key and the certificate of a re-enrolment, and the control nodes that came with it.
     pub(crate) fn replace_key(&mut self, key: &SigningKey, chain: Vec<Vec<u8>>, controls: BTreeMap<NodeId, String>) {
-        (self.seed, self.chain, self.controls) = (*key.seed(), chain, controls);
+        self.seed = *key.seed();
+        self.chain = chain;
+        self.controls = controls;
     }
 
     /// The secret behind connection ids and stateless resets.
@@ -222,7 +224,8 @@ impl NodeIdentity {
     /// Takes other roles, and a certificate that has them. A node that is no control node keeps no key of one.
     pub(crate) fn set_roles(&mut self, roles: BTreeSet<Role>, chain: Vec<Vec<u8>>) {
         self.issuing.take_if(|_| !roles.contains(&Role::Control));
-        (self.roles, self.chain) = (roles, chain);
+        self.roles = roles;
+        self.chain = chain;
     }
 
     /// The issuing and snapshot keys, of a control node.
@@ -240,7 +243,8 @@ impl NodeIdentity {
 impl IssuingKeys {
     /// New keys, which no authority has certified.
     pub(crate) fn generate(entropy: &dyn Entropy) -> Self {
-        let (issuer, snapshot) = (SigningKey::generate(entropy), SigningKey::generate(entropy));
+        let issuer = SigningKey::generate(entropy);
+        let snapshot = SigningKey::generate(entropy);
         Self { issuer, snapshot, certificate: None, snapshot_key_signature: None }
     }
 
@@ -276,7 +280,8 @@ impl Credentials {
     /// # Errors
     /// If the stored certificate does not match the key or the authorities.
     pub fn new(stored: NodeIdentity) -> Result<Self, TrustError> {
-        let (identity, trust) = (SharedIdentity::new(stored.identity()?), SharedTrust::new(stored.anchors()));
+        let identity = SharedIdentity::new(stored.identity()?);
+        let trust = SharedTrust::new(stored.anchors());
         Ok(Self { identity, trust, stored: Mutex::new(stored) })
     }
 

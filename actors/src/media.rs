@@ -104,7 +104,8 @@ impl Component for Media {
         if !has_changed {
             return;
         }
-        let (number, view) = (self.applied.fetch_add(1, Ordering::Relaxed), view.clone());
+        let number = self.applied.fetch_add(1, Ordering::Relaxed);
+        let view = view.clone();
         if view.as_ref().map(|view| view.version) == self.balancer.routing().view().map(|view| view.version) {
             return self.balancer.activate(number, view);
         }

@@ -150,7 +150,8 @@ impl<'a> ProblemCollector<'a> {
         if kind.settles && self.now.since(since) < SETTLED {
             return;
         }
-        let (severity, code) = (kind.severity, kind.code.to_owned());
+        let severity = kind.severity;
+        let code = kind.code.to_owned();
         self.found.push(Problem { severity, code, subject, since, message, hint, local });
     }
 

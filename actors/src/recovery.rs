@@ -139,7 +139,8 @@ impl NodeHandle {
     /// # Errors
     /// If no control node of this cluster answers there.
     pub async fn connect_control(&self, address: &str) -> Result<BTreeMap<NodeId, String>, Refusal> {
-        let (node, control) = (self.context(), self.control());
+        let node = self.context();
+        let control = self.control();
         let identity = node.stored_identity();
         let mut connected = identity.controls.clone();
         connected.retain(|known, _| control.connections().contains_key(known));

@@ -151,10 +151,11 @@ pub async fn start(
     }
     let switch = listening.as_ref().map(|(_, switch)| Arc::clone(switch));
     let report_soon = Arc::default();
-    let (server_probes, judging) = (ports.server_probes, consensus.clone());
+    let server_probes = ports.server_probes;
+    let judging = consensus.clone();
     let alert_sender = ports.alert_sender;
-    let (replica_runner, replicas) =
-        (ports.replica_runner.clone(), find_replicas(ports.replica_runner.as_deref()).await?);
+    let replica_runner = ports.replica_runner.clone();
+    let replicas = find_replicas(ports.replica_runner.as_deref()).await?;
     let recorded_data = match replica_runner.as_ref().and_then(|runner| runner.data()) {
         Some(host) => host.recorded().await.map_err(StartError::Replicas)?,
         None => Vec::new(),
@@ -275,7 +276,8 @@ async fn tree(
     components: &Arc<Components>,
 ) -> Result<ActorTree, StartError> {
     let mut children = components.children();
-    let (context, all) = (Arc::clone(node), Arc::clone(components));
+    let context = Arc::clone(node);
+    let all = Arc::clone(components);
     children.push(ChildSpec::actor("self", Restart::Permanent, move |_| {
         let identity = context.credentials.identity.current();
         let described = identity.peer_identity();

@@ -63,7 +63,8 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     let mut parts = components.status(&input);
     // The leader knows more of its group than its followers.
     parts.control.group = group.or(parts.control.group);
-    let (renewals, actors) = (renewals(node), actors(node, rows));
+    let renewals = renewals(node);
+    let actors = actors(node, rows);
     let mut collector = ProblemCollector::new(seen, now);
     parts.problems(&input, &mut collector);
     components.health.report_staleness(&mut collector);

@@ -103,7 +103,8 @@ impl Component for Updates {
     }
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
-        let (before, after) = (before.map(|before| &before.content.updates), &after.content.updates);
+        let before = before.map(|before| &before.content.updates);
+        let after = &after.content.updates;
         if before.is_none_or(|before| before.order != after.order)
             && let Some(installer) = addresses::installer(&self.node.registry)
         {

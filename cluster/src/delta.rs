@@ -73,10 +73,13 @@ impl DeltaEncoder {
 
     /// The delta from the previous message to this one, which then is the previous one.
     pub fn encode(&mut self, message: &[u8]) -> Delta {
-        let (mut pieces, mut chunks, mut begin) = (Vec::new(), Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
+        let mut begin = 0;
         while begin < message.len() {
             let chunk = self.first_chunk(&message[begin..]);
-            let (key, more) = (hash(chunk), chunk.len() as u32);
+            let key = hash(chunk);
+            let more = chunk.len() as u32;
             let known = self.chunks.binary_search_by_key(&key, |(key, _)| *key).ok().map(|found| self.chunks[found].1);
             match (known, pieces.last_mut()) {
                 (Some(next), Some(Piece::Kept { at, length })) if *at + *length == next => *length += more,
@@ -93,7 +96,8 @@ impl DeltaEncoder {
     }
 
     fn first_chunk<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
-        let (shortest, longest) = (1 << (self.bits - 2), bytes.len().min(8 << self.bits));
+        let shortest = 1 << (self.bits - 2);
+        let longest = bytes.len().min(8 << self.bits);
         let mut window = 0_u32;
         for (at, byte) in bytes[..longest].iter().enumerate() {
             // Each byte leaves the window after 16 more.

@@ -173,7 +173,8 @@ struct SharedNames {
 
 impl SharedNames {
     fn new(domains: &[&FailureDomain]) -> Self {
-        let (mut distinct, mut holders) = (BTreeMap::new(), BTreeMap::<_, Vec<usize>>::new());
+        let mut distinct = BTreeMap::new();
+        let mut holders = BTreeMap::<_, Vec<usize>>::new();
         let firsts =
             domains.iter().enumerate().map(|(at, domain)| *distinct.entry(domain.parts()).or_insert(at)).collect();
         for (parts, domain) in distinct {
@@ -202,7 +203,8 @@ impl SharedNames {
         };
         for (_, names) in self.of.iter().enumerate().filter(|(domain, _)| joins(*domain)) {
             for pair in names.windows(2) {
-                let (one, other) = (lowest(&lower, pair[0]), lowest(&lower, pair[1]));
+                let one = lowest(&lower, pair[0]);
+                let other = lowest(&lower, pair[1]);
                 lower[one.max(other)] = one.min(other);
             }
         }

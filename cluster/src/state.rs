@@ -334,11 +334,13 @@ impl ClusterState {
             }
             Action::LevelRaise { level, last_node } => self.level_raise(level, last_node),
             Action::TokenCreate { token, verifier, roles, expires } => {
-                let (roles, holder) = (implied_roles(&roles), TokenHolder::Anyone);
+                let roles = implied_roles(&roles);
+                let holder = TokenHolder::Anyone;
                 self.token_create(now, token, TokenRecord { verifier, roles, expires, holder, revoked: None })
             }
             Action::TokenCreateFor { token, verifier, roles, expires, name } => {
-                let (roles, holder) = (implied_roles(&roles), TokenHolder::Named(name));
+                let roles = implied_roles(&roles);
+                let holder = TokenHolder::Named(name);
                 self.token_create(now, token, TokenRecord { verifier, roles, expires, holder, revoked: None })
             }
             Action::TokenRevoke { token } => self.token_revoke(now, token),

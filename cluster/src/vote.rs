@@ -413,7 +413,8 @@ impl Vote<'_> {
     /// Whether one prober reaches another's host. A session counts only without probes, since a firewall may let it
     /// pass and drop every probe.
     fn reaches(&self, from: usize, to: usize) -> bool {
-        let (one, other) = (&self.probers[from], &self.probers[to]);
+        let one = &self.probers[from];
+        let other = &self.probers[to];
         one.hosts.get(&to).copied().unwrap_or_else(|| one.sessions.contains(&to) || other.sessions.contains(&from))
     }
 }

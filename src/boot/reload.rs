@@ -54,7 +54,8 @@ impl Started {
     fn changed_keys(&self, now: &Loaded) -> Result<Vec<String>, Failure> {
         let changed = self.loaded.settings.iter().zip(&now.settings).filter(|(old, new)| old.value != new.value);
         let mut keys: Vec<String> = changed.map(|(old, _)| old.key.path()).filter(|key| key != LOG_LEVEL).collect();
-        let (old, new) = (&self.loaded.config.balancers, &now.config.balancers);
+        let old = &self.loaded.config.balancers;
+        let new = &now.config.balancers;
         keys.extend(old.keys().filter(|name| !new.contains_key(name)).map(|name| format!("balancers.{name}")));
         for (name, file) in new {
             let config = load_balancer(file)?;

@@ -85,7 +85,9 @@ fn list(alerts: &Alerts, style: Style) -> String {
     }
     let mut lines = vec![if table.is_empty() { "No alert is open.".to_owned() } else { table.render(style) }];
     for message in &alerts.waiting {
-        let (kind, count, at) = (message.kind.as_str(), message.count, ago(message.at));
+        let kind = message.kind.as_str();
+        let count = message.count;
+        let at = ago(message.at);
         lines.push(format!(
             "Delivery of message {} ({kind}, problems: {count}) of {at} failed for some integrations",
             message.id

@@ -109,7 +109,8 @@ fn show(loaded: &Loaded, context: &Context) -> Output {
         data.push(json!({ "key": setting.key.path(), "value": value, "from": setting.origin.to_string() }));
     }
     for (name, file) in &loaded.config.balancers {
-        let (key, value) = (format!("balancers.{name}"), file.display().to_string());
+        let key = format!("balancers.{name}");
+        let value = file.display().to_string();
         let from = loaded.file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
         table.row([&key, &value, &from]);
         data.push(json!({ "key": key, "value": value, "from": from }));

@@ -113,7 +113,8 @@ pub struct Context {
 
 impl Context {
     pub(super) fn new(global: Global) -> Self {
-        let (changed, wish) = (LastChange::default(), Wish::default());
+        let changed = LastChange::default();
+        let wish = Wish::default();
         Self {
             global,
             style: Style::of_terminal(),

@@ -99,7 +99,9 @@ fn overruled(context: &Context) -> Option<String> {
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let (mut table, mut all, current) = (Table::new(["context", "node", "target"]), Vec::new(), saved::current()?);
+    let mut table = Table::new(["context", "node", "target"]);
+    let mut all = Vec::new();
+    let current = saved::current()?;
     let mut warnings = Vec::new();
     for name in saved::names()? {
         match saved::named(name.as_str()) {
@@ -158,7 +160,8 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
     }
     saved.authority = authority.map(Path::to_owned).or(saved.authority);
     // A further context must not change where commands go.
-    let (is_first, before) = (saved::names()?.is_empty(), saved::current()?);
+    let is_first = saved::names()?.is_empty();
+    let before = saved::current()?;
     if let Some(before) = before.map(|before| Saved::read(&before)).transpose()?.flatten() {
         before.make_current()?;
     }

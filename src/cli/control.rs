@@ -179,7 +179,8 @@ fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Fail
     })?;
     drop(owner);
     let advice = Advice::new(context.global.config.as_ref(), context.global.data.as_ref(), &config);
-    let (start, postroad) = (advice.start_steps(), advice.postroad());
+    let start = advice.start_steps();
+    let postroad = advice.postroad();
     let mut human = format!("this node is the only control node of {} now\n\nNext:\n{start}", recovered.cluster);
     for (name, member) in &recovered.lost {
         if let Some(reason) = &member.kept_since {

@@ -54,7 +54,8 @@ impl Command {
         };
         let text = input::read_text(&self.file, FILE_BYTES_MAX).map_err(|error| invalid(&error))?;
         let key = public_key(&text).map_err(|why| invalid(&why))?;
-        let (name, workloads) = (&self.name, self.workload.iter().map(Name::as_str).collect::<Vec<_>>());
+        let name = &self.name;
+        let workloads = self.workload.iter().map(Name::as_str).collect::<Vec<_>>();
         let flags = workloads.join(" --workload ");
         let line = format!("restrict,command=\"postroad connect --key {name} --workload {flags}\" {key} {name}");
         Ok(Output::new(json!({ "name": name, "workloads": workloads, "line": line }), line))

@@ -24,14 +24,16 @@ to the right database node and the right media relay.";
 
 /// The program's command with that help.
 pub(super) fn grouped(root: clap::Command) -> clap::Command {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = visible(&root).map(|command| command.get_name().len()).max().unwrap_or_default();
     let mut template = format!("{{about}}\n\n{CAPABILITIES}\n\n{{usage-heading}} {{usage}}\n");
     for (heading, names) in GROUPS {
         // Writing to a string cannot fail.
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
         for command in names.iter().filter_map(|name| visible(&root).find(|it| it.get_name() == *name)) {
-            let (name, about) = (command.get_name(), command.get_about().map(ToString::to_string));
+            let name = command.get_name();
+            let about = command.get_about().map(ToString::to_string);
             let lines = wrap(&format!("  {literal}{name:width$}{literal:#}  "), &about.unwrap_or_default());
             let _ = writeln!(template, "{}", lines.join("\n"));
         }

@@ -77,7 +77,8 @@ impl Command {
         };
         let sealed = created.authority.seal(&passphrase, ROUNDS, &SystemEntropy as &dyn Entropy);
         write(&mut file, &sealed, &self.authority).map_err(|error| {
-            let (authority, data) = (self.authority.display(), quoted_path(&config.node.data));
+            let authority = self.authority.display();
+            let data = quoted_path(&config.node.data);
             Failure::failed("AUTHORITY_UNWRITTEN", format!("could not write the authority to {authority}: {error}"))
                 .hint(format!("The cluster is useless without it: remove {data}, and create the cluster again"))
         })?;
@@ -85,9 +86,12 @@ impl Command {
     }
 
     fn output(&self, context: &Context, config: &Config, created: &Initialized, name: &Name) -> Output {
-        let (cluster, fingerprint) = (&self.cluster, created.authority.fingerprint());
+        let cluster = &self.cluster;
+        let fingerprint = created.authority.fingerprint();
         let advice = Advice::new(context.global.config.as_ref(), context.global.data.as_ref(), config);
-        let (authority, start, postroad) = (quoted_path(&self.authority), advice.start_steps(), advice.postroad());
+        let authority = quoted_path(&self.authority);
+        let start = advice.start_steps();
+        let postroad = advice.postroad();
         let human = format!(
             "created the cluster {cluster}; this node is {name} ({node}), its first control node and relay\n\
              \n  authority    {authority}, encrypted with the passphrase. Move it to a safe place off this host.\n\

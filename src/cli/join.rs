@@ -150,7 +150,9 @@ fn node_arguments(global: &Global) -> Vec<OsString> {
 
 fn output(advice: &Advice, kept: &NodeIdentity) -> Output {
     let roles = kept.roles.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(", ");
-    let (cluster, name, node) = (&kept.cluster, &kept.name, kept.node);
+    let cluster = &kept.cluster;
+    let name = &kept.name;
+    let node = kept.node;
     let human =
         format!("joined {cluster} as {name} ({node}: {roles})\n\nNext:\n{}", lost_host::next_steps(advice, kept));
     let data = json!({ "cluster": cluster, "node": name, "id": node, "roles": kept.roles });

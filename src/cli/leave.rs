@@ -35,7 +35,8 @@ impl Command {
         }
         confirm(self.yes, "this node leaves its cluster permanently, its certificate is revoked and it stops")?;
         let mut output = context.send(endpoint::LEAVE.request())?;
-        let (node, cluster) = (&output.data["node"], &output.data["cluster"]);
+        let node = &output.data["node"];
+        let cluster = &output.data["cluster"];
         output.human = format!(
             "{} has left {} and stops; to return, it must join again from an empty data directory",
             node.as_str().unwrap_or_default(),

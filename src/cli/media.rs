@@ -151,8 +151,10 @@ fn history(context: &Context) -> Result<Output, Failure> {
 }
 
 fn compare(context: &Context, from: Version, to: Option<Version>) -> Result<Output, Failure> {
-    let ((before, _), (after, output)) = (fetch(context, Some(from))?, fetch(context, to)?);
-    let (changes, to) = (diff::changes(&before, &after), after.version);
+    let (before, _) = fetch(context, Some(from))?;
+    let (after, output) = fetch(context, to)?;
+    let changes = diff::changes(&before, &after);
+    let to = after.version;
     let human = if changes.is_empty() {
         format!("{from} and {to} have the same content")
     } else {

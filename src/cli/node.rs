@@ -179,7 +179,8 @@ fn raise_level(context: &Context, yes: bool) -> Result<Output, Failure> {
 fn next_level(nodes: &[types::Node], level: Level) -> Option<String> {
     let below: Vec<_> = nodes.iter().filter(|node| node.level.is_some_and(|reads| reads < level)).collect();
     if !below.is_empty() {
-        let (names, releases) = (some(below.iter().map(|node| &node.name)), level.releases());
+        let names = some(below.iter().map(|node| &node.name));
+        let releases = level.releases();
         return Some(format!(
             "The cluster is at format level {level}. Changes take no effect on {names}: install {releases} there"
         ));

@@ -122,7 +122,8 @@ pub(super) fn run(
     line: &[OsString],
     here: impl FnOnce(&Context) -> Result<Output, Failure>,
 ) -> Result<Output, Failure> {
-    let (mut words, mut leaf) = (Vec::new(), matches);
+    let mut words = Vec::new();
+    let mut leaf = matches;
     while let Some((word, below)) = leaf.subcommand() {
         words.push(word);
         leaf = below;

@@ -251,8 +251,8 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         lines.push(drain::describe(drain, now()));
     }
     if let (Some(circuits), Some(flows)) = (relay.circuits, relay.flows) {
-        let (circuit, flow) =
-            (if circuits == 1 { "circuit" } else { "circuits" }, if flows == 1 { "flow" } else { "flows" });
+        let circuit = if circuits == 1 { "circuit" } else { "circuits" };
+        let flow = if flows == 1 { "flow" } else { "flows" };
         lines.push(format!("  carries  {circuits} {circuit} with {} {flow}", format::count(flows)));
     }
     for circuit in carries.iter().take(CARRIED_SHOWN) {

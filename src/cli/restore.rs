@@ -105,7 +105,9 @@ impl Command {
             context.block_on(async {
                 let mut opened = boot::open(&config, &Handle::current())?;
                 opened.settings.advertised = Some(advertised);
-                let (ports, settings, databases) = (&opened.ports, &opened.settings, &opened.databases);
+                let ports = &opened.ports;
+                let settings = &opened.settings;
+                let databases = &opened.databases;
                 let restored = backup::restore(ports, settings, databases, (backup, authority), name.clone()).await;
                 restored.map_err(|error| boot::setup_failure(&error))
             })
@@ -126,7 +128,8 @@ impl Command {
             }
             (None, None) => return Err(Failure::usage("a restore needs --authority or --new-authority")),
         };
-        let (mut output, start) = (contents, advice.start_steps());
+        let mut output = contents;
+        let start = advice.start_steps();
         let _ = write!(output.human, "\nrestored it; {name} is its only control node now\n\nNext:\n{start}\n{next}");
         output.data["node"] = json!(name);
         output.data["fingerprint"] = json!(state.authorities.first().map(|der| Fingerprint::of(der).to_string()));
@@ -135,7 +138,8 @@ impl Command {
 
     fn consequences(&self, document: &BackupDocument, backup: &Backup) -> String {
         let lost = backup.state.issuers.keys().filter_map(|node| Some(backup.state.nodes.get(node)?.name.as_str()));
-        let (lost, age) = (lost.collect::<Vec<_>>().join(", "), format::relative_time(document.time, now()));
+        let lost = lost.collect::<Vec<_>>().join(", ");
+        let age = format::relative_time(document.time, now());
         let hosts = if self.new_authority.is_some() { "; every other host has to be re-enrolled" } else { "" };
         format!("the cluster goes back to its state of {age}, and {lost} can never return{hosts}")
     }
@@ -215,7 +219,8 @@ fn how_nodes_follow(state: &ClusterState, advice: &Advice) -> String {
 }
 
 fn how_nodes_move(state: &ClusterState, authority: &Path, advice: &Advice) -> String {
-    let (postroad, others) = (advice.postroad(), plural(state.nodes.len().saturating_sub(1) as u64, "other host"));
+    let postroad = advice.postroad();
+    let others = plural(state.nodes.len().saturating_sub(1) as u64, "other host");
     format!(
         "  {postroad} node re-enroll NAME\n      \
          for each of the {others}: stop its node, move its data directory away, and run the printed command there\n\n\

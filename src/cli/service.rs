@@ -174,7 +174,8 @@ impl Target {
         let config = if self.balancer.is_some() { "--database-balancer" } else { "--config" };
         let user = unit.user().filter(|user| *user != self.usual_user()).map(str::to_owned);
         let flags = vec![(config, unit.flag("--config")), ("--data", unit.flag("--data")), ("--user", user)];
-        let (command, variables) = (self.command("install", flags)?, unit.variables());
+        let command = self.command("install", flags)?;
+        let variables = unit.variables();
         Ok(if variables.is_empty() { command } else { format!("env {} {command}", shell_line(&variables)) })
     }
 }
@@ -192,7 +193,8 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
         Some(config) => Plan::database_balancer(&target.name, config, user, &installed)?,
         None => Plan::node(&context.global, user, &installed)?,
     };
-    let (name, files) = (&target.name, plan.unit.files());
+    let name = &target.name;
+    let files = plan.unit.files();
     let describe =
         |(name, text): &(&str, String)| json!({ "unit": name, "path": target.units.join(name), "text": text });
     let mut data = describe(&files[0]);
@@ -303,7 +305,8 @@ fn remove(place: &Place, target: &Target, yes: bool) -> Result<Output, Failure> 
     let fallback = target.fallback().map(|_| "the package's unit applies again");
     let effect = fallback.unwrap_or("the service no longer starts at boot");
     confirm(yes, &format!("{shown} will be removed, and {effect}"))?;
-    let (reload, undo) = (in_turn(&[RELOAD]), in_turn(&[&target.install_command()?]));
+    let reload = in_turn(&[RELOAD]);
+    let undo = in_turn(&[&target.install_command()?]);
     let mut lines = remove_files(&files)?;
     lines.extend(fallback.map(str::to_owned));
     let human = format!("{}\nTo update systemd: {reload}\nTo undo it: {undo}", lines.join("\n"));

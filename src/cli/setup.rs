@@ -131,7 +131,8 @@ impl Hosts {
     /// `postroad node add`.
     pub(super) fn add(&self, context: &Context) -> Result<Output, Failure> {
         // The trace of its last change would show only a token.
-        let (client, saved) = (context.client()?.noting(LastChange::default()), context.saved()?);
+        let client = context.client()?.noting(LastChange::default());
+        let saved = context.saved()?;
         let (status, _) = client.call(endpoint::STATUS_SHOW.request())?;
         let roster = steps::roster(&client)?;
         let (wanted, bytes) = self.wanted(status.cluster)?;
@@ -143,7 +144,8 @@ impl Hosts {
             (None, Some(target)) => vec![target.clone()],
             (None, None) => vec!["localhost".parse()?],
         };
-        let (seen, name) = (self.look(&wanted, controls)?, saved.as_ref().map(|saved| saved.name.clone()));
+        let seen = self.look(&wanted, controls)?;
+        let name = saved.as_ref().map(|saved| saved.name.clone());
         self.carry_out(context, wanted, &bytes, Survey { seen, answered: Some((client, roster)), context: name, saved })
     }
 
@@ -151,7 +153,8 @@ impl Hosts {
         let release_key = self.release_key.as_deref().map(wanted::release_key).transpose()?;
         let (program, bytes) = Program::read(self.package.as_deref())?;
         let sites = self.sites.iter().flat_map(|site| site.0.clone()).collect();
-        let (names, addresses) = (self.names.clone(), self.addresses.clone());
+        let names = self.names.clone();
+        let addresses = self.addresses.clone();
         Ok((Wanted { cluster, program, sites, names, addresses, release_key, installs_docker: !self.no_docker }, bytes))
     }
 
@@ -188,7 +191,8 @@ impl Hosts {
         if !self.yes && passphrase::is_interactive() {
             questions::ask(&mut wanted, &seen, roster.as_ref())?;
         }
-        let (plan, cluster) = (plan::plan(&wanted, &seen, roster.as_ref())?, &wanted.cluster);
+        let plan = plan::plan(&wanted, &seen, roster.as_ref())?;
+        let cluster = &wanted.cluster;
         let records = Records::plan(cluster, name, saved, self.authority.as_deref(), &plan, &seen)?;
         let here = records.describe();
         let changes = plan.has(|_| true) || !here.is_empty();

@@ -117,7 +117,8 @@ impl<R> Field<R> {
 
     /// The values that `one` has and `other` lacks.
     pub fn only_in(&self, one: &R, other: &R) -> Vec<Argument> {
-        let (mut values, others) = (self.export(one), self.export(other));
+        let mut values = self.export(one);
+        let others = self.export(other);
         values.retain(|value| !others.contains(value));
         values
     }
@@ -241,10 +242,12 @@ const fn count<R>(groups: &[&[Field<R>]]) -> usize {
 
 /// The parts of a table, one after the other.
 const fn joined<R, const N: usize>(mut groups: &[&[Field<R>]]) -> [Field<R>; N] {
-    let (mut fields, mut count) = ([groups[0][0]; N], 0);
+    let mut fields = [groups[0][0]; N];
+    let mut count = 0;
     while let [group, rest @ ..] = groups {
         fields.split_at_mut(count).1.split_at_mut(group.len()).0.copy_from_slice(group);
-        (groups, count) = (rest, count + group.len());
+        groups = rest;
+        count += group.len();
     }
     fields
 }
@@ -261,9 +264,12 @@ fn key_of_pair(text: &str) -> &str {
 /// A table in another order. `order` names flags, and has one `*` for all that it does not name.
 pub const fn arranged<R, const N: usize>(fields: &[Field<R>; N], order: &[&str]) -> [Field<R>; N] {
     // These are `while` loops because a file's schema is a constant.
-    let (mut arranged, mut count, mut place) = (*fields, 0, 0);
+    let mut arranged = *fields;
+    let mut count = 0;
+    let mut place = 0;
     while place < order.len() {
-        let (is_rest, mut index) = (is_same(order[place], "*"), 0);
+        let is_rest = is_same(order[place], "*");
+        let mut index = 0;
         while index < N {
             let flag = fields[index].flag;
             if is_same(order[place], flag) || (is_rest && !is_among(flag, order)) {

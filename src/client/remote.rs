@@ -301,13 +301,15 @@ fn pair() -> io::Result<(UnixStream, OwnedFd)> {
 /// Returns our ends of the child's input and output, and of its errors. Dropping the command closes our copies of the
 /// child's ends, or we would never see it end.
 fn start(mut command: Command) -> io::Result<(UnixStream, UnixStream, Child)> {
-    let ((stream, theirs), (errors, stderr)) = (pair()?, pair()?);
+    let (stream, theirs) = pair()?;
+    let (errors, stderr) = pair()?;
     Ok((stream, errors, command.stdin(theirs.try_clone()?).stdout(theirs).stderr(stderr).spawn()?))
 }
 
 async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStream, Login), Failure> {
     let (mut stream, mut errors, child) = start(target.command(words)?).map_err(|error| target.not_started(&error))?;
-    let (mut login, mut stderr) = (Login { index, greeting: Value::Null, child: Some(child) }, Vec::new());
+    let mut login = Login { index, greeting: Value::Null, child: Some(child) };
+    let mut stderr = Vec::new();
     let patience = if io::stderr().is_terminal() { ASKED_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
     let greeted = {
         let greeted = timeout(patience, greeting(&mut stream));
@@ -337,7 +339,8 @@ async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStre
             }))
         }
         Err(_) => {
-            let (seconds, why) = (patience.as_secs(), last_words(&stderr));
+            let seconds = patience.as_secs();
+            let why = last_words(&stderr);
             Err(Failure::unreachable(format!("{target} did not answer within {seconds} s: {why}")).hint(check))
         }
     }

@@ -42,13 +42,15 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
     let goes_on = Arc::clone(&asking.0);
     let client = spawn_blocking(move || client(ingress, &goes_on));
     story::accident(progress, &format!("a version of {SERVICE} that cannot start is deployed"));
-    let (began, broken) = (Instant::now(), format!("{BROKEN}=1"));
+    let began = Instant::now();
+    let broken = format!("{BROKEN}=1");
     fleet.step(FIRST, &["workload", "set", SERVICE, "--env", &broken, "--detach"], None)?.run().await?;
     let rollout = rolled_back(fleet).await?;
     let took = began.elapsed();
     drop(asking);
     let (longest, answers, lost) = client.await.unwrap_or_default();
-    let (failed, restored) = (rollout.revision, rollout.target());
+    let failed = rollout.revision;
+    let restored = rollout.target();
     let requests = describe_requests(longest, answers, lost);
     story::observed(progress, &format!("revision {restored} is back after {}: {requests}", story::seconds(took)));
     Ok(json!({
@@ -63,7 +65,9 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
 
 /// The longest answer, and how many there were and were not.
 fn client(port: u16, goes_on: &AtomicBool) -> (Duration, u64, u64) {
-    let (mut longest, mut answers, mut lost) = (Duration::ZERO, 0, 0);
+    let mut longest = Duration::ZERO;
+    let mut answers = 0;
+    let mut lost = 0;
     while goes_on.load(Ordering::Relaxed) {
         let asked = Instant::now();
         *if ask(port).is_some() { &mut answers } else { &mut lost } += 1;

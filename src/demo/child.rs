@@ -120,7 +120,8 @@ pub struct Answer {
 /// # Errors
 /// Those of the system.
 pub async fn run(mut command: Command, place: PathBuf, limit: Duration) -> io::Result<Answer> {
-    let (out, err) = (place.with_extension("out"), place.with_extension("err"));
+    let out = place.with_extension("out");
+    let err = place.with_extension("err");
     let mut child = Child::start(&mut command, &out, &err)?;
     let status = child.end_within(limit).await;
     drop(child);

@@ -73,7 +73,8 @@ async fn carry(network: SystemNetwork, listener: Socket, to: SocketAddr, duratio
                 known.remove(&silent)?.back.abort();
             }
             let socket = network.udp_bind((Ipv4Addr::LOCALHOST, 0).into()).ok()?;
-            let (home, answers) = (Arc::clone(&listener), Arc::clone(&socket));
+            let home = Arc::clone(&listener);
+            let answers = Arc::clone(&socket);
             let back =
                 back.spawn(async move { pass(&answers, duration, |_| Some((Arc::clone(&home), address))).await });
             known.insert(address, Node { socket, heard: Instant::now(), back });
@@ -98,7 +99,8 @@ struct Parcel {
 async fn pass(from: &Socket, duration: Duration, mut route: impl FnMut(SocketAddr) -> Option<(Socket, SocketAddr)>) {
     let mut buffers: Vec<Vec<u8>> = vec![vec![0; BUFFER_BYTES]; BATCH_SIZE];
     let mut meta = [RecvMeta::default(); BATCH_SIZE];
-    let (mut waiting, mut waiting_bytes) = (VecDeque::<Parcel>::new(), 0);
+    let mut waiting = VecDeque::<Parcel>::new();
+    let mut waiting_bytes = 0;
     loop {
         let due = waiting.front().map(|parcel| parcel.due);
         let count = tokio::select! {
@@ -118,7 +120,9 @@ async fn pass(from: &Socket, duration: Duration, mut route: impl FnMut(SocketAdd
         while let Some(parcel) = waiting.pop_front_if(|parcel| parcel.due <= now) {
             waiting_bytes -= parcel.bytes.len();
             let segment_size = (parcel.bytes.len() > parcel.meta.stride).then_some(parcel.meta.stride);
-            let (destination, contents, ecn) = (parcel.to, &parcel.bytes, parcel.meta.ecn);
+            let destination = parcel.to;
+            let contents = &parcel.bytes;
+            let ecn = parcel.meta.ecn;
             // Packets are lost if the socket is full, as everywhere.
             let _ = parcel.by.try_send(&Transmit { destination, ecn, contents, segment_size, src_ip: None });
         }

@@ -94,7 +94,9 @@ impl Fleet {
         for &(name, role, domain) in nodes {
             let port = if role == Role::Node { None } else { ports.next() };
             let file = |extension: &str| fleet.directory.join(format!("{name}.{extension}"));
-            let (data, log, config) = (fleet.directory.join(name), file("log"), file("toml"));
+            let data = fleet.directory.join(name);
+            let log = file("log");
+            let config = file("toml");
             let console = ports.next().unwrap_or_default();
             let member = Member { name, role, port, delay: None, console, data, log, config, process: None };
             write_private(&member.config, &member.config_text(domain))?;

@@ -55,7 +55,8 @@ const KILL_AFTER: Duration = Duration::from_secs(30);
 pub fn run(once: bool, keep: bool, progress: &ProgressOutput) -> Result<Output, Failure> {
     let fleet = Fleet::of(fleet::this_program()?, &[(FIRST, Role::Control, "1")], keep)?;
     lifetime::run(fleet, progress, async |fleet| {
-        let (asked_to_end, mut last_kill) = (lifetime::signals()?, Value::Null);
+        let asked_to_end = lifetime::signals()?;
+        let mut last_kill = Value::Null;
         let shown = async {
             let mut demo = Demo::start(fleet, progress).await?;
             if !once {
@@ -120,11 +121,13 @@ struct Demo<'a> {
 impl<'a> Demo<'a> {
     /// Starts everything, until the built-in viewer has the picture.
     async fn start(fleet: &'a mut Fleet, progress: &'a ProgressOutput) -> Result<Self, Failure> {
-        let (name, directory) = (progress.style().heading("Postroad"), fleet.directory.display());
+        let name = progress.style().heading("Postroad");
+        let directory = fleet.directory.display();
         progress.line(format!("{name}: live media on this machine, in {directory}"));
         let console = format!("http://127.0.0.1:{}/media", fleet.member(FIRST)?.console);
         let cluster = Cluster::start(fleet).await?;
-        let (balancer, fingerprint) = (format!("https://127.0.0.1:{}", cluster.port), cluster.fingerprint.clone());
+        let balancer = format!("https://127.0.0.1:{}", cluster.port);
+        let fingerprint = cluster.fingerprint.clone();
         progress.line(format!("  {FIRST} balances {balancer} over the media relays {}", RELAYS.join(" and ")));
         let page = Arc::new(Page { balancer, fingerprint, console, ..Page::default() });
         let mut demo =
@@ -141,7 +144,8 @@ impl<'a> Demo<'a> {
         let address = Arc::clone(&self.page).serve().await.map_err(|error| {
             Failure::failed("DEMO_NO_PORTS", format!("could not listen for the page on 127.0.0.1: {error}"))
         })?;
-        let (page, console) = (self.progress.style().heading(format!("http://{address}/")), &self.page.console);
+        let page = self.progress.style().heading(format!("http://{address}/"));
+        let console = &self.page.console;
         self.progress
             .line(format!("\nWatch it, and kill its relay:  {page}\nThe cluster's console:         {console}"));
         self.progress.line("Ctrl-C stops everything.\n");
@@ -166,9 +170,11 @@ impl<'a> Demo<'a> {
     /// Kills the relay in use, and waits until the viewer has a frame that was made after that.
     async fn kill(&mut self) -> Result<Value, Failure> {
         let before = self.wait_until("both media relays are up", |_, status| status.is_ready).await?;
-        let (style, killed) = (self.progress.style(), before.relay.unwrap_or_default());
+        let style = self.progress.style();
+        let killed = before.relay.unwrap_or_default();
         self.viewer.silence.begin_window();
-        let (pid, last) = (self.cluster.kill(&killed).unwrap_or_default(), self.track.newest());
+        let pid = self.cluster.kill(&killed).unwrap_or_default();
+        let last = self.track.newest();
         self.progress.line(format!(
             "  {} {} is killed (SIGKILL to process {pid})",
             style.bad("✗"),

@@ -83,8 +83,12 @@ pub(super) fn ask(port: u16) -> Option<u64> {
 /// were and were not.
 fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
     spawn(move || {
-        let (mut longest, mut answers, mut lost) = (Duration::ZERO, 0, 0);
-        let (began, mut first, mut next) = (Instant::now(), None, None);
+        let mut longest = Duration::ZERO;
+        let mut answers = 0;
+        let mut lost = 0;
+        let began = Instant::now();
+        let mut first = None;
+        let mut next = None;
         while next.is_none_or(|since: Instant| since.elapsed() < QUIET) && began.elapsed() < PATIENCE {
             let asked = Instant::now();
             match ask(port) {
@@ -119,7 +123,8 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
         Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the web server on 127.0.0.1: {error}"))
     })?;
     let executable = fleet.executable().display();
-    let (run, port) = (format!("'{executable}' demo --web-server {port}"), port.to_string());
+    let run = format!("'{executable}' demo --web-server {port}");
+    let port = port.to_string();
     let from = format!("{CONSUMER}=127.0.0.1:{ingress}");
     let add = ["workload", "add", SERVICE, "--run", &run, "--port", &port, "--from", &from, "--prove-after", "1"];
     let on: Vec<&str> = NODES.iter().flat_map(|node| ["--on", node]).collect();

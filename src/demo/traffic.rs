@@ -114,7 +114,8 @@ pub struct Transfer {
 
 impl Transfer {
     fn new(bytes: u64, seed: u64) -> Self {
-        let (sent_hash, received_hash) = (OnceLock::new(), OnceLock::new());
+        let sent_hash = OnceLock::new();
+        let received_hash = OnceLock::new();
         Self { bytes, seed, received: AtomicU64::new(0), meter: StallMeter::new(), sent_hash, received_hash }
     }
 
@@ -126,7 +127,9 @@ impl Transfer {
     /// Sends all of it at its pace, and keeps the hash.
     pub(super) async fn send(&self, write: &mut (impl AsyncWrite + Unpin), pace: &Pace) -> io::Result<[u8; 32]> {
         let mut content = Content::new(self.seed);
-        let (mut hash, mut piece, mut left) = (Sha256::new(), vec![0; PIECE_BYTES], self.bytes);
+        let mut hash = Sha256::new();
+        let mut piece = vec![0; PIECE_BYTES];
+        let mut left = self.bytes;
         let mut ticks = ticks(PACE_EVERY);
         while left > 0 {
             let mut share = pace.share(left, &mut ticks).await;
@@ -147,7 +150,9 @@ impl Transfer {
 
     /// Receives up to `most` bytes or the end of file; returns their count and hash.
     pub(super) async fn receive(&self, read: &mut (impl AsyncRead + Unpin), max: u64) -> io::Result<(u64, [u8; 32])> {
-        let (mut hash, mut piece, mut count) = (Sha256::new(), vec![0; PIECE_BYTES], 0);
+        let mut hash = Sha256::new();
+        let mut piece = vec![0; PIECE_BYTES];
+        let mut count = 0;
         while count < max {
             let wanted = (max - count).min(PIECE_BYTES as u64) as usize;
             let length = read.read(&mut piece[..wanted]).await?;
@@ -354,7 +359,8 @@ pub(super) fn check(flow: &str, sent: (u64, [u8; 32]), received: (u64, [u8; 32])
     if sent == received {
         return Ok(());
     }
-    let (sent, received) = (sent.0, received.0);
+    let sent = sent.0;
+    let received = received.0;
     let what = if sent == received { "other bytes have arrived" } else { "bytes are missing" };
     Err(Fault::Bytes(format!("{flow}: {what}: {sent} bytes were sent and {received} have arrived")))
 }
@@ -362,7 +368,8 @@ pub(super) fn check(flow: &str, sent: (u64, [u8; 32]), received: (u64, [u8; 32])
 async fn read_trailer(read: &mut (impl AsyncRead + Unpin), flow: &str) -> Result<(u64, [u8; 32]), Fault> {
     let mut trailer = [0; TRAILER_BYTES];
     read.read_exact(&mut trailer).await.map_err(|error| Fault::of(flow, "waiting for the other end's hash", &error))?;
-    let (mut count, mut hash) = ([0; 8], [0; 32]);
+    let mut count = [0; 8];
+    let mut hash = [0; 32];
     count.copy_from_slice(&trailer[..8]);
     hash.copy_from_slice(&trailer[8..]);
     Ok((u64::from_be_bytes(count), hash))

@@ -154,7 +154,8 @@ impl Body for LoggedBody {
     ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
         let Self { content, entry, end, .. } = &mut *self;
         if end.as_mut().is_some_and(|end| end.as_mut().poll(waker).is_ready()) {
-            (*end, *content) = (None, Content::default());
+            *end = None;
+            *content = Content::default();
         }
         let frame = match ready!(Pin::new(&mut *content).poll_frame(waker)).transpose() {
             Ok(frame) => frame,

@@ -65,7 +65,8 @@ pub(super) fn admit(client: &Client, node: &NodeHandle, head: &mut Parts, body: 
         Ok(host) => (host, check(client, head)),
         Err(reason) => (None, Err(Reply::bad_request(reason))),
     };
-    let (origin, mut route) = (Origin::of(client, &head.headers, host), None);
+    let origin = Origin::of(client, &head.headers, host);
+    let mut route = None;
     let verdict = checked.and_then(|()| decide(client, node, head, body, &origin, &mut route));
     Decision { origin, route, verdict }
 }

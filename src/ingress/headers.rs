@@ -51,7 +51,9 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) fn of(client: &Client, headers: &HeaderMap, host: Option<Host>) -> Self {
-        let (mut address, mut is_secure, mut id) = (client.address, client.has_tls, None);
+        let mut address = client.address;
+        let mut is_secure = client.has_tls;
+        let mut id = None;
         if client.is_proxy {
             // Each proxy appends the address that it sees, so the last address that is not a trusted proxy is the
             // client.
@@ -206,7 +208,8 @@ pub(super) fn clean_trailers(trailers: &mut HeaderMap) {
 /// Makes the headers of a request those that the program gets. No `Via` is added, because nginx does not compress its
 /// answer to a request that has one.
 pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
-    let (upgrade, headers) = (wanted_upgrade(head), &mut head.headers);
+    let upgrade = wanted_upgrade(head);
+    let headers = &mut head.headers;
     let takes_trailers = elements(headers, header::TE).any(|coding| is_one_of(coding, &["trailers"]));
     let (address, chain) = if origin.client == client.address {
         (client.address_text.clone(), client.address_text.clone())

@@ -70,7 +70,8 @@ impl InterimCount<'_> {
         headers::remove_hops(answer.headers_mut());
         answer.headers_mut().remove(header::CONTENT_LENGTH);
         let fields = answer.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES);
-        let (bytes, mut waiting) = (fields.sum::<usize>() + FIELD_BYTES, lock(&self.interims.0));
+        let bytes = fields.sum::<usize>() + FIELD_BYTES;
+        let mut waiting = lock(&self.interims.0);
         if let Some(left) = waiting.bytes_left.and_then(|left| left.checked_sub(bytes)) {
             waiting.bytes_left = Some(left);
             waiting.answers.push(answer);

@@ -15,11 +15,13 @@ pub(super) struct ErrorPages(BTreeMap<String, Bytes>);
 
 impl ErrorPages {
     pub(super) fn read(directory: Option<&Path>) -> Result<Self, Failure> {
-        let (mut pages, mut room) = (Self::default(), BYTES_MAX);
+        let mut pages = Self::default();
+        let mut room = BYTES_MAX;
         let Some(directory) = directory else { return Ok(pages) };
         for entry in fs::read_dir(directory).map_err(|error| unusable(directory, error))? {
             let entry = entry.map_err(|error| unusable(directory, error))?;
-            let (file, path) = (entry.file_name(), entry.path());
+            let file = entry.file_name();
+            let path = entry.path();
             let Some(name) = file.to_str().and_then(|file| file.strip_suffix(".html")) else { continue };
             name.parse::<Name>().map_err(|error| unusable(&path, error))?;
             let page = read_bytes(&path, room).map_err(|error| unusable(&path, error))?;

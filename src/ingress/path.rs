@@ -98,7 +98,8 @@ fn climbs(path: &str) -> bool {
 
 /// Resolves the dot segments between plain slashes (RFC 3986, 5.2.4).
 fn resolve(path: &str) -> Result<String, &'static str> {
-    let (mut kept, mut ends_with_dots) = (Vec::new(), false);
+    let mut kept = Vec::new();
+    let mut ends_with_dots = false;
     for segment in path.split('/').skip(1) {
         let decoded = decode(segment);
         ends_with_dots = matches!(&*decoded, "." | "..");

@@ -44,7 +44,8 @@ pub(crate) struct Spelling(Vec<u8>);
 impl Spelling {
     /// Nothing if all names are in lower case.
     fn of<'a>(names: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
-        let (mut listed, mut has_capital) = (Vec::with_capacity(NAMES_BYTES), false);
+        let mut listed = Vec::with_capacity(NAMES_BYTES);
+        let mut has_capital = false;
         for (name, length) in names.filter_map(|name| Some((name, u8::try_from(name.len()).ok()?))) {
             has_capital = has_capital || name.iter().any(u8::is_ascii_uppercase);
             listed.push(length);

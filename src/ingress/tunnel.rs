@@ -31,7 +31,8 @@ pub(super) async fn carry(
     is_websocket: bool,
     member: &Member,
 ) {
-    let ((mut from_client, mut to_client), (mut from_replica, mut to_replica)) = (split(client), split(replica));
+    let (mut from_client, mut to_client) = split(client);
+    let (mut from_replica, mut to_replica) = split(replica);
     let up = async {
         let mut buffer = vec![0; BUFFER_BYTES];
         while let count @ 1.. = from_client.read(&mut buffer).await? {
@@ -71,8 +72,10 @@ async fn pass_frames(
     mut to: impl AsyncWrite + Unpin,
     member: &Member,
 ) -> io::Result<()> {
-    let (mut frames, mut buffer) = (Frames::default(), vec![0; BUFFER_BYTES]);
-    let (mut closing, mut is_closing) = (pin!(member.reaches(Stage::ClosingStreams)), false);
+    let mut frames = Frames::default();
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut closing = pin!(member.reaches(Stage::ClosingStreams));
+    let mut is_closing = false;
     while !(is_closing && frames.is_between()) {
         let count = tokio::select! {
             biased;
@@ -125,7 +128,8 @@ impl Frames {
         }
         self.header.push(bytes[0]);
         if let [first, second, ref rest @ ..] = self.header[..] {
-            let (length, mask_bytes) = (second & 0x7f, if second & 0x80 == 0 { 0 } else { 4 });
+            let length = second & 0x7f;
+            let mask_bytes = if second & 0x80 == 0 { 0 } else { 4 };
             let length_bytes = match length {
                 126 => 2,
                 127 => 8,

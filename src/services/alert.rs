@@ -70,8 +70,10 @@ impl AlertSender for SystemAlertSender {
     }
 
     fn send(&self, integration: Integration, outgoing: OutgoingAlert) -> DeliveryFuture {
-        let (config, webhook) = (Arc::clone(&self.config), self.webhook.clone());
-        let (mailer, heartbeat) = (self.mailer.clone(), self.heartbeat.clone());
+        let config = Arc::clone(&self.config);
+        let webhook = self.webhook.clone();
+        let mailer = self.mailer.clone();
+        let heartbeat = self.heartbeat.clone();
         Box::pin(async move {
             let missing = || not_configured(integration);
             match integration {

@@ -39,7 +39,8 @@ impl Handover for SystemHandover {
     }
 
     fn restarts(&self) -> Option<Restarts> {
-        let (report, now) = (worker::report()?, format::now());
+        let report = worker::report()?;
+        let now = format::now();
         let past = report.exits_ms.iter().map(|at| WallTime(*at)).filter(|at| *at <= now);
         Restarts::of(past.map(|at| now.since(at)), report.last_exit?.reason)
     }

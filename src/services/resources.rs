@@ -113,7 +113,9 @@ fn memory(meminfo: &str, groups: &[PathBuf]) -> Supply {
     let of_host = kibibytes.map(|(left, total)| Supply { left: left << 10, total: total << 10 });
     let of_group = |group: &PathBuf| {
         let number = |name: &str| text(group.join(name)).trim().parse::<u64>().ok();
-        let (total, used, stat) = (number("memory.max")?, number("memory.current")?, text(group.join("memory.stat")));
+        let total = number("memory.max")?;
+        let used = number("memory.current")?;
+        let stat = text(group.join("memory.stat"));
         let cached = CACHES.iter().filter_map(|name| field(&stat, name)).reduce(u64::saturating_add)?;
         Some(Supply { left: total.saturating_sub(used.saturating_sub(cached)), total })
     };

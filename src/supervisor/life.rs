@@ -161,7 +161,8 @@ impl Supervisor {
         let began = Instant::now();
         // After an error too, everything is looked at again.
         let _ = poll(&mut sources.collect::<Vec<_>>(), Timespec::try_from(timeout).ok().as_ref());
-        let (waited, mut was_continued) = (began.elapsed(), false);
+        let waited = began.elapsed();
+        let mut was_continued = false;
         while let Ok(Some(info)) = self.signals.read_signal() {
             match Signal::try_from(info.ssi_signo.cast_signed()) {
                 Ok(signal @ (Signal::SIGTERM | Signal::SIGINT)) => self.stop(signal == Signal::SIGINT),
@@ -197,7 +198,8 @@ impl Supervisor {
         }
         worker.tell(&Order::Ping);
         if worker.ready_at.is_some_and(|ready_at| now >= ready_at + LASTING) {
-            (self.state.failures, self.state.previous) = (0, None);
+            self.state.failures = 0;
+            self.state.previous = None;
         }
     }
 
@@ -238,7 +240,8 @@ impl Supervisor {
         self.state.current.log.iter().for_each(logging::follow);
         self.publish();
         let Some(worker) = &mut self.state.worker else { return };
-        (worker.stage, worker.heard_at) = (Stage::Starting, self.now);
+        worker.stage = Stage::Starting;
+        worker.heard_at = self.now;
         let (index, descriptors) = self.state.store.lend();
         worker.send(&Order::Start(index), &descriptors);
     }
@@ -247,7 +250,8 @@ impl Supervisor {
     pub(super) fn publish(&mut self) {
         let State { current, worker: Some(worker), report, .. } = &mut self.state else { return };
         report.worker = worker.id();
-        (report.program, report.release) = (current.program.path.clone(), current.release.clone());
+        report.program.clone_from(&current.program.path);
+        report.release.clone_from(&current.release);
         report.why.clone_from(&current.why);
         worker.tell(&Order::Report(report.clone()));
         let reload = match report.reloads.last().map(|reload| reload.outcome) {
@@ -291,8 +295,10 @@ impl Supervisor {
             }
             Note::Ports(ports) => service.launch.ports = ports,
             Note::Ready(texts) => {
-                (worker.stage, worker.ready_at) = (Stage::Ready, Some(self.now));
-                (current.texts, service.launch.is_replacement) = (texts, true);
+                worker.stage = Stage::Ready;
+                worker.ready_at = Some(self.now);
+                current.texts = texts;
+                service.launch.is_replacement = true;
                 self.on_ready();
             }
             Note::Announce if self.stops == 0 && self.reload.is_none() => systemd::ready(),
@@ -332,7 +338,8 @@ impl Supervisor {
         // Its last notes say what it has taken and what it leaves.
         self.read_notes();
         let Some(mut worker) = self.state.worker.take() else { return };
-        let (code, cause) = (status.exit_status(), worker.cause(status));
+        let code = status.exit_status();
+        let cause = worker.cause(status);
         if self.stops > 0 {
             // A worker that starts may have no handler for the signal yet.
             let is_cut_short = code.is_none() && matches!(worker.stage, Stage::Checking | Stage::Starting);
@@ -377,7 +384,8 @@ impl Supervisor {
             // No worker has come far enough to say how to log.
             eprintln!("starting {} again, because {reason}", self.state.current.program.path.display());
         }
-        let (report, at_ms) = (&mut self.state.report, format::now().0);
+        let report = &mut self.state.report;
+        let at_ms = format::now().0;
         report.restarts += 1;
         report.last_exit = Some(Exit { at_ms, reason });
         report.exits_ms.push(at_ms);

@@ -39,7 +39,8 @@ impl Program {
     /// points elsewhere.
     pub(super) fn own() -> io::Result<Self> {
         let own = Self::open(Path::new("/proc/self/exe"))?;
-        let (name, searched) = (env::args_os().next().unwrap_or_default(), env::var_os("PATH").unwrap_or_default());
+        let name = env::args_os().next().unwrap_or_default();
+        let searched = env::var_os("PATH").unwrap_or_default();
         let paths = if name.as_encoded_bytes().contains(&b'/') {
             vec![PathBuf::from(name)]
         } else {

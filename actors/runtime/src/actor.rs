@@ -233,7 +233,8 @@ impl Running {
         self.perform(kind)?;
         let at = entry.clock.now();
         let finished = FinishedTurn { number, at, took: at.duration_since(turn.now) };
-        (self.finished, self.unreported) = (Some(finished), true);
+        self.finished = Some(finished);
+        self.unreported = true;
         if let Some(sampled) = sampled {
             self.keep(JournalEntryView { number, took_ns: Some(finished.took.as_nanos() as u64), ..sampled });
         }
@@ -285,7 +286,8 @@ impl Running {
         if !self.unpublished || self.publish_set {
             return;
         }
-        let (sleep, myself) = (self.entry.clock.sleep_until(self.publishes_from), myself.clone());
+        let sleep = self.entry.clock.sleep_until(self.publishes_from);
+        let myself = myself.clone();
         self.entry.publish_later(Box::pin(async move {
             sleep.await;
             // Fails only for an actor that is ending, which publishes by itself.
@@ -366,7 +368,8 @@ impl Actor for ActorLoop {
         if !running.entry.may_act(running.incarnation) {
             return Ok(());
         }
-        let (trace, path) = (running.start.take(), running.entry.path.clone());
+        let trace = running.start.take();
+        let path = running.entry.path.clone();
         let _during = running.during(trace);
         let first = catch_unwind(AssertUnwindSafe(|| running.parts.on_start()));
         let result = match first {

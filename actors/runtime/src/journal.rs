@@ -216,11 +216,13 @@ impl<B: Behavior> Journal<B> {
 
     fn open(&mut self, base: Arc<B>, begins: bool) {
         let after = self.number;
-        let (mut entries, mut effects) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut effects = Vec::new();
         while self.segments.len() >= JOURNAL_ENTRIES_MAX / JOURNAL_CHECKPOINT_EVERY {
             // The room of what is dropped serves what comes.
             if let Some(oldest) = self.segments.pop_front() {
-                (entries, effects) = (oldest.entries, oldest.effects);
+                entries = oldest.entries;
+                effects = oldest.effects;
                 entries.clear();
                 effects.clear();
             }

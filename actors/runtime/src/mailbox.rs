@@ -241,7 +241,8 @@ impl<E: Classified> Mailbox<E> {
         let queue = std::mem::take(&mut self.queue);
         self.taken += queue.len() as u64;
         self.states.clear();
-        (self.requests, self.reserved) = (0, 0);
+        self.requests = 0;
+        self.reserved = 0;
         for queued in queue {
             if let DeliveryClass::Latest { key } = queued.event.class() {
                 self.states.insert(key, self.taken + self.queue.len() as u64);

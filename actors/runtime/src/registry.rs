@@ -180,7 +180,8 @@ impl ActorRegistry {
     #[must_use]
     pub fn traced(&self, trace: TraceId, max: usize) -> (Vec<(Arc<str>, JournalEntryView)>, ClockOffset) {
         let actors: Vec<_> = lock(&self.0.table).records.values().map(|record| record.actor.clone()).collect();
-        let (mut found, mut times) = (Vec::new(), ClockOffset::default());
+        let mut found = Vec::new();
+        let mut times = ClockOffset::default();
         for actor in actors {
             let events = actor.traced(trace, max.saturating_sub(found.len()), &mut times);
             found.extend(events.into_iter().map(|event| (actor.path().clone(), event)));
@@ -345,9 +346,11 @@ impl ActorRegistry {
         }
         if let Some(record) = table.records.get_mut(path) {
             record.position.children.clear();
-            let (supervisor, order) = (record.position.supervisor.clone(), record.position.order);
+            let supervisor = record.position.supervisor.clone();
+            let order = record.position.order;
             if failed {
-                let (path, data) = (record.actor.path().clone(), record.supervisor_data.take());
+                let path = record.actor.path().clone();
+                let data = record.supervisor_data.take();
                 data.inspect(|data| data.clear());
                 table.post_mortems.push_back(path);
             } else {

@@ -213,7 +213,8 @@ impl SupervisorHandle {
             node: handle.entry().node.clone(),
         };
         let entry = self.table.add(&context, handle.path(), spec, true)?;
-        let (id, rule) = (entry.spec.id.clone(), entry.spec.rule);
+        let id = entry.spec.id.clone();
+        let rule = entry.spec.rule;
         handle.send(Event::Add { id: id.clone(), rule }).map_err(|error| {
             self.table.remove(&id);
             context.registry.leave(entry.child.entry().path(), false);
@@ -285,7 +286,8 @@ impl ChildrenHandler {
         });
         let back = me.clone();
         let outcome = launching.and_then(|launching| {
-            let (id, back) = (id.clone(), back.clone());
+            let id = id.clone();
+            let back = back.clone();
             let started = async move {
                 let event = match launching.await {
                     Ok(()) => Event::Started { id, run },

@@ -43,7 +43,8 @@ fn missing_integrations(status: &AlertSummary, input: &StatusInput<'_>, collecto
         if missing.is_empty() {
             continue;
         }
-        let (node, missing) = (input.name(node), missing.join(" and "));
+        let node = input.name(node);
+        let missing = missing.join(" and ");
         let message = format!(
             "{node} lacks the {missing} that other control nodes have under [alert], so no alerts arrive there \
              while it is the leader"

@@ -68,7 +68,8 @@ impl Addresses {
         let mut known = lock(&self.known);
         let error = match found {
             Ok(all) if !all.is_empty() => {
-                (known.all, known.is_resolver_failing) = (all, false);
+                known.all = all;
+                known.is_resolver_failing = false;
                 return Ok(());
             }
             Ok(_) => io::Error::other(format!("{} has no address", self.listed)),
@@ -110,7 +111,8 @@ impl Addresses {
                 }
             }
         };
-        let (preferred, sleep) = (order.first().copied(), &sleep);
+        let preferred = order.first().copied();
+        let sleep = &sleep;
         let attempt = |address: SocketAddr| {
             let running = attempt(address);
             async move {
@@ -125,7 +127,8 @@ impl Addresses {
         let (used, done) = race(&order, pause, attempt).await?;
         if used.is_some() {
             let mut known = lock(&self.known);
-            (known.used, known.unanswered) = (used, 0);
+            known.used = used;
+            known.unanswered = 0;
         }
         Ok(done)
     }

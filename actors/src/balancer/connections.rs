@@ -121,7 +121,8 @@ impl Slots {
         self.free.push(number);
         if self.len() == 0 {
             // Frees the memory that a burst of connections took.
-            (self.all, self.free) = (Vec::new(), Vec::new());
+            self.all = Vec::new();
+            self.free = Vec::new();
         }
         Some(open)
     }

@@ -64,7 +64,8 @@ impl Frontend {
                 Ok(listener) => return listener,
                 Err(error) if !logged => {
                     logged = true;
-                    let (port, address) = (self.port.as_str(), self.wanted);
+                    let port = self.port.as_str();
+                    let address = self.wanted;
                     tracing::warn!(port, %address, %error, "cannot listen: retrying");
                 }
                 Err(_) => {}

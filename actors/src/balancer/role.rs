@@ -170,7 +170,8 @@ impl Balancers {
         // One that is stopping keeps its id for a moment.
         let child = format!("{name}-{}", self.started.fetch_add(1, Ordering::Relaxed));
         let clock = Arc::clone(&self.node.clock);
-        let (place, network) = (format!("{BALANCERS}/{child}"), Arc::clone(&self.node.network));
+        let place = format!("{BALANCERS}/{child}");
+        let network = Arc::clone(&self.node.network);
         let memory = MemoryStore::new(self.node.store.clone(), name.as_str());
         let shared = Shared::new(place, format!("{PARCEL_KIND}/{name}"), clock, network, config.clone(), Some(memory));
         *lock(&shared.agreed) = epochs.cloned().unwrap_or_default();
@@ -206,7 +207,8 @@ impl Component for Balancers {
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
         // At the start too, where none is wanted: an earlier incarnation may have left some.
-        let (balancers, epochs) = (&after.content.balancers, &after.content.database_epochs);
+        let balancers = &after.content.balancers;
+        let epochs = &after.content.database_epochs;
         let same = |before: &ActiveSnapshot| {
             before.content.balancers == *balancers && before.content.database_epochs == *epochs
         };
@@ -284,7 +286,8 @@ fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<
 fn problems_here(collector: &mut ProblemCollector<'_>, balancers: &[BalancerRoleStatus], node: &str) {
     for balancer in balancers {
         let Some(error) = &balancer.error else { continue };
-        let (name, subject) = (&balancer.name, format!("balancer {} on {node}", balancer.name));
+        let name = &balancer.name;
+        let subject = format!("balancer {} on {node}", balancer.name);
         let message = format!("balancer {name} on {node}: {error}");
         let (kind, hint) = match balancer.standing {
             BalancerState::Running => (

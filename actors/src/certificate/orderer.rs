@@ -65,7 +65,9 @@ impl OrdererHandler {
     fn call(&mut self, call: u64, order: Version, task: Task, me: &Me) {
         let (cancel, cancelled) = oneshot::channel();
         self.call = Some(cancel);
-        let (certificates, means, secrets) = (self.certificates.clone(), self.means.clone(), self.secrets.clone());
+        let certificates = self.certificates.clone();
+        let means = self.means.clone();
+        let secrets = self.secrets.clone();
         let back = me.clone();
         me.spawn_in_trace(async move {
             let mut secrets = secrets.lock().await;
@@ -175,10 +177,12 @@ fn survey(certificates: &Certificates, state: &ClusterState, leads: bool) -> Sur
 
 /// Sends the actor each survey that it wants or that differs from the last. Other changes of the state cost it no turn.
 async fn follow(certificates: Arc<Certificates>, consensus: Consensus, wanted: Arc<Notify>, me: Me) {
-    let (mut applied, mut leadership) = (consensus.applied(), consensus.leadership());
+    let mut applied = consensus.applied();
+    let mut leadership = consensus.leadership();
     let mut known = Some(Survey::default());
     loop {
-        let (news, state) = (certificates.next_news(), consensus.state());
+        let news = certificates.next_news();
+        let state = consensus.state();
         let survey = survey(&certificates, &state, consensus.is_leader());
         if known.as_ref() != Some(&survey) {
             known = Some(survey.clone());
@@ -217,7 +221,9 @@ impl EffectHandler<Orderer> for OrdererHandler {
         match effect {
             Effect::Survey => self.survey_wanted.notify_one(),
             Effect::Begin { call, host } => {
-                let (means, by, back) = (self.means.clone(), self.certificates.node.me, me.clone());
+                let means = self.means.clone();
+                let by = self.certificates.node.me;
+                let back = me.clone();
                 me.spawn_in_trace(async move {
                     let result = means.propose(CertificateAction::Begin { host, by }).await;
                     let _ = back.send(outcome(call, result, Duration::ZERO));
@@ -225,7 +231,8 @@ impl EffectHandler<Orderer> for OrdererHandler {
             }
             Effect::Call { call, order, task } => self.call(call, order, task, me),
             Effect::Close => {
-                (self.call, self.secrets) = (None, Arc::default());
+                self.call = None;
+                self.secrets = Arc::default();
                 me.cancel_timer(DEADLINE);
             }
             Effect::SetTimer(after) => me.set_timer_after(after, TIMER, Event::Timer),
@@ -235,7 +242,8 @@ impl EffectHandler<Orderer> for OrdererHandler {
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
-        let (certificates, wanted) = (Arc::clone(&self.certificates), Arc::clone(&self.survey_wanted));
+        let certificates = Arc::clone(&self.certificates);
+        let wanted = Arc::clone(&self.survey_wanted);
         me.spawn(follow(certificates, self.means.consensus.clone(), wanted, me.clone()));
         None
     }

@@ -39,7 +39,8 @@ pub(super) fn summary(input: &StatusInput<'_>) -> Summary {
     let mut summary = Summary::default();
     let Some(state) = &input.agreed else { return summary };
     let reports = input.reports.iter().map(|(node, report)| (*node, report.certificates.clone()));
-    let (hosts, reports) = (state.secure_hosts(None), reports.collect::<BTreeMap<_, _>>());
+    let hosts = state.secure_hosts(None);
+    let reports = reports.collect::<BTreeMap<_, _>>();
     let situation = Situation { records: &state.certificates, hosts: &hosts, reports: &reports, now: input.now };
     for (host, served) in &hosts {
         let (status, trouble) = describe(&situation, host, served, &|node| input.name(node));
@@ -79,7 +80,8 @@ fn describe(
         expires: shown.and_then(|shown| shown.validity).map(|validity| validity.expires),
     });
     let nodes: Vec<NodeCertificate> = nodes.collect();
-    let (records, obstacle) = (situation.records, situation.obstacle(host));
+    let records = situation.records;
+    let obstacle = situation.obstacle(host);
     // The failures of a name that is no longer ordered say nothing.
     let record = records.hosts.get(host).filter(|_| matches!(obstacle, None | Some(Obstacle::Unreported)));
     let order = records.order.as_ref().filter(|order| order.host == host);

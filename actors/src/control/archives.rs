@@ -132,8 +132,11 @@ struct Download<'a> {
 
 impl Download<'_> {
     async fn run(&self) -> Result<(), Refusal> {
-        let (node, store) = (&self.context.node, store(self.context)?);
-        let (mut damaged, mut furthest, mut progressed) = (0, 0, node.now());
+        let node = &self.context.node;
+        let store = store(self.context)?;
+        let mut damaged = 0;
+        let mut furthest = 0;
+        let mut progressed = node.now();
         // Nodes begin with different control nodes, which spreads the load.
         let mut first = node.me.0 as usize;
         let mut why = "this node is connected to no control node".to_owned();
@@ -149,14 +152,18 @@ impl Download<'_> {
                     Ok(Some(reason)) => why = reason,
                     Err(refusal) if refusal.code == code::RELEASE_DAMAGED && damaged + 1 < DAMAGED_MAX => {
                         tracing::warn!(archive = %self.id, %source, "the fetched archive has a wrong hash");
-                        (damaged, furthest, progressed, why) = (damaged + 1, 0, node.now(), refusal.message);
+                        damaged += 1;
+                        furthest = 0;
+                        progressed = node.now();
+                        why = refusal.message;
                     }
                     Err(refusal) => return Err(refusal),
                 }
             }
             let held = store.held(self.id).await?.bytes;
             if held > furthest {
-                (furthest, progressed) = (held, node.now());
+                furthest = held;
+                progressed = node.now();
             }
             if !self.is_own || node.now().duration_since(progressed) >= ARCHIVE_STALL_MAX {
                 let hint = "Start the control nodes that are down, or upload it again: postroad update start ARCHIVE";
@@ -169,7 +176,9 @@ impl Download<'_> {
 
     /// Takes parts from one control node until the archive is whole. Otherwise it returns why that node gave no more.
     async fn pull(&self, store: &dyn ReleaseStore, source: NodeId) -> Result<Option<String>, Refusal> {
-        let (id, mut held, mut known) = (self.id, store.held(self.id).await?, self.total);
+        let id = self.id;
+        let mut held = store.held(self.id).await?;
+        let mut known = self.total;
         while !held.is_whole {
             let request = ControlRequest::ArchiveRead { id, offset: held.bytes, fetch_missing: self.is_own };
             let (total, bytes) = match ask(self.context, source, &request, ARCHIVE_PART_TIMEOUT).await {

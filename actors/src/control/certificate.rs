@@ -128,7 +128,8 @@ pub(crate) struct Claimant<'a> {
 impl<'a> Claimant<'a> {
     /// A node that runs.
     pub(crate) fn of(node: &'a NodeContext, identity: &'a NodeIdentity) -> Self {
-        let (clock, entropy) = (node.clock.clone(), Arc::clone(&node.entropy));
+        let clock = node.clock.clone();
+        let entropy = Arc::clone(&node.entropy);
         Self { identity, network: &node.network, clock, entropy, local: node.settings.outbound.ip() }
     }
 
@@ -140,7 +141,8 @@ impl<'a> Claimant<'a> {
     /// The same with any proof.
     pub(crate) async fn claim(&self, controls: &[String], claim: JoinClaim) -> Result<Joined, RenewError> {
         let udp = self.network.udp_bind(SocketAddr::new(self.local, 0)).map_err(RenewError::Socket)?;
-        let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
+        let clock = Arc::clone(&self.clock);
+        let entropy = Arc::clone(&self.entropy);
         let (socket, _events) = NodeSocket::with_tcp(udp, Arc::clone(self.network), clock, entropy);
         let authority = self.identity.authorities.first().map_or(&[][..], Vec::as_slice);
         let joined = join(JoinOptions {
@@ -158,7 +160,8 @@ impl<'a> Claimant<'a> {
 
 /// The addresses of each control node, and those that have none with the reason.
 pub(crate) async fn resolve(network: &dyn Network, seeds: &[String]) -> (Vec<Vec<SocketAddr>>, Vec<(String, String)>) {
-    let (mut found, mut failed) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut failed = Vec::new();
     for seed in seeds {
         match network.resolve(seed).await {
             Ok(addresses) if addresses.is_empty() => failed.push((seed.clone(), "it has no address".to_owned())),
@@ -174,7 +177,8 @@ pub(crate) fn install(context: &NodeContext, chain: Vec<Vec<u8>>) -> Result<Cert
     let key = context.stored_identity().key();
     let trust = context.credentials.trust.current();
     let identity = Identity::new(chain.clone(), key, &trust).map_err(RenewError::Untrusted)?;
-    let (described, wall) = (identity.peer_identity().clone(), context.wall());
+    let described = identity.peer_identity().clone();
+    let wall = context.wall();
     if described.node != context.me {
         return Err(RenewError::OtherNode);
     }

@@ -30,7 +30,8 @@ const LONE_JUMP_MAX: Duration = Duration::from_hours(24);
 
 /// Runs for as long as the node does.
 pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
-    let (node, host) = (&context.node, context.node.clock.of_host());
+    let node = &context.node;
+    let host = context.node.clock.of_host();
     let mut next_round = MonotonicTime::ZERO;
     loop {
         let jump = host.wall().since(node.wall());
@@ -74,11 +75,14 @@ fn most_hosts_share(context: &ControlContext, jump: Duration) -> bool {
 ///
 /// The node asks by the host's clock, since by its own time the control nodes' certificates may not be valid yet.
 async fn ask(context: &ControlContext) -> Option<WallTime> {
-    let (node, identity, host) = (&context.node, context.node.stored_identity(), context.node.clock.of_host());
+    let node = &context.node;
+    let identity = context.node.stored_identity();
+    let host = context.node.clock.of_host();
     let claimant = Claimant { clock: Arc::clone(&host), ..Claimant::of(node, &identity) };
     for (_, address) in identity.controls.iter().filter(|(control, _)| **control != node.me) {
         let Ok(joined) = claimant.ask(std::slice::from_ref(address)).await else { continue };
-        let (chain, wall): (Vec<&[u8]>, _) = (joined.chain.iter().map(Vec::as_slice).collect(), host.wall());
+        let chain: Vec<&[u8]> = joined.chain.iter().map(Vec::as_slice).collect();
+        let wall = host.wall();
         let Ok(verified) = node.credentials.trust.current().verify_chain(&chain, wall) else { continue };
         let theirs = verified.get().starts.after(CERTIFICATE_EARLY);
         if wall.since(theirs).max(theirs.since(wall)) <= TIME_JUMP_MAX {

@@ -18,7 +18,9 @@ use super::{ControlContext, client::LEADER_TIMEOUT, reports::QueuedReport};
 
 /// Forwards what is queued, for as long as it is polled.
 pub(super) async fn forward_reports(context: Arc<ControlContext>, consensus: Consensus) {
-    let (mut leadership, mut encoders, mut term) = (consensus.leadership(), BTreeMap::new(), 0);
+    let mut leadership = consensus.leadership();
+    let mut encoders = BTreeMap::new();
+    let mut term = 0;
     loop {
         let batch = context.reports.take().await;
         let leading = leadership.get();

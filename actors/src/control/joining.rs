@@ -77,8 +77,8 @@ impl ControlService {
 
     /// Refuses to replace a control node that answers: the majority may depend on it.
     async fn check_silent(&self, token: TokenId) -> Result<(), Refusal> {
-        let (context, state) =
-            (&self.context, self.context.consensus.as_ref().ok_or_else(client::not_control)?.state());
+        let context = &self.context;
+        let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
         let holder = state.tokens.get(&token).map(|record| &record.holder);
         let Some(TokenHolder::Again { node, .. }) = holder else { return Ok(()) };
         if !state.issuers.contains_key(node) {
@@ -110,7 +110,8 @@ impl ControlService {
         let Some(consensus) = &self.context.consensus else { return ControlResponse::Refused(client::not_control()) };
         let state = consensus.state();
         let Some(record) = state.nodes.get(&peer.node).filter(|record| record.public == public) else {
-            let (message, hint) = ("no node with this id has this key", "Join again with a new token");
+            let message = "no node with this id has this key";
+            let hint = "Join again with a new token";
             return ControlResponse::Refused(Refusal::new(code::NODE_UNKNOWN, message, hint));
         };
         match self.issue(peer.node, record.roles.clone(), public) {

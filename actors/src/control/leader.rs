@@ -35,7 +35,8 @@ impl LeaderHandler {
         let is_renewal = matches!(action, Action::PolicyLeaseRenew);
         let command =
             Command { at: self.context.node.clock.wall(), proposer: self.context.node.me, expected: None, action };
-        let (consensus, back) = (self.consensus.clone(), me.clone());
+        let consensus = self.consensus.clone();
+        let back = me.clone();
         let context = Arc::clone(&self.context);
         me.spawn_in_trace(async move {
             if let Err(error) = log_trace::propose(&context, &consensus, command).await {
@@ -51,11 +52,15 @@ impl LeaderHandler {
     /// Has the log say which relays are offline, at each renewal of the leases. Only the leader hears them, and the next
     /// one must know when their policies end (RP-48).
     fn record_offline_relays(&self, me: &Me) {
-        let (context, consensus, back) = (Arc::clone(&self.context), self.consensus.clone(), me.clone());
+        let context = Arc::clone(&self.context);
+        let consensus = self.consensus.clone();
+        let back = me.clone();
         me.spawn(async move {
-            let (node, term) = (&context.node, Some(consensus.leadership().get().term));
+            let node = &context.node;
+            let term = Some(consensus.leadership().get().term);
             let Some((leader, _)) = back.published().filter(|(leader, _)| leader.term == term) else { return };
-            let (now, wall) = (node.now(), node.wall());
+            let now = node.now();
+            let wall = node.wall();
             let heard = leader.heard.iter().map(|(from, at)| (*from, wall.before(now.duration_since(*at))));
             let changes = consensus.state().offline_changes(&heard.collect_map(), leader.since, wall);
             for action in changes.into_iter().filter(|action| action.needs_level() <= context.level()) {
@@ -68,7 +73,8 @@ impl LeaderHandler {
     }
 
     fn add_learner(&self, node: NodeId, address: String, me: &Me) {
-        let (consensus, back) = (self.consensus.clone(), me.clone());
+        let consensus = self.consensus.clone();
+        let back = me.clone();
         me.spawn(async move {
             match consensus.add_learner(node, address).await {
                 Ok(()) => tracing::info!(%node, "learner added"),
@@ -98,7 +104,8 @@ fn agreed(state: &ClusterState, consensus: &Consensus) -> Event {
 
 /// Notifies the actor of changes of the leader and of the cluster's state, for as long as it lives.
 async fn follow(consensus: Consensus, me: Me) {
-    let (mut leadership, mut applied) = (consensus.leadership(), consensus.applied());
+    let mut leadership = consensus.leadership();
+    let mut applied = consensus.applied();
     let mut reported = 0;
     loop {
         let leading = leadership.get();
@@ -143,7 +150,8 @@ impl EffectHandler<Leader> for LeaderHandler {
         me.spawn(expulsion::expel_revoked(Arc::clone(&self.context), self.consensus.clone()));
         me.spawn(verdicts::record(Arc::clone(&self.context), self.consensus.clone(), me.clone()));
         me.spawn(forward::forward_reports(Arc::clone(&self.context), self.consensus.clone()));
-        let (consensus, back) = (self.consensus.clone(), me.clone());
+        let consensus = self.consensus.clone();
+        let back = me.clone();
         me.spawn(async move {
             let why = consensus.stopped().await;
             back.fail(format!("Raft has stopped on this control node: {why}"));

@@ -54,7 +54,8 @@ pub(super) async fn raise_when_due(context: Arc<ControlContext>, consensus: Cons
 /// What the members announce after this call has begun. An earlier announcement may be of a node that has stopped since, in
 /// order to go back to its previous release.
 async fn heard_from_now_on(context: &ControlContext, state: &ClusterState) -> Announcements {
-    let (node, next) = (&context.node, state.level.next());
+    let node = &context.node;
+    let next = state.level.next();
     let began = node.now();
     loop {
         let mut announced = context.client.announcements(context).await;

@@ -18,7 +18,9 @@ pub(crate) async fn propose(
     command: Command,
 ) -> Result<(u64, Outcome), ProposeError> {
     let command = Command { at: context.node.wall(), ..command };
-    let (doing, at, kind) = (context::context(), context.node.now(), command.action.kind());
+    let doing = context::context();
+    let at = context.node.now();
+    let kind = command.action.kind();
     let proposed = consensus.propose_in_trace(command, doing.trace).await;
     if let Some(trace) = doing.trace {
         let (outcome, failed) = match &proposed {
@@ -29,7 +31,8 @@ pub(crate) async fn propose(
             Err(error) => (error.to_string(), true),
         };
         let by = doing.by.unwrap_or_else(|| "outside".into());
-        let (kind, took) = (format!("propose {kind}"), context.node.now().duration_since(at));
+        let kind = format!("propose {kind}");
+        let took = context.node.now().duration_since(at);
         context.node.trace_spans.note(TraceSpan { trace, place: "group", kind, by, at, took, outcome, failed });
     }
     proposed
@@ -37,7 +40,8 @@ pub(crate) async fn propose(
 
 /// Records a span for each traced entry of the log once this member has applied it, for as long as it lives.
 pub(crate) async fn record_applied_entries(context: Arc<ControlContext>, consensus: Consensus) {
-    let (mut applied, mut seen) = (consensus.applied(), 0);
+    let mut applied = consensus.applied();
+    let mut seen = 0;
     loop {
         for entry in consensus.traced_after(seen) {
             seen = entry.index;

@@ -261,7 +261,9 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
 fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let Some(state) = &input.agreed else { return };
     for (node, report) in input.reports.iter().filter(|(node, _)| state.nodes.contains_key(node)) {
-        let (name, held, release) = (input.name(*node), report.snapshot, input.releases.get(node));
+        let name = input.name(*node);
+        let held = report.snapshot;
+        let release = input.releases.get(node);
         let subject = format!("node {name}");
         if *node != input.me && !report.unreadable.is_empty() {
             collector.unreadable_parts(&name, report.unreadable.iter().cloned(), false);
@@ -309,7 +311,8 @@ fn deviations(measured: &BTreeMap<NodeId, i64>) -> impl Iterator<Item = (NodeId,
 fn clocks(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let measured = input.reports.iter().map(|(node, report)| (*node, report.clock_ahead_seconds)).collect_map();
     for (node, ahead) in deviations(&measured) {
-        let (name, by) = (input.name(node), Duration::from_secs(ahead.unsigned_abs()));
+        let name = input.name(node);
+        let by = Duration::from_secs(ahead.unsigned_abs());
         let far = match by.as_secs() {
             seconds @ ..120 => format!("{seconds} s"),
             seconds @ 120..7_200 => format!("{} min", seconds / 60),

@@ -163,7 +163,8 @@ pub(crate) async fn call_from_control(
     let mut asking = JoinSet::new();
     let doing = context::context();
     for other in controls.into_keys().filter(|other| *other != context.node.me) {
-        let (client, call) = (Arc::clone(&context.client), call.clone());
+        let client = Arc::clone(&context.client);
+        let call = call.clone();
         asking.spawn(in_context(doing.clone(), async move { ask_control(&client, other, node, &call).await }));
     }
     let mut last = Err(silent);

@@ -21,7 +21,9 @@ use crate::{context::STOPPING_REASON, ports::sleep};
 /// Returns why that ended.
 pub(super) async fn report(context: &ControlContext, connection: &Connection) -> String {
     let node = &context.node;
-    let (mut encoder, mut wait, mut due) = (DeltaEncoder::fine(), CALL_TIMEOUT / 10, node.now());
+    let mut encoder = DeltaEncoder::fine();
+    let mut wait = CALL_TIMEOUT / 10;
+    let mut due = node.now();
     // The first report is always sent, and so is the one after an urgent one, which says that nothing is left.
     let mut is_owed = true;
     let soon = context.report_soon.notified();
@@ -43,7 +45,8 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
         if let Some((_, at)) = by_other {
             due = due.max(at.saturating_add(REPORT_INTERVAL + SPARE_DELAY));
         }
-        let (now, snapshot) = (node.now(), node.snapshot());
+        let now = node.now();
+        let snapshot = node.snapshot();
         let watched = snapshot.filter(|it| it.content.relays.values().any(|relay| relay.draining || !relay.ready));
         is_owed |= now >= due;
         let report = (is_owed || watched.is_some()).then(|| reporter.report());
@@ -91,7 +94,8 @@ async fn send(
     encoder: &mut DeltaEncoder,
     report: FleetReport,
 ) -> Result<bool, CallError> {
-    let (level, release) = (context.level(), &context.node.settings.release);
+    let level = context.level();
+    let release = &context.node.settings.release;
     if level.min(connection.level()) == Level::FIRST {
         let request = match connection.level() {
             Level::FIRST => ControlRequest::Report(report),
@@ -99,7 +103,8 @@ async fn send(
         };
         return connection.call_at::<_, ControlResponse>(level, &request, CALL_TIMEOUT).await.map(|_| false);
     }
-    let (bytes, wait) = (codec::encode_at(level, &report), CALL_TIMEOUT + context.node.clock.patience.timeout_grace());
+    let bytes = codec::encode_at(level, &report);
+    let wait = CALL_TIMEOUT + context.node.clock.patience.timeout_grace();
     // The second attempt has the whole report, for a control node that lacks the previous one.
     for _ in 0..2 {
         let request = ControlRequest::ReportUpdate { release: release.clone(), report: encoder.encode(&bytes) };

@@ -72,7 +72,9 @@ impl ReportQueue {
     }
 
     fn take_waiting(&self) -> Vec<QueuedReport> {
-        let (mut waiting, mut batch, mut bytes) = (lock(&self.waiting), Vec::new(), 0);
+        let mut waiting = lock(&self.waiting);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < REPORT_BATCH_BYTES_MAX
             && let Some((_, report)) = waiting.pop_first()
         {

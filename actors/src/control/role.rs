@@ -49,12 +49,14 @@ pub fn check_port(node: &NodeContext) -> Result<(), String> {
 
 /// Keeps the stored role in step with the snapshot, for as long as the worker runs in the role `running`.
 pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
-    let (node, mut pause) = (&control.node, RETRY_MIN);
+    let node = &control.node;
+    let mut pause = RETRY_MIN;
     loop {
         let next_snapshot = node.next_snapshot();
         let accepted = node.snapshot().filter(|it| it.content.level >= Level(3) && !node.settings.is_protected);
         let Some(accepted) = accepted.filter(|it| highest_role(&it.content.me.roles) != stored(node)) else {
-            (*lock(&control.role.obstacle), pause) = (None, RETRY_MIN);
+            *lock(&control.role.obstacle) = None;
+            pause = RETRY_MIN;
             next_snapshot.await;
             continue;
         };
@@ -72,7 +74,8 @@ pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
 }
 
 async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -> Result<(), String> {
-    let (node, role) = (&control.node, highest_role(&roles));
+    let node = &control.node;
+    let role = highest_role(&roles);
     // One control node signs a snapshot, and must not have the others erase their keys by that alone (RP-51).
     let votes = |group: &Consensus| group.leader().is_some() && group.status().voters.contains_key(&node.me);
     if role != Role::Control && control.group().is_some_and(votes) {
@@ -86,7 +89,8 @@ async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -
     let issued = Identity::new(chain.clone(), identity.key(), &node.credentials.trust.current());
     let issued = issued.map_err(|error| error.to_string())?;
     // A control node certifies that role itself, once the authority has certified its keys.
-    let (peer, others) = (issued.peer_identity(), roles.iter().filter(|role| **role != Role::Control));
+    let peer = issued.peer_identity();
+    let others = roles.iter().filter(|role| **role != Role::Control);
     if peer.node != node.me || !peer.roles.iter().eq(others) {
         return Err("the control node that has issued its certificate is behind".to_owned());
     }

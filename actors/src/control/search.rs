@@ -92,9 +92,11 @@ pub(super) async fn ask_relay(context: Arc<ControlContext>, round: u64) {
 
 /// Answers a node that has dialled this relay for a control node. The connection lasts as long as one answer may take.
 pub(crate) async fn serve(context: Arc<ControlContext>, connection: Connection) {
-    let (of, peer) = (Arc::clone(&context), connection.peer());
+    let of = Arc::clone(&context);
+    let peer = connection.peer();
     let handler = move |request: DirectoryRequest| {
-        let (context, peer) = (Arc::clone(&of), peer.get().clone());
+        let context = Arc::clone(&of);
+        let peer = peer.get().clone();
         async move {
             if let Some(address) = request.advertised.filter(|_| peer.roles.contains(&Role::Control)) {
                 try_control(&context, peer.node, &address).await;
@@ -122,7 +124,8 @@ pub(crate) async fn announce(context: Arc<ControlContext>) {
         let is_open = |relay: &NodeId| *relay < me && !restore.heard.contains_key(relay) && !done.contains(relay);
         let mut asking = JoinSet::new();
         for (relay, view) in state.relays().into_iter().filter(|(relay, _)| is_open(relay)) {
-            let (node, request) = (Arc::clone(&context.node), request.clone());
+            let node = Arc::clone(&context.node);
+            let request = request.clone();
             // A relay may not have noticed yet that its connection to a lost control node is dead.
             let follows = move |(control, _): (NodeId, String)| (control >= me).then_some(relay);
             asking.spawn(async move { ask(&node, relay, &view.address, &request).await.and_then(follows) });

@@ -85,12 +85,14 @@ async fn ask_all(context: &ControlContext, missing: &mut Missing) {
     let mut asking = JoinSet::new();
     if let Some(group) = context.group() {
         for other in group.state().controls().into_keys().filter(|other| *other != context.node.me) {
-            let (client, request) = (Arc::clone(&context.client), request(missing));
+            let client = Arc::clone(&context.client);
+            let request = request(missing);
             asking.spawn(async move { client.ask(other, &request, CALL_TIMEOUT).await.ok() });
         }
     } else {
         for connection in context.connections().into_values() {
-            let (level, request) = (context.level(), request(missing));
+            let level = context.level();
+            let request = request(missing);
             asking.spawn(async move { connection.call_at(level, &request, CALL_TIMEOUT).await.ok() });
         }
     }
@@ -131,7 +133,8 @@ pub(super) async fn fetch_before(context: &ControlContext, source: &Connection, 
 
 /// Fetches and stores every key that this node needs. Returns whether it then has all of them on disk.
 pub async fn fetch_missing(context: &ControlContext) -> bool {
-    let (state, snapshot) = (context.group().map(Consensus::state), context.node.snapshot());
+    let state = context.group().map(Consensus::state);
+    let snapshot = context.node.snapshot();
     let mut missing = missing(context, needed(state.as_deref(), snapshot.as_deref()));
     if !missing.is_empty() {
         ask_all(context, &mut missing).await;

@@ -87,7 +87,8 @@ pub async fn holds(context: &ControlContext, sealed: &Sealed, value: &SecretValu
 /// # Errors
 /// `LEVEL_TOO_LOW` and `SECRET_KEY_NOT_STORED`.
 pub async fn seal(context: &ControlContext, value: &SecretValue) -> Result<Sealed, Refusal> {
-    let (node, group) = (&context.node, context.group().ok_or_else(client::not_control)?);
+    let node = &context.node;
+    let group = context.group().ok_or_else(client::not_control)?;
     require_level_2(context).await?;
     let key = SecretKey::generate(&*node.entropy);
     store_on_majority(context, group, &key).await?;
@@ -96,7 +97,9 @@ pub async fn seal(context: &ControlContext, value: &SecretValue) -> Result<Seale
 
 impl ControlPlane for ControlContext {
     fn propose(&self, action: CapabilityAction) -> Asking<'_, Result<Version, Refusal>> {
-        let (at, proposer, action) = (self.node.wall(), self.node.me, Action::Capability(action));
+        let at = self.node.wall();
+        let proposer = self.node.me;
+        let action = Action::Capability(action);
         Box::pin(async move {
             match client::propose(self, Command { at, proposer, expected: None, action }).await? {
                 Outcome::Done { version } => Ok(version),

@@ -123,11 +123,14 @@ impl ControlService {
 
     /// Answers a peer's requests until its connection ends.
     pub(crate) async fn serve(self: Arc<Self>, connection: Connection) {
-        let (peer, share) = (connection.peer(), self.inbound.add(&connection, self.context.node.now()));
+        let peer = connection.peer();
+        let share = self.inbound.add(&connection, self.context.node.now());
         let caller = Arc::new(Caller { reads: connection.level(), share, reports: PreviousReports::default() });
-        let (of, opener) = (Arc::clone(&self), Arc::clone(&peer));
+        let of = Arc::clone(&self);
+        let opener = Arc::clone(&peer);
         let tunnels = move |opened| {
-            let (service, peer) = (Arc::clone(&of), role::as_agreed(&of.context, opener.get().clone()));
+            let service = Arc::clone(&of);
+            let peer = role::as_agreed(&of.context, opener.get().clone());
             if service.check_key(&peer).is_ok() {
                 tokio::spawn(
                     async move { tunnel::accept(&service.context, Some(&service.inbound), &peer, opened).await },
@@ -136,7 +139,9 @@ impl ControlService {
         };
         let of = Arc::clone(&self);
         let handler = move |request: ControlRequest, deadline: MonotonicTime| {
-            let (service, mut peer, caller) = (Arc::clone(&of), peer.get().clone(), Arc::clone(&caller));
+            let service = Arc::clone(&of);
+            let mut peer = peer.get().clone();
+            let caller = Arc::clone(&caller);
             // A member that is behind may first hear of a new control node from that node, as its leader.
             if !matches!(request, ControlRequest::Raft { .. }) {
                 peer = role::as_agreed(&of.context, peer);
@@ -167,7 +172,8 @@ impl ControlService {
             // An older leader sends no report here, and a node that has gone back is known before its first one.
             self.note_release(peer.node, &Release::unannounced());
         }
-        let (control, share) = (peer.roles.contains(&Role::Control), &*caller.share);
+        let control = peer.roles.contains(&Role::Control);
+        let share = &*caller.share;
         match request {
             ControlRequest::SnapshotAfter { have, content_hash } => {
                 let poll = SnapshotPoll { have, content_hash, digest: None, is_spare: false };
@@ -314,8 +320,10 @@ impl ControlService {
             Ok(signer) => signer,
             Err(refusal) => return ControlResponse::Refused(refusal),
         };
-        let (reads, share, publisher, clock) =
-            (caller.reads, &*caller.share, &self.publisher, &*self.context.node.clock);
+        let reads = caller.reads;
+        let share = &*caller.share;
+        let publisher = &self.publisher;
+        let clock = &*self.context.node.clock;
         *lock(&share.poll) = Some(poll);
         let waiter = Waiter { node, reads, takes_deltas, share, consensus, publisher, signer, clock };
         match waiter.answer(poll, deadline).await {
@@ -385,7 +393,8 @@ impl ControlService {
         release: Release,
         mut report: FleetReport,
     ) -> ControlResponse {
-        let (context, release) = (&self.context, release.cleaned());
+        let context = &self.context;
+        let release = release.cleaned();
         self.note_release(from, &release);
         let Some(consensus) = &context.consensus else { return NO_LEADER };
         // A node gets no snapshot for entries that do not concern it, so it is as current as if it had.

@@ -20,11 +20,13 @@ pub(super) async fn audit(context: Arc<ControlContext>) {
     let issued = || node.snapshot().filter(|it| it.content.policy.is_some()).map(|it| it.header.issued);
     let started = node.wall();
     loop {
-        let (next, before) = (node.next_snapshot(), issued());
+        let next = node.next_snapshot();
+        let before = issued();
         next.await;
         let Some((before, after)) = before.zip(issued()) else { continue };
         // The time for which the relay was switched off does not count.
-        let (from, to) = (before.max(started), node.wall());
+        let from = before.max(started);
+        let to = node.wall();
         if after.since(before).min(to.since(from)) < POLICY_STALE_AFTER {
             continue;
         }

@@ -141,7 +141,8 @@ pub async fn facts_from_leader(
     let leader = context.consensus.as_ref()?.leader().filter(|leader| *leader != context.node.me)?;
     let (facts, reports) =
         tokio::join!(biased; summary, context.client.ask(leader, &ControlRequest::FleetReports, within));
-    let (Some(mut facts), Ok(ControlResponse::FleetReports(reports))) = (facts, reports) else { return None };
+    let mut facts = facts?;
+    let Ok(ControlResponse::FleetReports(reports)) = reports else { return None };
     facts.silent_ms.retain(|node, _| reports.contains_key(node));
     Some(LeaderFacts { reports, ..facts })
 }

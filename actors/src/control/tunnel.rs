@@ -38,7 +38,8 @@ pub struct OpenTunnel {
 impl OpenTunnel {
     /// Passes bytes both ways, until the node has said all or one of the two has left.
     pub async fn join(self, client: impl PeerStream) {
-        let ((mut from_client, mut to_client), (from_node, mut to_node)) = (split(client), split(self.stream));
+        let (mut from_client, mut to_client) = split(client);
+        let (from_node, mut to_node) = split(self.stream);
         let up = async {
             let mut buffer = vec![0; BUFFER_BYTES];
             while let Ok(length @ 1..) = from_client.read(&mut buffer).await {

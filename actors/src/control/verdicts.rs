@@ -17,9 +17,11 @@ use crate::ports::sleep;
 
 /// Counts the vote once for each round of reports while this node leads, and sleeps otherwise.
 pub(super) async fn record(context: Arc<ControlContext>, consensus: Consensus, me: Handle<Leader>) {
-    let (node, mut leadership) = (&context.node, consensus.leadership());
+    let node = &context.node;
+    let mut leadership = consensus.leadership();
     loop {
-        let (term, mut verdicts) = (leadership.get().term, Verdicts::new(node.now()));
+        let term = leadership.get().term;
+        let mut verdicts = Verdicts::new(node.now());
         while consensus.is_leader() && leadership.get().term == term {
             for action in changes(&context, &consensus, &me, &mut verdicts) {
                 let command = Command { at: node.wall(), proposer: node.me, expected: None, action };

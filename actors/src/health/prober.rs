@@ -119,7 +119,8 @@ impl EffectHandler<Prober> for ProberHandler {
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
             Effect::Probe { server, target, timeout_ms } => {
-                let (node, changed) = (Arc::clone(&self.health.node), target.changed);
+                let node = Arc::clone(&self.health.node);
+                let changed = target.changed;
                 let within = Duration::from_millis(timeout_ms);
                 let detail = format!("no answer within {timeout_ms} ms");
                 let late = Err(ProbeError { step: ProbeStep::Connect, detail });

@@ -51,10 +51,8 @@ fn routes(records: &HealthRecords, input: &StatusInput<'_>, collector: &mut Prob
     for (route, servers) in members(records) {
         let why =
             |(name, record): &(&Name, &ServerRecord)| Some(format!("{name} is {}", failure(name, record, input)?));
-        let (Some(failures), Some((first, _))) = (servers.iter().map(why).collect::<Option<Vec<_>>>(), servers.first())
-        else {
-            continue;
-        };
+        let Some(failures) = servers.iter().map(why).collect::<Option<Vec<_>>>() else { continue };
+        let Some((first, _)) = servers.first() else { continue };
         let message = format!("route {route} has no working server: {}", some(failures));
         let hint =
             format!("Clients still get the least affected servers. See what is wrong: postroad health explain {first}");

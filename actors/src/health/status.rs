@@ -98,7 +98,8 @@ impl Seen<'_> {
     /// A node measures its host with each check of its service, so the figures are as old as that.
     fn host(&self, node: NodeId, server: &Name) -> Option<HostReport> {
         let judge = self.judge?;
-        let (figures, (_, at)) = (judge.probers.get(&node)?.host?, judge.probes(node, server)?.recent.back()?);
+        let figures = judge.probers.get(&node)?.host?;
+        let (_, at) = judge.probes(node, server)?.recent.back()?;
         let age = self.now.duration_since(*at);
         Some(HostReport { figures, age_ms: age.as_millis() as u64, stale: age > judge.agreed.rules.fresh })
     }

@@ -115,7 +115,8 @@ impl MediaHandle {
         }
         let tables = inputs.view.as_ref().zip(view.as_ref());
         inputs.observed.retain(|relay, _| tables.is_some_and(|(old, new)| old.table.shares_relay(&new.table, relay)));
-        (inputs.number, inputs.view) = (number, view);
+        inputs.number = number;
+        inputs.view = view;
         self.send(inputs);
     }
 
@@ -165,7 +166,8 @@ impl MediaHandle {
 
     /// Its state.
     pub fn report(&self) -> BalancerReport {
-        let (routing, now) = (self.routing(), self.now());
+        let routing = self.routing();
+        let now = self.now();
         let listening = lock(&self.listening).clone();
         let listening = listening.unwrap_or_else(|| Err("media.listen is not set in its postroad.toml".to_owned()));
         let unplaced = routing.place(now, &Namespace::default()).err();

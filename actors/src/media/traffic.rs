@@ -72,7 +72,8 @@ pub struct Counted {
 impl Traffic {
     /// Counts a request that a relay has accepted.
     pub fn count(self: &Arc<Self>, namespace: &Namespace, relay: &Name, participant: Participant) -> Counted {
-        let (key, mut open) = ((namespace.clone(), relay.clone()), lock(&self.open));
+        let key = (namespace.clone(), relay.clone());
+        let mut open = lock(&self.open);
         let requests = open.entry(key.clone()).or_default();
         *requests.by_client.entry(participant).or_default() += 1;
         Counted { traffic: Arc::clone(self), key, participant, bytes: Arc::clone(&requests.bytes) }

@@ -55,7 +55,8 @@ impl Patience {
     }
 
     fn change(&self, change: impl FnOnce(&mut Lateness, MonotonicTime)) {
-        let (now, mut lateness) = (self.clock.now(), lock(&self.lateness));
+        let now = self.clock.now();
+        let mut lateness = lock(&self.lateness);
         change(&mut lateness, now);
         let grace = lateness.grace(now);
         self.may_be_late.store(!grace.is_zero(), Ordering::Relaxed);
@@ -88,12 +89,14 @@ impl Patience {
     }
 
     pub(super) fn timeout(self: &Arc<Self>, wait: Duration) -> Timer {
-        let (this, usual) = (Arc::clone(self), self.clock.now().saturating_add(wait));
+        let this = Arc::clone(self);
+        let usual = self.clock.now().saturating_add(wait);
         Box::pin(async move {
             let mut due = usual;
             loop {
                 this.clock.sleep_until(due).await;
-                let (now, extended) = (this.clock.now(), usual.saturating_add(this.timeout_grace()));
+                let now = this.clock.now();
+                let extended = usual.saturating_add(this.timeout_grace());
                 if now < extended {
                     due = extended;
                     continue;

@@ -113,16 +113,19 @@ pub async fn restore(
     setup::refuse_joined(databases)?;
     backup.check_authority(authority).map_err(SetupError::Refused)?;
     let clock = Arc::new(FlooredClock::new(ports, &databases.node)?);
-    let (wall, entropy) = (clock.wall(), &*ports.entropy);
+    let wall = clock.wall();
+    let entropy = &*ports.entropy;
     if backup.state.time > wall.after(CLOCK_AHEAD_MAX) {
         let message = "the backup is newer than the time of this host".to_owned();
         return Err(super::refused(message, "Set this host's clock right, and run the command again"));
     }
-    let (node, key) = (backup.state.restoring_node(wall), SigningKey::generate(entropy));
+    let node = backup.state.restoring_node(wall);
+    let key = SigningKey::generate(entropy);
     let mut keys = IssuingKeys::generate(entropy);
     let issuer = authority.certify(&keys.public(node), wall, entropy)?;
     keys.certify(&issuer);
-    let (advertised, domain) = (settings.advertised.clone(), settings.domain.clone());
+    let advertised = settings.advertised.clone();
+    let domain = settings.domain.clone();
     let first = Enrolment { name: name.clone(), public: key.public().0, advertised, domain };
     let state = backup.state.clone().restored(wall, first, issuer, &mut || SigningKey::generate(entropy).public().0);
     let state = state.map_err(SetupError::Refused)?;
@@ -139,7 +142,8 @@ pub async fn restore(
     );
     identity.set_issuing(&keys);
     identity.chain = certificate::issue_own(&identity, wall, entropy).transpose()?.unwrap_or_default();
-    let (network, local) = (&ports.network, settings.outbound.ip());
+    let network = &ports.network;
+    let local = settings.outbound.ip();
     let claimant = Claimant { identity: &identity, network, clock, entropy: Arc::clone(&ports.entropy), local };
     for lost in backup.state.issuers.keys() {
         super::check_silent(&backup.state, *lost, &claimant).await?;

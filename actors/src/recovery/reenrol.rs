@@ -51,7 +51,8 @@ pub async fn reenrol(
     databases: &Databases,
     invitation: Invitation,
 ) -> Result<NodeIdentity, SetupError> {
-    let (store, clock) = (&databases.node, Arc::new(FlooredClock::new(ports, &databases.node)?));
+    let store = &databases.node;
+    let clock = Arc::new(FlooredClock::new(ports, &databases.node)?);
     let mut identity = match NodeIdentity::load(store) {
         Ok(identity) => identity,
         Err(IdentityError::Absent | IdentityError::Malformed(_)) => {
@@ -67,7 +68,9 @@ pub async fn reenrol(
         }
         Err(error) => return Err(error.into()),
     };
-    let (network, entropy, local) = (&ports.network, Arc::clone(&ports.entropy), settings.outbound.ip());
+    let network = &ports.network;
+    let entropy = Arc::clone(&ports.entropy);
+    let local = settings.outbound.ip();
     let claimant = Claimant { identity: &identity, network, clock, entropy, local };
     let (key, joined) = enrol_again(&claimant, store, settings, invitation).await?;
     let keyring = Keyring::load(store.clone(), identity.key(), Arc::clone(&ports.entropy))?;
@@ -91,7 +94,8 @@ impl NodeHandle {
         let (key, joined) =
             enrol_again(&Claimant::of(node, &identity), &node.store, &node.settings, invitation).await?;
         let shown = Identity::new(joined.chain.clone(), SigningKey::from_seed(*key.seed()), &identity.anchors())?;
-        let (described, addresses) = (shown.peer_identity(), joined.controls);
+        let described = shown.peer_identity();
+        let addresses = joined.controls;
         let certificate = Certificate { starts: described.starts, expires: described.expires };
         node.update_identity(|stored| stored.replace_key(&key, joined.chain, addresses.clone()))?;
         node.credentials.identity.replace(shown);
@@ -143,7 +147,8 @@ async fn enrol_again(
         )));
     }
     let key = setup::pending_key(&*claimant.entropy, store, Some(&identity.key()))?;
-    let (advertised, domain) = (settings.advertised.clone(), settings.domain.clone());
+    let advertised = settings.advertised.clone();
+    let domain = settings.domain.clone();
     let enrolment = Enrolment { name: invitation.name, public: key.public().0, advertised, domain };
     let claim = JoinClaim::Token { secret: invitation.secret, enrolment };
     let joined = claimant.claim(&invitation.seeds, claim).await.map_err(|error| match error {

@@ -89,7 +89,8 @@ impl LinkCarrier for RelaysContext {
     }
 
     fn changed(&self) -> BoxFuture<'_, ()> {
-        let (paths_changed, recheck_wanted) = (self.socket.paths_changed(), self.circuits.recheck_wanted());
+        let paths_changed = self.socket.paths_changed();
+        let recheck_wanted = self.circuits.recheck_wanted();
         Box::pin(async move {
             tokio::select! {
                 biased;

@@ -297,7 +297,8 @@ impl RelaysContext {
         let known: Vec<Option<CircuitStatus>> =
             circuits.iter().map(|circuit| self.socket.status(circuit.key).ok()).collect();
         let round_trips = round_trips(known.iter().flatten());
-        let (both, now) = (circuits.iter().zip(&known), self.node.now());
+        let both = circuits.iter().zip(&known);
+        let now = self.node.now();
         let candidate = |(circuit, status): (&Arc<Circuit>, &Option<CircuitStatus>)| {
             self.candidate(now, circuit, status.as_ref(), &round_trips, link)
         };

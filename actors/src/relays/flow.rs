@@ -195,7 +195,10 @@ impl FlowGuard {
     /// A circuit serves the flow.
     pub(crate) fn served(&self, tunnel: TunnelId, circuit: CircuitKey, why: CircuitChoiceReason) {
         if let Some(open) = lock(&self.context.flows.open).get_mut(&self.number) {
-            let (tunnel, peer, circuit, why) = (Some(tunnel), circuit.peer, Some(circuit), Some(why));
+            let tunnel = Some(tunnel);
+            let peer = circuit.peer;
+            let circuit = Some(circuit);
+            let why = Some(why);
             open.view = FlowView { tunnel, peer, circuit, why, ..open.view.clone() };
         }
     }
@@ -326,7 +329,8 @@ impl Flows {
     /// A detached flow has a stream of this circuit now.
     fn moved(&self, number: u64, circuit: CircuitKey) {
         if let Some(open) = lock(&self.open).get_mut(&number) {
-            (open.view.circuit, open.view.why) = (Some(circuit), None);
+            open.view.circuit = Some(circuit);
+            open.view.why = None;
         }
     }
 

@@ -110,7 +110,8 @@ impl PeerHandler {
         let late = refused("the relay did not answer in time".to_owned());
         let context = Arc::clone(&self.context);
         let work = async move {
-            let (request, began) = (NodeRequest::ChannelOpen { circuit, peer }, context.node.now());
+            let request = NodeRequest::ChannelOpen { circuit, peer };
+            let began = context.node.now();
             let answer = loop {
                 let answer = session.connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
                 let now = context.node.now();
@@ -204,7 +205,9 @@ impl PeerHandler {
         tracing::info!(peer = %self.peer, %circuit, "circuit established");
         let established =
             self.context.circuits.up(self.key(circuit), connection.clone(), self.context.node.clock.clone());
-        let (context, back, served) = (Arc::clone(&self.context), me.clone(), connection.clone());
+        let context = Arc::clone(&self.context);
+        let back = me.clone();
+        let served = connection.clone();
         let serving = me.try_spawn_on(&self.context.node.io_runtime, async move {
             target::serve(context, established).await;
             let closed = served.closed().await;
@@ -237,7 +240,8 @@ impl PeerHandler {
             let _ = me.send(Event::CloseRejected { circuit });
             return;
         };
-        let (context, back) = (Arc::clone(&self.context), me.clone());
+        let context = Arc::clone(&self.context);
+        let back = me.clone();
         me.spawn(async move {
             closing::request_close(&context, &established).await;
             let _ = back.send(Event::CloseAgreed { circuit });
@@ -256,7 +260,8 @@ pub(crate) async fn dispatch_events(
                 let named = |relay: NodeId| {
                     context.relay(relay).map_or_else(|| relay.to_string(), |view| format!("{} ({relay})", view.name))
                 };
-                let (from, to) = (from.map_or_else(|| "none".to_owned(), named), named(to));
+                let from = from.map_or_else(|| "none".to_owned(), named);
+                let to = named(to);
                 let peer = key.peer;
                 tracing::info!(%peer, %from, %to, %generation, ?reason, replayed, "circuit moved to another relay");
                 (key, Event::Rerouted { circuit: key.circuit })
@@ -417,7 +422,8 @@ impl EffectHandler<Peer> for PeerHandler {
             if let Some(ranked) = ranking.update(&self.context, self.peer) {
                 let _ = me.send(ranked);
             }
-            let (context, state) = (Arc::clone(&self.context), Arc::clone(&self.check_state));
+            let context = Arc::clone(&self.context);
+            let state = Arc::clone(&self.check_state);
             me.spawn(assignment::run_checks(context, self.peer, state, ranking, me.clone()));
         }
         for relay in self.context.sessions().into_keys() {

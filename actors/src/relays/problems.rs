@@ -37,7 +37,8 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
 fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusInput<'_>) {
     for relay in relays.list.iter().filter(|relay| !input.awaits_host(relay.id)) {
         let subject = format!("relay {}", relay.name);
-        let (name, address) = (&relay.name, &relay.address);
+        let name = &relay.name;
+        let address = &relay.address;
         let reasons = || {
             let first = relay.unreachable_from.iter().next();
             first.map_or_else(String::new, |(_, reason)| format!(": {reason}"))
@@ -73,7 +74,8 @@ fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusI
 // RP-35, RP-62: the texts are kept stable.
 fn revocations(collector: &mut ProblemCollector<'_>, relay: &Relay) {
     let Some(found) = relay.revocations else { return };
-    let (name, subject) = (&relay.name, format!("relay {}", relay.name));
+    let name = &relay.name;
+    let subject = format!("relay {}", relay.name);
     let hint = format!("Check whether the relay reaches a control node: postroad relay show {name}");
     if found.stale > 0 {
         let message = format!(
@@ -179,7 +181,8 @@ fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &Statu
 
 fn links(collector: &mut ProblemCollector<'_>, status: &Status) {
     for link in &status.links {
-        let (name, subject) = (&link.name, format!("link {}", link.name));
+        let name = &link.name;
+        let subject = format!("link {}", link.name);
         if link.target_address.is_some() && link.registered_at.is_empty() && !status.sessions.is_empty() {
             let message = format!("the endpoint of link {name} is registered at no relay, so nobody can connect to it");
             collector.add_own(

@@ -119,7 +119,8 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
         return connection.close(CloseCode::Refused, "this node is not a relay");
     };
     let peer = connection.peer();
-    let (node, public) = (peer.get().node, peer.get().public.0);
+    let node = peer.get().node;
+    let public = peer.get().public.0;
     let number = context.node.connections.add(connection.clone());
     // Before the service knows of it, so that a channel finds the session's address.
     switch.session_address(SwitchSession(number), connection.remote_address());
@@ -127,17 +128,21 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
     if relay.send(Event::Connected { connection: number, node, public }).is_ok() {
         let (notices, told) = mpsc::channel(NOTICES_PER_SESSION_MAX);
         context.served(|served| served.insert(number, notices));
-        let (of, to) = (Arc::clone(&context), relay.clone());
-        let (asked, switch_of) = (connection.clone(), Arc::clone(&switch));
+        let of = Arc::clone(&context);
+        let to = relay.clone();
+        let asked = connection.clone();
+        let switch_of = Arc::clone(&switch);
         let handler = move |request: NodeRequest| {
-            let (session, challenge) = (SwitchSession(number), Challenge(of.node.entropy.next_u64()));
+            let session = SwitchSession(number);
+            let challenge = Challenge(of.node.entropy.next_u64());
             switch_of.member_at(node, asked.remote_address());
             match &request {
                 NodeRequest::AddressProof { challenge } => _ = switch_of.confirm_session_address(session, *challenge),
                 // Every request shows the node's present address.
                 _ => switch_of.check_session_address(session, asked.remote_address(), challenge),
             }
-            let (context, relay) = (Arc::clone(&of), to.clone());
+            let context = Arc::clone(&of);
+            let relay = to.clone();
             async move { answer(&context, &relay, number, request).await }
         };
         let closed = tokio::select! {
@@ -199,7 +204,8 @@ fn measure_resources(context: &RelaysContext, relay: &Me) {
 
 /// Answers for workloads, which check what a node may ask. Here it only has to be the one that it claims to be.
 fn answer_lease(context: &RelaysContext, connection: u64, request: &[u8]) -> AnswerFuture {
-    let (node, snapshot) = (&context.node, context.node.snapshot());
+    let node = &context.node;
+    let snapshot = context.node.snapshot();
     let peer = node.connections.get(connection).map(|connection| connection.peer());
     let member = peer.as_ref().map(|peer| peer.get()).filter(|peer| {
         let policy = snapshot.as_ref().and_then(|accepted| accepted.content.policy.as_ref());

@@ -41,8 +41,10 @@ type Me = Handle<Session>;
 /// snapshot has the keys of the nodes at the other ends of links, and those of all nodes on a relay; of other relays it
 /// has none.
 fn has_other_key(node: &NodeContext, connection: &Connection) -> bool {
-    let (peer, snapshot) = (connection.peer(), node.snapshot());
-    let (peer, content) = (peer.get(), snapshot.as_ref().map(|accepted| &accepted.content));
+    let peer = connection.peer();
+    let snapshot = node.snapshot();
+    let peer = peer.get();
+    let content = snapshot.as_ref().map(|accepted| &accepted.content);
     let known = content.and_then(|content| {
         let policy = || content.policy.as_ref()?.nodes.get(&peer.node);
         content.peers.get(&peer.node).map(|view| &view.public).or_else(policy)
@@ -66,7 +68,8 @@ impl SessionHandler {
     }
 
     fn dial(&self, address: String, me: &Me) {
-        let (context, relay) = (Arc::clone(&self.context), self.relay);
+        let context = Arc::clone(&self.context);
+        let relay = self.relay;
         let late =
             Event::DialFailed { reason: format!("{address} did not answer within {} s", DIAL_TIMEOUT.as_secs()) };
         let work = async move {
@@ -103,7 +106,9 @@ impl SessionHandler {
 
     /// Answers the relay's requests until the connection ends, then notifies the session.
     fn watch(&self, number: u64, connection: Connection, me: &Me) {
-        let (context, relay, back) = (Arc::clone(&self.context), self.relay, me.clone());
+        let context = Arc::clone(&self.context);
+        let relay = self.relay;
+        let back = me.clone();
         let work = async move {
             let of = Arc::clone(&context);
             let handler = move |request: RelayRequest| {
@@ -119,13 +124,11 @@ impl SessionHandler {
 
     /// Forwards this node's revocations to the relay (RP-35).
     fn pass_on(&self, number: u64, me: &Me) {
-        let (Some(connection), Some(signed)) =
-            (self.context.node.connections.get(number), self.context.revoked.signed())
-        else {
-            return;
-        };
+        let Some(connection) = self.context.node.connections.get(number) else { return };
+        let Some(signed) = self.context.revoked.signed() else { return };
         let version = self.context.revoked.look(|revocations| revocations.version);
-        let (relay, back) = (self.relay, me.clone());
+        let relay = self.relay;
+        let back = me.clone();
         me.spawn_in_trace(async move {
             let request = NodeRequest::Revocations { signed: Box::new(signed) };
             match connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await {
@@ -145,7 +148,8 @@ impl SessionHandler {
     /// Gets revocations from a relay that has newer ones: this node is cut off from the control nodes.
     fn fetch(&self, number: u64, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
-        let (context, relay) = (Arc::clone(&self.context), self.relay);
+        let context = Arc::clone(&self.context);
+        let relay = self.relay;
         me.spawn_in_trace(async move {
             let asked = connection.call::<NodeRequest, NodeResponse>(&NodeRequest::RevocationsGet, CALL_TIMEOUT).await;
             if let Ok(NodeResponse::Revocations { signed: Some(signed) }) = asked
@@ -294,7 +298,8 @@ async fn answer(context: &RelaysContext, relay: NodeId, request: RelayRequest) -
         }
         // The circuit would be dialled to a worker that is about to end, and that dial would have to time out.
         RelayRequest::ChannelOffer { .. } if context.circuits.is_leaving() => {
-            let (message, hint) = ("this node is changing its worker", "It is retried automatically");
+            let message = "this node is changing its worker";
+            let hint = "It is retried automatically";
             RelayResponse::Refused(Refusal::new(code::SESSION_NOT_READY, message, hint))
         }
         // The socket needs the session's address; the relay offers again when the peer asks again.

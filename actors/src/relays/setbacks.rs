@@ -31,7 +31,8 @@ pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setback
         tracing::warn!(%peer, error, "the stored failures of relays are ignored");
         Vec::new()
     });
-    let (now, wall) = (node.now(), node.wall());
+    let now = node.now();
+    let wall = node.wall();
     let recent = stored.into_iter().filter(|it| wall.since(it.wait_ends) <= PROBATION_FORGOTTEN_AFTER);
     let restored = recent.map(|StoredSetbacks { relay, count, has_failed, wait_ends }| {
         let ended = MonotonicTime(now.0.saturating_sub(wall.since(wait_ends).as_nanos() as u64));
@@ -47,7 +48,8 @@ fn read(node: &NodeContext, peer: NodeId) -> Result<Vec<StoredSetbacks>, String>
 
 /// Replaces the stored setbacks, without waiting for the disk.
 pub(super) fn store(node: &NodeContext, peer: NodeId, all: &BTreeMap<NodeId, Setbacks>) {
-    let (now, wall) = (node.now(), node.wall());
+    let now = node.now();
+    let wall = node.wall();
     let stored = all.iter().map(|(relay, &Setbacks { count, has_failed, wait_ends })| StoredSetbacks {
         relay: *relay,
         count,

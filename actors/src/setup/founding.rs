@@ -95,7 +95,8 @@ pub async fn found(
     FirstKeys(mut keys): FirstKeys,
     Certified { cluster, authority, issuer }: Certified,
 ) -> Result<(), SetupError> {
-    let (node, wall) = (FirstKeys::NODE, FlooredClock::new(ports, &databases.node)?.wall());
+    let node = FirstKeys::NODE;
+    let wall = FlooredClock::new(ports, &databases.node)?.wall();
     Anchors::of_authority(cluster.clone(), authority.clone()).verify_issuer(node, &issuer, wall)?;
     if issuer.snapshot_key != keys.snapshot.public().0 {
         return Err(TrustError::IssuerKeyMismatch.into());

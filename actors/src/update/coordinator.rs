@@ -27,8 +27,11 @@ impl CoordinatorHandler {
     }
 
     fn survey(&self) -> Event {
-        let (state, raft, now) = (self.consensus.state(), self.consensus.status(), self.node.now());
-        let (mut reports, mut heard) = (BTreeMap::new(), BTreeMap::new());
+        let state = self.consensus.state();
+        let raft = self.consensus.status();
+        let now = self.node.now();
+        let mut reports = BTreeMap::new();
+        let mut heard = BTreeMap::new();
         if let Some((leader, _)) = addresses::leader(&self.node.registry).and_then(|leader| leader.published()) {
             let is_fresh =
                 |node: &NodeId| leader.heard.get(node).is_some_and(|at| now.duration_since(*at) <= REPORT_STALE);
@@ -63,7 +66,8 @@ impl EffectHandler<Coordinator> for CoordinatorHandler {
             Effect::SurveyAfter { after } => me.set_timer_after(after, 0, Event::SurveyTimer),
             Effect::Propose { action } => agreement::propose(&self.node, &self.consensus, me, action, Event::Done),
             Effect::StepDown => {
-                let (consensus, back) = (self.consensus.clone(), me.clone());
+                let consensus = self.consensus.clone();
+                let back = me.clone();
                 me.spawn(async move {
                     match consensus.step_down().await {
                         Ok(leader) => tracing::info!(%leader, "stepped down, because this node is next in the update"),

@@ -62,7 +62,8 @@ impl EffectHandler<Installer> for InstallerHandler {
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
             Effect::Prepare { attempt, archive, keep } => {
-                let (store, fetcher) = (Arc::clone(&self.store), Arc::clone(&self.updates.fetcher));
+                let store = Arc::clone(&self.store);
+                let fetcher = Arc::clone(&self.updates.fetcher);
                 let preparing = prepare(store, fetcher, *archive, keep.into_iter().collect_set());
                 finish(me, async move { Event::Prepared { attempt, result: preparing.await } });
             }

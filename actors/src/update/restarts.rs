@@ -57,7 +57,8 @@ impl Component for Workers {
             let Some(Restarts { count, reason, .. }) = restarts.as_ref().filter(|it| it.count >= RESTARTS_MIN) else {
                 continue;
             };
-            let (name, minutes) = (input.name(node), RESTARTS_WINDOW.as_secs() / 60);
+            let name = input.name(node);
+            let minutes = RESTARTS_WINDOW.as_secs() / 60;
             let message = format!(
                 "the worker of node {name} was restarted {count} times within {minutes} min, which resets its \
                  connections; last, {}",
@@ -67,7 +68,8 @@ impl Component for Workers {
                 "On {name}, read the node's log, and look for a lack of memory in journalctl -k. If an update has \
                  brought this: postroad update restore"
             );
-            let (kind, subject) = (at_once(Severity::Degraded, "WORKER_RESTARTS"), format!("node {name}"));
+            let kind = at_once(Severity::Degraded, "WORKER_RESTARTS");
+            let subject = format!("node {name}");
             if node == input.me && !is_shared {
                 collector.add_own(kind, subject, message, hint);
             } else {

@@ -93,7 +93,8 @@ struct Lines {
 impl Lines {
     /// Returns the lines that these bytes complete.
     fn add(&mut self, is_error: bool, bytes: &[u8]) -> Vec<String> {
-        let (open, mut whole) = (&mut self.open[usize::from(is_error)], Vec::new());
+        let open = &mut self.open[usize::from(is_error)];
+        let mut whole = Vec::new();
         for byte in bytes {
             if *byte != b'\n' {
                 open.push(*byte);
@@ -126,11 +127,14 @@ impl Workloads {
     }
 
     fn begin_command(self: &Arc<Self>, workload: &Name, command: &CommandView) -> Run {
-        let ((wanted, unwanted), task) = (oneshot::channel(), Arc::new(()));
+        let (wanted, unwanted) = oneshot::channel();
+        let task = Arc::new(());
         let run = Run { id: command.id, outcome: Arc::default(), wanted: Some(wanted), task: Arc::downgrade(&task) };
         let order = command.order.clone().filter(|_| command.started == self.commands.started);
         if let (Some(order), Some(node)) = (order, addresses::node(&self.node.registry)) {
-            let (this, workload, outcome) = (Arc::clone(self), workload.clone(), Arc::clone(&run.outcome));
+            let this = Arc::clone(self);
+            let workload = workload.clone();
+            let outcome = Arc::clone(&run.outcome);
             node.spawn(async move {
                 let ended = this.run_command(&workload, order, unwanted).await;
                 for keeper in this.replicas.one_offs(&workload, &[Purpose::BeforeRollout]) {
@@ -212,7 +216,8 @@ impl Workloads {
         };
         let mut lines = Lines::default();
         let ended = {
-            let (mut ending, mut copying) = (pin!(ending), pin!(self.copy(workload, started.output, &mut lines)));
+            let mut ending = pin!(ending);
+            let mut copying = pin!(self.copy(workload, started.output, &mut lines));
             tokio::select! {
                 biased;
                 ended = &mut ending => {
@@ -264,7 +269,8 @@ impl Workloads {
 
     /// The services of a project may wait minutes for each other. The command's own time limit bounds that.
     async fn await_replica(&self, workload: &Name, follows_lease: bool) -> Result<RunningReplica, String> {
-        let (mut seen, mut failure) = (self.node.now(), None);
+        let mut seen = self.node.now();
+        let mut failure = None;
         while self.node.now().duration_since(seen) < REPLICA_WAIT {
             let wanted = self.placement(workload).map(|it| it.replica).or_else(|| self.item(workload)?.replica);
             // Beside an earlier revision, the command may be what mends a service that has failed.
@@ -279,7 +285,10 @@ impl Workloads {
                 match replica.project().and_then(|project| project.standing().holdup) {
                     Some(Holdup::Failed(why)) if first.is_some() => failure = Some(why),
                     None | Some(Holdup::Command | Holdup::Failed(_)) if is_due => return Ok(replica),
-                    _ => (seen, failure) = (self.node.now(), None),
+                    _ => {
+                        seen = self.node.now();
+                        failure = None;
+                    }
                 }
             }
             sleep(&*self.node.clock, LOOK_INTERVAL).await;

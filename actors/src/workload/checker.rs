@@ -39,7 +39,8 @@ pub(super) struct CheckerHandler {
 
 /// What the checker is told of a check. Nothing counts against a replica that the engine has not started.
 fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
-    let (epoch, delay) = (replica.epoch, replica.handle.containers().and_then(ContainerHandle::delay));
+    let epoch = replica.epoch;
+    let delay = replica.handle.containers().and_then(ContainerHandle::delay);
     let unanswered =
         |why: String, is_started| Event::Unanswered { epoch, reason: shortened(&why, END_BYTES_MAX), is_started };
     let is_starting = || replica.project().is_some_and(|project| project.standing().is_main_starting);
@@ -101,7 +102,9 @@ impl CheckerHandler {
     /// copies cannot hide a replica that hangs.
     fn check(&self, epoch: Epoch, probe: Probe, timeout: Duration, is_repeated: bool, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
-        let (handler, back, same) = (self.clone(), me.clone(), probe.clone());
+        let handler = self.clone();
+        let back = me.clone();
+        let same = probe.clone();
         me.spawn(async move {
             let Self { workloads, workload, .. } = handler.clone();
             let node = Arc::clone(&workloads.node);
@@ -166,7 +169,8 @@ impl CheckerHandler {
     }
 
     fn fail(&self, epoch: Epoch, reason: String, remedy: Remedy, me: &Me) {
-        let (Some(replica), Self { workloads, workload, .. }) = (self.replica(epoch), self.clone()) else { return };
+        let Some(replica) = self.replica(epoch) else { return };
+        let Self { workloads, workload, .. } = self.clone();
         tracing::warn!(%workload, epoch = epoch.0, reason, "a replica of the workload is not healthy");
         me.spawn(async move {
             // First, so that the output ends with what led to the failure, and not with the stop.
@@ -178,7 +182,8 @@ impl CheckerHandler {
     }
 
     fn reload(&self, epoch: Epoch, order: Version, me: &Me) {
-        let (Some(replica), Self { workloads, workload, .. }) = (self.replica(epoch), self.clone()) else { return };
+        let Some(replica) = self.replica(epoch) else { return };
+        let Self { workloads, workload, .. } = self.clone();
         // A replica of an earlier revision may have no such signal. Its successor starts after the order.
         let Some(signal) = replica.program.settings.reload_signal else { return };
         me.spawn(async move {

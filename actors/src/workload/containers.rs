@@ -89,7 +89,8 @@ impl ReplicaRunner for ContainerRunner {
     }
 
     fn open_one_off(&self, start: OneOffStart) -> CommandFuture<OneOff> {
-        let (host, tasks) = (Arc::clone(&self.host), Arc::clone(&self.tasks));
+        let host = Arc::clone(&self.host);
+        let tasks = Arc::clone(&self.tasks);
         Box::pin(async move {
             let (opened, removal) = one_off::open(host, start).await?;
             spawn(&tasks, removal);
@@ -98,7 +99,8 @@ impl ReplicaRunner for ContainerRunner {
     }
 
     fn find(&self) -> FindFuture {
-        let (host, tasks) = (Arc::clone(&self.host), Arc::clone(&self.tasks));
+        let host = Arc::clone(&self.host);
+        let tasks = Arc::clone(&self.tasks);
         Box::pin(async move {
             let resume = |found: FoundFence| {
                 if is_one_off(found.replica.epoch) {
@@ -138,7 +140,8 @@ impl ContainerDriver for ContainerRunner {
     }
 
     fn tend(&self, workload: &Name, original: OriginalView) -> EngineFuture<OriginalReport> {
-        let (host, workload) = (Arc::clone(&self.host), workload.clone());
+        let host = Arc::clone(&self.host);
+        let workload = workload.clone();
         Box::pin(async move { original::tend(&host, &workload, &original).await })
     }
 

@@ -99,7 +99,8 @@ impl Failures {
         replica: &RunningReplica,
         reason: String,
     ) {
-        let (at, version) = (node.wall(), replica.version);
+        let at = node.wall();
+        let version = replica.version;
         let output = self.read_output(node, replicas, workload, replica).await;
         let mut all = lock(&self.0);
         let known = all.entry(workload.clone()).or_default();

@@ -133,7 +133,8 @@ impl Workloads {
     pub(super) fn deposit_notes(&self) -> io::Result<()> {
         self.replicas.stop_starting();
         let parcel = |workload: Name| {
-            let (notes, failures) = (self.replicas.notes(&workload), self.failures.get(&workload));
+            let notes = self.replicas.notes(&workload);
+            let failures = self.failures.get(&workload);
             Ok(Parcel {
                 bytes: serde_json::to_vec(&WorkloadNotes { workload, notes, failures })?,
                 connections: Vec::new(),

@@ -47,7 +47,8 @@ impl ReplicaRunner for KindRunner {
     }
 
     fn find(&self) -> FindFuture {
-        let (processes, containers) = (self.processes.find(), self.containers.find());
+        let processes = self.processes.find();
+        let containers = self.containers.find();
         Box::pin(async move {
             let mut found = processes.await?;
             found.extend(containers.await?);
@@ -56,7 +57,8 @@ impl ReplicaRunner for KindRunner {
     }
 
     fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
-        let (processes, containers) = (self.processes.output(workload, after), self.containers.output(workload, after));
+        let processes = self.processes.output(workload, after);
+        let containers = self.containers.output(workload, after);
         Box::pin(async move {
             match processes.await? {
                 Some(part) => Ok(Some(part)),

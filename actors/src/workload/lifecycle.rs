@@ -46,7 +46,8 @@ impl Workloads {
             Ok(()) => _ = back.send(written),
             Err(error) => back.fail(format!("an epoch was not stored: {error}")),
         };
-        let (workloads, workload) = (Arc::clone(self), workload.clone());
+        let workloads = Arc::clone(self);
+        let workload = workload.clone();
         me.spawn_in_trace(async move {
             // First, because the replica starts as soon as the epoch is written.
             workloads.failures.mark_output(&workloads.replicas, &workload).await;
@@ -78,7 +79,9 @@ impl Workloads {
         me: &Handle<B>,
         gone: fn(Epoch, Ending) -> B::Event,
     ) {
-        let (workloads, workload, back) = (Arc::clone(self), workload.clone(), me.clone());
+        let workloads = Arc::clone(self);
+        let workload = workload.clone();
+        let back = me.clone();
         me.spawn(async move {
             let ending = workloads.follow_to_end(&workload, &replica).await;
             let _ = back.send(gone(replica.epoch, ending));

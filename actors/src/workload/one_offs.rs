@@ -53,7 +53,8 @@ impl CommandControl for Enclosed {
     }
 
     fn ended(&self) -> CommandFuture<i32> {
-        let (ended, enclosure) = (self.command.ended(), Arc::clone(&self.enclosure));
+        let ended = self.command.ended();
+        let enclosure = Arc::clone(&self.enclosure);
         Box::pin(async move {
             let status = ended.await;
             enclosure.0.order(Order::Kill);
@@ -67,7 +68,8 @@ impl Workloads {
     /// or the command's control is dropped.
     #[doc(hidden)]
     pub fn run_one_off(self: &Arc<Self>, workload: &Name, request: CommandRequest) -> CommandFuture<StartedCommand> {
-        let (this, workload) = (Arc::clone(self), workload.clone());
+        let this = Arc::clone(self);
+        let workload = workload.clone();
         Box::pin(async move {
             let absent = || format!("no replica of {workload} runs on this node");
             let placed = this.placement(&workload).filter(|view| view.is_wanted).map(|view| view.replica);
@@ -77,7 +79,9 @@ impl Workloads {
             if deadline.is_none() || view.program.workload_kind().has_services() {
                 beside = Some(this.replicas.get(&workload).ok_or_else(absent)?);
             }
-            let (purpose, program, links) = (Purpose::Run, view.program, view.links);
+            let purpose = Purpose::Run;
+            let program = view.program;
+            let links = view.links;
             let wanted = Wanted { purpose, program, links, request, beside, deadline, is_broken_off: Arc::default() };
             let (started, enclosure) = this.start_one_off(&workload, wanted).await?;
             let control = Arc::new(Enclosed { command: started.control, enclosure: Arc::new(enclosure) });
@@ -109,7 +113,8 @@ impl Workloads {
 
     /// Tells the keeper of a one-off without a lease again and again that the node is there.
     fn prolong(&self, keeper: Arc<dyn ReplicaHandle>) {
-        let (Some(actor), node) = (addresses::node(&self.node.registry), Arc::clone(&self.node)) else { return };
+        let Some(actor) = addresses::node(&self.node.registry) else { return };
+        let node = Arc::clone(&self.node);
         actor.spawn(async move {
             loop {
                 tokio::select! {

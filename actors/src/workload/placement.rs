@@ -52,7 +52,8 @@ impl PlacementHandler {
 
     /// Tells the replica's keeper again and again that the node is there.
     fn prolong(&self, me: &Me) {
-        let (workloads, workload) = (Arc::clone(&self.workloads), self.workload.clone());
+        let workloads = Arc::clone(&self.workloads);
+        let workload = self.workload.clone();
         me.spawn(async move {
             loop {
                 workloads.replicas.order(&workload, Order::Extend(deadline(workloads.node.now())));
@@ -92,14 +93,17 @@ impl EffectHandler<Placement> for PlacementHandler {
                 });
             }
             Effect::AwaitRound => {
-                let (node, back) = (Arc::clone(&workloads.node), me.clone());
+                let node = Arc::clone(&workloads.node);
+                let back = me.clone();
                 me.spawn(async move {
                     spares::next_round(&node).await;
                     let _ = back.send(Event::RoundDue);
                 });
             }
             Effect::AskVoters { voters, request } => {
-                let (workloads, workload, back) = (Arc::clone(workloads), workload.clone(), me.clone());
+                let workloads = Arc::clone(workloads);
+                let workload = workload.clone();
+                let back = me.clone();
                 me.spawn_in_trace(async move {
                     let Workloads { node, relays, .. } = &*workloads;
                     let answers = spares::ask_voters(node, &**relays, &workload, &voters, request).await;

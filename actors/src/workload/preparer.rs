@@ -119,7 +119,8 @@ impl PreparerHandler {
     }
 
     fn begin(&self, job: Job, may_pull: bool, me: &Me) {
-        let (handler, back) = (self.clone(), me.clone());
+        let handler = self.clone();
+        let back = me.clone();
         me.spawn(async move {
             let outcome = handler.run(&job, may_pull).await.unwrap_or_else(|error| {
                 // The reports have the errors of the other jobs.
@@ -135,7 +136,9 @@ impl PreparerHandler {
     }
 
     fn watch_engine(&self, me: &Me) {
-        let (engine, node, back) = (self.driver.engine(), Arc::clone(&self.workloads.node), me.clone());
+        let engine = self.driver.engine();
+        let node = Arc::clone(&self.workloads.node);
+        let back = me.clone();
         me.spawn(async move {
             let mut changed = engine.changed();
             loop {
@@ -156,7 +159,8 @@ impl EffectHandler<Preparer> for PreparerHandler {
         match effect {
             Effect::Begin { job, may_pull } => self.begin(job, may_pull, me),
             Effect::Report { findings } => {
-                let (had, has) = (self.workloads.replicas.findings(), &findings.engine.problem);
+                let had = self.workloads.replicas.findings();
+                let has = &findings.engine.problem;
                 match has {
                     _ if *has == had.engine.problem => {}
                     Some(problem) => tracing::warn!(problem, "no container can start on this host"),

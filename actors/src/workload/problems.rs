@@ -31,7 +31,8 @@ pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut 
 /// A failed rollout stays a problem after its rollback, because the operator may believe that the new version runs.
 fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let rollout = workload.failed_rollout().filter(|_| workload.state != WorkloadState::Stopped)?;
-    let (name, target) = (&workload.name, rollout.target());
+    let name = &workload.name;
+    let target = rollout.target();
     let message = format!("a rollout of workload {name} has failed: {}", rollout.summary());
     let end = if matches!(rollout.state, RolloutState::RollingBack | RolloutState::RolledBack) {
         format!("roll out a fix, or stay with revision {target}: postroad workload rollback {name} {target}")
@@ -45,7 +46,8 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 
 /// The replicas that a halted restart has spared run a program that may no longer start.
 fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
-    let (name, error) = (&workload.name, workload.restart_error.as_ref()?);
+    let name = &workload.name;
+    let error = workload.restart_error.as_ref()?;
     let message = format!("workload {name}: {}", workload.why_restart_halted()?);
     let hint = format!(
         "See the program's output: postroad workload logs {name}; mend it, and then: postroad workload restart {name}"
@@ -55,8 +57,10 @@ fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 
 /// An original that somebody has started again, or that its node cannot take over or give back.
 fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
-    let (name, original) = (&workload.name, workload.original.as_ref()?);
-    let (node, problem) = (&original.node, original.problem.as_ref()?);
+    let name = &workload.name;
+    let original = workload.original.as_ref()?;
+    let node = &original.node;
+    let problem = original.problem.as_ref()?;
     let message = format!("the original of workload {name}, {} on {node}, needs attention: {problem}", original.name);
     let hint = format!("See its state: postroad workload show {name}");
     Some((lasting(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
@@ -67,7 +71,8 @@ fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let serving = workload.replicas.iter().filter(|replica| replica.obstacle.is_none());
     let all = serving.flat_map(|replica| replica.services.iter().map(move |service| (&replica.node, service)));
     let troubled: Vec<_> = all.filter(|(_, service)| service.has_trouble).collect();
-    let (name, first) = (&workload.name, &troubled.first()?.1.name);
+    let name = &workload.name;
+    let first = &troubled.first()?.1.name;
     let lines = troubled.iter().map(|(node, service)| format!("{} on {node} {}", service.name, service.state));
     let message = format!("workload {name} serves, but not all of its services are well: {}", some(lines));
     let hint = format!("See the service's output: postroad workload logs {name} --service {first}");
@@ -82,7 +87,8 @@ fn engine_problem<'a>(workload: &WorkloadStatus, host: &'a CandidateStatus) -> O
 /// An engine that fails under a running replica. This is more than a risk, since updates and commands wait already.
 fn engine(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let line = |host: &CandidateStatus| Some(format!("{}: {}", host.node, engine_problem(workload, host)?));
-    let (name, hosts): (_, Vec<String>) = (&workload.name, workload.candidates.iter().filter_map(line).collect());
+    let name = &workload.name;
+    let hosts: Vec<String> = workload.candidates.iter().filter_map(line).collect();
     if hosts.is_empty() {
         return None;
     }
@@ -98,7 +104,8 @@ fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         .iter()
         .filter(|host| host.is_stuck && engine_problem(workload, host).is_none())
         .map(|host| format!("{}: {}", host.node, host.obstacle.as_deref().unwrap_or_default()));
-    let (name, hosts): (_, Vec<String>) = (&workload.name, hosts.collect());
+    let name = &workload.name;
+    let hosts: Vec<String> = hosts.collect();
     if hosts.is_empty() || !workload.is_wanted() {
         return None;
     }
@@ -113,7 +120,8 @@ fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 /// A replacement by the control nodes takes the old replica out of the routing, and cannot stop it.
 fn unfenced(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     (!workload.unfenced.is_empty()).then(|| {
-        let (name, nodes) = (&workload.name, some(&workload.unfenced));
+        let name = &workload.name;
+        let nodes = some(&workload.unfenced);
         let message = format!("workload {name} has no fencing: its former replica on {nodes} may still run and write");
         let hint = "It stops when its node is back. If that node was removed or re-enrolled, this ends by itself. If \
                     it is still a member and its host is gone for good: postroad node remove NAME --force";
@@ -133,9 +141,12 @@ fn stale_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 
 /// Files that have changed without a new stamp were missing from the copies until the daily comparison.
 fn differing_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
-    let (name, data) = (&workload.name, workload.data.as_ref()?);
-    let (copy, standby) = (data.copy.filter(|copy| copy.differences > 0)?, data.standby.as_ref()?);
-    let (files, owner) = (format::plural(copy.differences, "file"), &data.owner);
+    let name = &workload.name;
+    let data = workload.data.as_ref()?;
+    let copy = data.copy.filter(|copy| copy.differences > 0)?;
+    let standby = data.standby.as_ref()?;
+    let files = format::plural(copy.differences, "file");
+    let owner = &data.owner;
     let message = format!(
         "workload {name}: the daily comparison found {files} on {standby} that differed from {owner} without a known \
          write, so earlier copies may have been unsound"

@@ -69,7 +69,8 @@ async fn ask(tcp: &mut TcpStream, check: &HealthCheck) -> Option<[u8; HealthChec
         let sent = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(unsent)])).await;
         unsent = &unsent[sent.ok().filter(|count| *count > 0)?..];
     }
-    let (mut answer, mut filled) = ([0; HealthCheck::ANSWER_BYTES], 0);
+    let mut answer = [0; HealthCheck::ANSWER_BYTES];
+    let mut filled = 0;
     while filled < answer.len() {
         filled += read(tcp, &mut answer[filled..]).await?;
     }

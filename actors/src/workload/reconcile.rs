@@ -43,7 +43,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 impl Workloads {
     /// Starts, informs and stops actors until they fit what the node sees.
     pub(super) fn reconcile(self: &Arc<Self>, view: &WorkloadView, version: u64) {
-        let (me, mut round) = (VoterId::of(self.node.me), lock(&self.round));
+        let me = VoterId::of(self.node.me);
+        let mut round = lock(&self.round);
         *round += 1;
         // Before any stop, which the same change may cause.
         for (workload, replica) in view.replicas() {
@@ -133,7 +134,8 @@ impl Workloads {
         for replica in self.replicas.both(workload).into_iter().filter(|replica| !replica.is_abandoned) {
             self.replicas.update(workload, replica.epoch, |replica| replica.is_abandoned = true);
             self.replicas.stop(workload, &replica, Order::Stop);
-            let (workloads, workload) = (Arc::clone(self), workload.clone());
+            let workloads = Arc::clone(self);
+            let workload = workload.clone();
             self.beside_node(async move {
                 workloads.follow_to_end(&workload, &replica).await;
             });
@@ -164,13 +166,16 @@ impl Workloads {
     }
 
     fn follow_spare_votes(self: &Arc<Self>, view: &WorkloadView) {
-        let (registry, me) = (&self.node.registry, self.node.me);
+        let registry = &self.node.registry;
+        let me = self.node.me;
         for (workload, spares) in view.spares.iter().filter(|(_, spares)| spares.voters.contains(&me)) {
             if let Some(voter) = addresses::spare_voter(registry, workload) {
                 let _ = voter.send(SpareEvent::Changed { view: Box::new(spares.clone()) });
                 continue;
             }
-            let (workloads, name, first) = (Arc::clone(self), workload.clone(), spares.clone());
+            let workloads = Arc::clone(self);
+            let name = workload.clone();
+            let first = spares.clone();
             self.add(SPARE_VOTERS, workload, |supervisor, id| {
                 let begin =
                     move |_: &_| SpareVoterHandler::begin(&workloads.node, &workloads.report_soon, &name, &first);
@@ -187,11 +192,14 @@ impl Workloads {
 
     /// Gives the data that needs one a custodian, which follows the snapshots by itself.
     fn follow_data(self: &Arc<Self>, view: &WorkloadView) {
-        let (Some(host), registry) = (self.replicas.data(), &self.node.registry) else { return };
+        let Some(host) = self.replicas.data() else { return };
+        let registry = &self.node.registry;
         let kept = self.kept_data(view);
         for (workload, custody) in kept.iter().filter(|(name, _)| addresses::custodian(registry, name).is_none()) {
-            let (workloads, name) = (Arc::clone(self), workload.clone());
-            let (host, custody) = (Arc::clone(&host), Arc::clone(custody));
+            let workloads = Arc::clone(self);
+            let name = workload.clone();
+            let host = Arc::clone(&host);
+            let custody = Arc::clone(custody);
             self.add(CUSTODIANS, workload, |supervisor, id| {
                 let begin = move |_: &_| Ok(CustodianHandler::begin(&workloads, &name, &host, &custody));
                 supervisor.add_actor(id, Restart::Permanent, begin).map(|_| ())
@@ -213,7 +221,8 @@ impl Workloads {
         let wanted: BTreeSet<&Name> =
             view.replicas().map(|(name, _)| name).filter(|_| self.replicas.is_host()).collect_set();
         for workload in wanted.iter().filter(|name| addresses::checker(&self.node.registry, name).is_none()) {
-            let (workloads, name) = (Arc::clone(self), (*workload).clone());
+            let workloads = Arc::clone(self);
+            let name = (*workload).clone();
             self.add(CHECKERS, workload, |supervisor, id| {
                 let begin = move |_: &_| Ok(CheckerHandler::begin(&workloads, &name));
                 supervisor.add_actor(id, Restart::Permanent, begin).map(|_| ())
@@ -233,7 +242,9 @@ impl Workloads {
             let _ = claimant.send(ClaimantEvent::PolicyChanged { policy: Box::new(policy.clone()) });
             return self.replicas.inform_starter(workload);
         }
-        let (workloads, name, first) = (Arc::clone(self), workload.clone(), policy.clone());
+        let workloads = Arc::clone(self);
+        let name = workload.clone();
+        let first = policy.clone();
         self.add(CLAIMANTS, workload, |supervisor, id| {
             supervisor
                 .add_actor(id, Restart::Permanent, move |_| ClaimantHandler::begin(&workloads, &name, &first))
@@ -246,7 +257,9 @@ impl Workloads {
             let _ = placement.send(PlacementEvent::Changed { view: Box::new(view.clone()) });
             return self.replicas.inform_starter(workload);
         }
-        let (workloads, name, first) = (Arc::clone(self), workload.clone(), view.clone());
+        let workloads = Arc::clone(self);
+        let name = workload.clone();
+        let first = view.clone();
         self.add(PLACEMENTS, workload, |supervisor, id| {
             supervisor
                 .add_actor(id, Restart::Permanent, move |_| PlacementHandler::begin(&workloads, &name, &first))
@@ -259,7 +272,9 @@ impl Workloads {
             let _ = voter.send(VoterEvent::PolicyChanged { policy: Box::new(policy.clone()) });
             return;
         }
-        let (node, name, first) = (Arc::clone(&self.node), workload.clone(), policy.clone());
+        let node = Arc::clone(&self.node);
+        let name = workload.clone();
+        let first = policy.clone();
         self.add(VOTERS, workload, |supervisor, id| {
             supervisor.add_actor(id, Restart::Permanent, move |_| VoterHandler::begin(&node, &name, &first)).map(|_| ())
         });

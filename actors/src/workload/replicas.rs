@@ -118,10 +118,14 @@ impl KnownUsage {
     fn measure(&mut self, epoch: Epoch, now: MonotonicTime, cpu: Option<Duration>) {
         let Some(cpu) = cpu else { return };
         match self.sample.filter(|(of, ..)| *of == epoch) {
-            None => (self.sample, self.cpu_percent) = (Some((epoch, now, cpu)), None),
+            None => {
+                self.sample = Some((epoch, now, cpu));
+                self.cpu_percent = None;
+            }
             Some((_, since, before)) if now.duration_since(since) >= USAGE_INTERVAL => {
                 let share = cpu.saturating_sub(before).as_secs_f64() / now.duration_since(since).as_secs_f64();
-                (self.sample, self.cpu_percent) = (Some((epoch, now, cpu)), Some((share * 100.0).round() as u32));
+                self.sample = Some((epoch, now, cpu));
+                self.cpu_percent = Some((share * 100.0).round() as u32);
             }
             Some(_) => {}
         }
@@ -276,7 +280,8 @@ impl Replicas {
     /// The health of the present replica, unless that is ending.
     pub(super) fn health(&self, workload: &Name) -> Option<ReplicaHealth> {
         let replica = self.get(workload).filter(|replica| !replica.is_ending)?;
-        let (reloaded, is_redirected) = (replica.reloaded, replica.is_redirected);
+        let reloaded = replica.reloaded;
+        let is_redirected = replica.is_redirected;
         Some(replica.with_services(ReplicaHealth { reloaded, is_redirected, ..replica.health.clone()? }))
     }
 
@@ -377,10 +382,12 @@ impl Replicas {
     /// What the replicas of this node use.
     pub(super) fn usage(&self) -> BTreeMap<Name, ReplicaUsage> {
         let shown = |workload: Name| self.shown(&workload).map(|replica| (workload, replica));
-        let (now, running): (_, Vec<_>) = (self.node.now(), self.running().into_iter().filter_map(shown).collect());
+        let now = self.node.now();
+        let running: Vec<_> = self.running().into_iter().filter_map(shown).collect();
         let mut known = lock(&self.usage);
         let usage = running.into_iter().map(|(workload, replica)| {
-            let (used, known) = (replica.handle.usage(), known.entry(workload.clone()).or_default());
+            let used = replica.handle.usage();
+            let known = known.entry(workload.clone()).or_default();
             known.measure(replica.epoch, now, used.cpu);
             let KnownUsage { starts, cpu_percent, .. } = *known;
             let cpu_ms = used.cpu.map(|cpu| cpu.as_millis() as u64);
@@ -402,7 +409,8 @@ impl Replicas {
         failures
             .retain(|workload, (version, ..)| wanted.get(workload).is_some_and(|replica| replica.version <= *version));
         lock(&self.usage).retain(|workload, _| wanted.contains_key(workload) || self.runs(workload));
-        let (now, mut kills) = (self.node.wall(), lock(&self.kills));
+        let now = self.node.wall();
+        let mut kills = lock(&self.kills);
         kills.retain(|workload, (at, _)| wanted.contains_key(workload) || now.since(*at) < KILL_REPORTED_FOR);
         // A kill is forgotten when a later replica ends, so it is the newer of both.
         let failure = |workload: &Name| {

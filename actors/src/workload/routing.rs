@@ -106,7 +106,8 @@ impl Routing {
         peers: Peers,
         report_soon: Arc<Notify>,
     ) -> Arc<Self> {
-        let (started, (image_streams, places, loads, requests)) = (node.now(), Default::default());
+        let started = node.now();
+        let (image_streams, places, loads, requests) = Default::default();
         let answers = AnswerCounts::new(report_soon);
         let routing = Arc::new(Self {
             node,
@@ -197,8 +198,10 @@ impl LinkRouter for Routing {
 
     fn connect_for_requests_here(self: Arc<Self>, name: &Name, address: &str) -> Option<Pending<TcpStream>> {
         // If the other slot takes over between these two, the connection's second request is refused.
-        let (epoch, connecting) = (self.serving(name)?, self.connect_here(name, address)?);
-        let (routing, name) = (Arc::downgrade(&self), name.clone());
+        let epoch = self.serving(name)?;
+        let connecting = self.connect_here(name, address)?;
+        let routing = Arc::downgrade(&self);
+        let name = name.clone();
         Some(Box::pin(async move { Ok(guard::guard(routing, name, epoch, connecting.await?)) }))
     }
 

@@ -52,7 +52,8 @@ pub(super) async fn ask_voters(
     request: SpareRequest,
 ) -> Vec<SpareAnswer> {
     let request = codec::encode(&LeaseRequest { workload: workload.clone(), kind: LeaseRequestKind::Spare(request) });
-    let (mut asked, mut answers) = (JoinSet::new(), Vec::new());
+    let mut asked = JoinSet::new();
+    let mut answers = Vec::new();
     for voter in voters {
         asked.spawn(relays.call(*voter, request.clone()));
     }
@@ -88,7 +89,8 @@ pub(super) async fn answer(
 }
 
 fn absent(node: &NodeContext, workload: &Name) -> Option<BTreeSet<NodeId>> {
-    let (accepted, has_session) = (node.snapshot()?, addresses::relay_sessions(&node.registry)?);
+    let accepted = node.snapshot()?;
+    let has_session = addresses::relay_sessions(&node.registry)?;
     let view = accepted.content.workloads.spares.get(workload)?;
     Some(view.replicas.iter().chain(&view.nodes).copied().filter(|node| !has_session(*node)).collect_set())
 }
@@ -133,7 +135,8 @@ impl SpareVoterHandler {
             }
             None => SpareVotes::default(),
         };
-        let (node, report_soon) = (Arc::clone(node), Arc::clone(report_soon));
+        let node = Arc::clone(node);
+        let report_soon = Arc::clone(report_soon);
         Ok((SpareVoter::new(votes), Self { node, report_soon, workload: workload.clone(), view }))
     }
 }
@@ -146,7 +149,8 @@ impl EffectHandler<SpareVoter> for SpareVoterHandler {
             Effect::Store { votes, answer } => {
                 let value = Some(codec::encode(&votes));
                 let write = KeyWrite { table: Table::Promise, key: key(&self.workload), value };
-                let (back, workload) = (me.clone(), self.workload.clone());
+                let back = me.clone();
+                let workload = self.workload.clone();
                 let done = move |stored: Result<(), StoreError>| match stored {
                     Ok(()) => _ = back.send(Event::Stored { revision: votes.revision, answer }),
                     Err(error) => back.fail(format!("a vote for a spare of {workload} was not stored: {error}")),

@@ -200,7 +200,8 @@ impl View<'_> {
         }
         if record.has_lease() {
             // Drained ones are shown too, so that nobody forgets them.
-            let (present, on) = (&record.lease.candidates, &record.spec.on);
+            let present = &record.lease.candidates;
+            let on = &record.spec.on;
             let drained = self.planner.agreed.nodes.keys().filter(|node| self.planner.is_drained(**node));
             let drained = drained.filter(|node| !present.contains(node) && (on.is_empty() || on.contains(node)));
             return present.iter().chain(drained).copied().collect();

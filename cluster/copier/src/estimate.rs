@@ -57,7 +57,8 @@ pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn
         let mut roots = vec![(0_u64, 0_u64); count];
         for one in walk.found.iter().filter(|one| one.about.kind != Kind::Directory) {
             let (files, bytes) = &mut roots[one.key.root];
-            (*files, *bytes) = (*files + 1, bytes.saturating_add(one.size().unwrap_or(0)));
+            *files += 1;
+            *bytes = bytes.saturating_add(one.size().unwrap_or(0));
         }
         walk.found.retain(|one| {
             let at = before.found.binary_search_by(|earlier| earlier.key.cmp(&one.key));
@@ -67,8 +68,10 @@ pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn
         Ok((roots, Survey::new(disk, index, walk, rules)?))
     });
     let (roots, survey) = surveyed.await?;
-    let (busy_bytes, cost) = (survey.tasks.iter().map(Task::bytes).sum(), survey.cost());
-    let (mut scan, began) = (Scan::new(&work, &index, survey, Arc::default()), clock.now());
+    let busy_bytes = survey.tasks.iter().map(Task::bytes).sum();
+    let cost = survey.cost();
+    let mut scan = Scan::new(&work, &index, survey, Arc::default());
+    let began = clock.now();
     while scan.next().await?.is_some() && clock.now().duration_since(began) < SAMPLE {}
     let reading = clock.now().duration_since(began).mul_f64(cost as f64 / scan.cost_done.max(1) as f64);
     Ok(Estimate { roots, busy_bytes, pause: took + reading })

@@ -143,7 +143,10 @@ impl Index {
                 entry.hashes.cut(*size);
                 entry.seen.until = None;
             }
-            (Operation::Put(_, item, seen), Some(entry)) => (entry.item, entry.seen) = ((**item).clone(), *seen),
+            (Operation::Put(_, item, seen), Some(entry)) => {
+                entry.item = (**item).clone();
+                entry.seen = *seen;
+            }
             (Operation::Put(key, item, seen), None) => {
                 let entry = Entry { item: (**item).clone(), hashes: Hashes::default(), seen: *seen };
                 self.entries.insert(key.clone(), Box::new(entry));
@@ -200,7 +203,8 @@ impl Index {
     /// Trusts only stamps of which this holds, from this epoch on.
     pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&Seen) -> Option<i64>) {
         self.entries.values_mut().for_each(|entry| entry.seen.until = entry.seen.until.min(until(&entry.seen)));
-        (self.epoch, self.is_changed) = (epoch, true);
+        self.epoch = epoch;
+        self.is_changed = true;
     }
 
     /// A clock that was set back repeats stamps. And `fdatasync` puts a write on the disk without its stamp, so after a
@@ -217,7 +221,8 @@ impl Index {
             let ours = self.entries.get(key).filter(|ours| ours.item == theirs.item && ours.hashes == theirs.hashes);
             theirs.seen = ours.map(|ours| ours.seen).unwrap_or_default();
         }
-        (self.entries, self.is_changed) = (other.entries, true);
+        self.entries = other.entries;
+        self.is_changed = true;
     }
 
     /// A hash of all that each root holds.

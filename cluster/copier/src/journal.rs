@@ -41,7 +41,9 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
         is_whole &= !state.digests.contains_key(name) || roots::is_recorded(disk, &state.roots, root)?;
     }
     if is_whole {
-        let (mut index, mut store, mut writer) = (Index::load(disk)?, Store::default(), Writer::default());
+        let mut index = Index::load(disk)?;
+        let mut store = Store::default();
+        let mut writer = Writer::default();
         let read = stored::read_operations(disk, JOURNAL, &mut |operations| {
             match store.load(disk, operations)?.filter(|_| is_whole) {
                 Some(batch) => batch.operations.iter().try_for_each(|operation| {
@@ -65,7 +67,8 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
         // The journal or a root is lost. The files are read again, and the next copy mends them.
         stored::remove(disk, stored::INDEX)?;
     }
-    (state.is_applying, state.is_damaged) = (false, !is_whole);
+    state.is_applying = false;
+    state.is_damaged = !is_whole;
     state.store(disk)?;
     clear(disk)
 }

@@ -255,7 +255,8 @@ impl Batches {
     pub(crate) fn push_block(&mut self, key: &Key, mut block: Block, bytes: &[u8]) {
         self.close_if_full();
         if !bytes.is_empty() {
-            (block.offset, block.length) = (self.open.bytes.len() as u64, bytes.len() as u32);
+            block.offset = self.open.bytes.len() as u64;
+            block.length = bytes.len() as u32;
             if self.open.bytes.is_empty() {
                 self.open.bytes.reserve_exact(BODY_BYTES_MAX);
             }
@@ -272,7 +273,8 @@ impl Batches {
     fn close_if_full(&mut self) {
         if self.head >= BATCH_HEAD_BYTES || self.body >= BATCH_BYTES {
             self.full.push(mem::take(&mut self.open));
-            (self.head, self.body) = (0, 0);
+            self.head = 0;
+            self.body = 0;
         }
     }
 

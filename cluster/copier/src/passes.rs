@@ -124,7 +124,8 @@ impl Passes<'_, '_> {
     ) -> Result<MonotonicTime, Error> {
         self.approach(walk, true).await?;
         self.wire.unless_broken(stopped).await?.map_err(Error::Failed)?;
-        let (moment, doubts_from) = (self.work.clock.now(), self.work.now().saturating_sub(MOVE_DOUBT));
+        let moment = self.work.clock.now();
+        let doubts_from = self.work.now().saturating_sub(MOVE_DOUBT);
         let fingerprint = self.last_pass(self.all_roots(), Motion::Still, doubts_from, Target::Wire).await?;
         if self.work.run(|disk| Ok(Walk::all(disk, Motion::Still)?.fingerprint())).await? != fingerprint {
             return Err(Error::Failed("something else than the workload writes to its files".into()));
@@ -139,7 +140,9 @@ impl Passes<'_, '_> {
     /// Reads while the programs run, as long as the rest shrinks. If the stamps prove that nothing has changed, the files
     /// are those of the moment that it returns, and need no pause.
     async fn approach(&mut self, mut walked: TimedWalk, is_move: bool) -> Result<Option<MonotonicTime>, Error> {
-        let (mut previous, mut has_waited, mut pace) = (u64::MAX, false, f64::INFINITY);
+        let mut previous = u64::MAX;
+        let mut has_waited = false;
+        let mut pace = f64::INFINITY;
         for number in 0.. {
             let doubts_from = if self.is_thorough && number == 0 { i64::MIN } else { i64::MAX };
             let survey = self.survey(walked.walk, Rules { motion: Motion::Running, doubts_from, trusts: aged }).await?;
@@ -154,7 +157,8 @@ impl Passes<'_, '_> {
                 survey.tasks.iter().for_each(|task| sizes[task.found.key.root] += task.bytes());
                 self.wire.send(Frame::Expect(sizes)).await?;
             }
-            let (cost, young) = (survey.cost(), survey.tasks.iter().filter(|task| task.is_young()).map(Task::cost));
+            let cost = survey.cost();
+            let young = survey.tasks.iter().filter(|task| task.is_young()).map(Task::cost);
             let young: u64 = young.sum();
             let survey = self.earn_trust(survey).await?;
             let target = match number {
@@ -235,7 +239,8 @@ impl Passes<'_, '_> {
 
     /// Reads the rest while the programs are frozen.
     async fn pause(&mut self, roots: Range<usize>) -> Result<MonotonicTime, Error> {
-        let (clock, max_pause) = (self.work.clock, self.max_pause);
+        let clock = self.work.clock;
+        let max_pause = self.max_pause;
         let moment = clock.now();
         self.freeze().await?;
         let deadline = moment.saturating_add(max_pause);
@@ -274,12 +279,15 @@ impl Passes<'_, '_> {
     }
 
     async fn read(&mut self, survey: Survey, mut target: Target) -> Result<Pass, Error> {
-        let (clock, cost) = (self.work.clock, survey.cost());
+        let clock = self.work.clock;
+        let cost = survey.cost();
         self.progress.total.fetch_add(survey.tasks.iter().map(Task::bytes).sum(), Ordering::Relaxed);
         let mut scan = Scan::new(self.work, self.index, survey, Arc::clone(&self.known));
-        let (mut pass, began) = (Pass::default(), clock.now());
+        let mut pass = Pass::default();
+        let began = clock.now();
         loop {
-            let (asked, before) = (clock.now(), scan.bytes_done);
+            let asked = clock.now();
+            let before = scan.bytes_done;
             let Some(batches) = scan.next().await? else { return Ok(Pass { surprises: scan.surprises, ..pass }) };
             pass.reading += clock.now().duration_since(asked);
             self.progress.read.fetch_add(scan.bytes_done - before, Ordering::Relaxed);
@@ -291,7 +299,8 @@ impl Passes<'_, '_> {
                 Target::SpoolUpTo(most) if spooled > most => target = Target::Wire,
                 Target::SpoolUntil(_) if spooled > SPOOL_BYTES_MAX => return Err(self.too_short("fills the spool")),
                 Target::SpoolUntil(deadline) => {
-                    let (spent, allowed) = (clock.now().duration_since(began), deadline.duration_since(began));
+                    let spent = clock.now().duration_since(began);
+                    let allowed = deadline.duration_since(began);
                     let needed = spent.as_secs_f64() * cost as f64 / scan.cost_done as f64;
                     if scan.cost_done > 0 && spent > allowed / 4 && needed > allowed.as_secs_f64() * 2.0 {
                         return Err(self.too_short(&format!("would take about {needed:.1} s")));

@@ -36,7 +36,8 @@ pub(crate) async fn receive(
     claim_roots(work, state, &offer).await?;
     let Inspected { index, digests, fingerprint, surprises } = inspect(work, state, offer.is_thorough).await?;
     let index = mem::take(&mut *index.lock());
-    let (is_first, lists) = (state.record.copy.is_none(), digests != offer.digests);
+    let is_first = state.record.copy.is_none();
+    let lists = digests != offer.digests;
     let intake = Shared::new(Intake::new(index, is_first, work.roots().len()));
     let (lists, listing) = work.on(&intake, move |intake, disk| intake.begin(disk, lists)).await?;
     let accepted = work.clock.now();
@@ -52,7 +53,8 @@ pub(crate) async fn receive(
 
     let mut next = state.clone();
     next.set_digests(work.roots(), &commit.digests);
-    (next.record.copy, next.is_damaged) = (Some(finished), false);
+    next.record.copy = Some(finished);
+    next.is_damaged = false;
     *state = work.on(&intake, move |intake, disk| intake.commit(disk, next, &commit, fingerprint)).await?;
     // The copy counts even if the owner never hears of it.
     drop(wire.send(Frame::Done).await);
@@ -83,7 +85,8 @@ fn check_offer(offer: &Offer, state: &State, roots: &[String], platform: &str) -
 
 /// Records the roots before anything is written there, so that an unfinished copy is never taken for foreign files.
 async fn claim_roots(work: &Work<'_>, state: &mut State, offer: &Offer) -> Result<(), Error> {
-    let (mut next, wanted) = (state.clone(), offer.roots.clone());
+    let mut next = state.clone();
+    let wanted = offer.roots.clone();
     let claimed = work.run(move |disk| {
         let is_other_kind = |(name, is_file): &(String, bool)| {
             next.roots.get(name).is_some_and(|identity| (*identity == Identity::File) != *is_file)
@@ -110,7 +113,8 @@ async fn take_operations(
     intake: &Shared<Intake>,
     is_first: bool,
 ) -> Result<Commit, Error> {
-    let (mut unsynced, mut syncing) = (0, None::<Pending<Result<(), Error>>>);
+    let mut unsynced = 0;
+    let mut syncing = None::<Pending<Result<(), Error>>>;
     loop {
         match wire.receive().await? {
             (Frame::Operations(operations), bytes) => {
@@ -138,7 +142,8 @@ async fn take_operations(
             synced?;
         }
         if is_first && unsynced >= WRITE_BACK_BYTES && syncing.is_none() {
-            (unsynced, syncing) = (0, Some(work.run(Disk::sync_all)));
+            unsynced = 0;
+            syncing = Some(work.run(Disk::sync_all));
         }
     }
 }
@@ -183,7 +188,8 @@ impl Sources {
     fn read(&self, disk: &Disk, wanted: Hash) -> Result<Vec<u8>, Error> {
         let at = self.blocks.binary_search_by_key(&wanted, |(hash, ..)| *hash);
         let (_, key, number) = self.blocks[at.map_err(|_| Error::of_peer("a block without its bytes"))?];
-        let (place, mut bytes) = (self.keys[key].place(), vec![0; BLOCK as usize]);
+        let place = self.keys[key].place();
+        let mut bytes = vec![0; BLOCK as usize];
         disk.at("read", place, |files| files.open(place)?.read_at(number * BLOCK, &mut bytes))?;
         bytes.truncate(trimmed(&bytes).len());
         if hash(&bytes) != wanted {
@@ -214,7 +220,9 @@ struct Intake {
 
 impl Intake {
     fn new(index: Index, is_first: bool, roots: usize) -> Self {
-        let (writer, journal, growth) = (is_first.then(Writer::default), Changes::default(), vec![0; roots]);
+        let writer = is_first.then(Writer::default);
+        let journal = Changes::default();
+        let growth = vec![0; roots];
         Self { index, writer, journal, sources: None, room: Room::default(), growth, weight: 0, tried: BTreeSet::new() }
     }
 
@@ -323,7 +331,8 @@ impl Intake {
             return Ok(());
         }
         self.check_creatable(disk, key, &entry.item)?;
-        let (item, blocks): (_, Vec<_>) = (Box::new(entry.item.clone()), entry.hashes.all().collect());
+        let item = Box::new(entry.item.clone());
+        let blocks: Vec<_> = entry.hashes.all().collect();
         self.growth[key.root] += item.size().unwrap_or(0).min(blocks.len() as u64 * BLOCK);
         self.journal.add(disk, &Operation::Put(key.clone(), item, Seen::default()), &[])?;
         for (number, hash) in blocks {
@@ -397,7 +406,8 @@ impl Intake {
             walk.shared().iter().try_for_each(|key| self.unshare(disk, key))?;
             drop(walk);
             self.check_room(disk)?;
-            (self.index, self.sources) = (Index::default(), None);
+            self.index = Index::default();
+            self.sources = None;
             journal::write(disk, mem::take(&mut self.journal))?;
             state.is_applying = true;
         }

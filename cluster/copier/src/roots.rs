@@ -122,7 +122,8 @@ pub(crate) fn vacant(disk: &Disk, known: &Identities) -> Result<Vec<usize>, Erro
 
 /// Makes a vacant root ready for a copy. It stays vacant, so a crash before it is recorded does no harm.
 pub(crate) fn claim(disk: &Disk, root: usize, is_file: bool) -> Result<Identity, Error> {
-    let (place, kind) = (top(root), if is_file { Kind::File } else { Kind::Directory });
+    let place = top(root);
+    let kind = if is_file { Kind::File } else { Kind::Directory };
     let present = disk.about(place)?.map(|about| about.kind);
     if present != Some(kind) {
         if present.is_some() {

@@ -82,7 +82,8 @@ fn parts(disk: &Disk, found: &Found) -> io::Result<Vec<Range<u64>>> {
     let size = found.size().unwrap_or(0);
     let end = size.div_ceil(BLOCK);
     let file = if size > JOB_BYTES { Some(open(disk, found)?) } else { None };
-    let (mut parts, mut start) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
     loop {
         let data = file.as_ref().map_or(Ok(None), |file| file.next_data(start * BLOCK))?;
         let next = data.map_or(end, |data| ((data / BLOCK).max(start) + JOB_BYTES / BLOCK).min(end));
@@ -108,7 +109,8 @@ impl Survey {
     pub(crate) fn new(disk: &Disk, index: &mut Index, walk: Walk, rules: Rules) -> Result<Self, Error> {
         let losses = losses(index, &walk);
         losses.iter().flat_map(|batch| &batch.operations).for_each(|operation| index.apply(operation));
-        let (mut tasks, mut is_unchanged) = (VecDeque::new(), losses.is_empty());
+        let mut tasks = VecDeque::new();
+        let mut is_unchanged = losses.is_empty();
         for found in walk.found {
             let stamp = found.about.stamp;
             let was_trusted =
@@ -122,7 +124,8 @@ impl Survey {
             }
             disk.go_on()?;
             let parts = found.unless_gone(disk, rules.motion, parts(disk, &found))?.unwrap_or_default();
-            let (count, until) = (parts.len(), (rules.trusts)(stamp, walk.now));
+            let count = parts.len();
+            let until = (rules.trusts)(stamp, walk.now);
             for (at, blocks) in parts.into_iter().enumerate() {
                 tasks.push_back(Task {
                     found: Arc::clone(&found),
@@ -219,7 +222,8 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn read(&mut self, job: &mut Job, motion: Motion) -> Result<Outcome, Error> {
-        let (disk, found) = (self.disk, &job.task.found);
+        let disk = self.disk;
+        let found = &job.task.found;
         let Some((item, file)) = found.unless_gone(disk, motion, describe(disk, found))? else {
             // The walk may have found files in it, which need a directory in the index.
             if found.about.kind == Kind::Directory && job.item.is_none() {
@@ -252,8 +256,11 @@ impl Reader<'_> {
 
     /// Collects the blocks that differ from the old ones, and says whether there were any.
     fn compare(&mut self, task: &Task, file: &dyn File, mut old: BTreeMap<u64, Hash>) -> io::Result<bool> {
-        let (key, size) = (&task.found.key, task.found.about.stamp.size);
-        let (mut number, mut taken, mut differs) = (task.blocks.start, 0, false);
+        let key = &task.found.key;
+        let size = task.found.about.stamp.size;
+        let mut number = task.blocks.start;
+        let mut taken = 0;
+        let mut differs = false;
         let mut may_be_hole = task.blocks.end - number > JOB_BYTES / BLOCK;
         while number < task.blocks.end {
             if mem::take(&mut may_be_hole) {
@@ -291,7 +298,8 @@ fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<Box<dyn File
     if let Some(first) = &found.first {
         return Ok((Item::link(first.clone()), None));
     }
-    let (place, about) = (found.key.place(), &found.about);
+    let place = found.key.place();
+    let about = &found.about;
     let attributes = disk.files.attributes(place)?;
     let shape = match about.kind {
         Kind::File => Shape::File { size: about.stamp.size },
@@ -306,7 +314,10 @@ fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<Box<dyn File
         _ if disk.files.about(place)?.is_some_and(|now| found.is(&now)) => None,
         _ => return Err(io::ErrorKind::NotFound.into()),
     };
-    let (mode, user, group, modified) = (about.mode & 0o7777, about.user, about.group, about.stamp.modified);
+    let mode = about.mode & 0o7777;
+    let user = about.user;
+    let group = about.group;
+    let modified = about.stamp.modified;
     Ok((Item { shape, mode, user, group, modified, attributes }, file))
 }
 
@@ -341,7 +352,8 @@ impl<'a> Scan<'a> {
         known: Arc<Vec<Hash>>,
     ) -> Self {
         let jobs = VecDeque::new();
-        let (has_gone, has_surprised) = (false, false);
+        let has_gone = false;
+        let has_surprised = false;
         Self { work, index, survey, known, jobs, has_gone, has_surprised, surprises: 0, bytes_done: 0, cost_done: 0 }
     }
 
@@ -379,7 +391,9 @@ impl<'a> Scan<'a> {
 
     fn start_jobs(&mut self) {
         while self.jobs.len() < JOBS_MAX && !self.survey.tasks.is_empty() {
-            let (jobs, known, motion) = (self.next_jobs(), Arc::clone(&self.known), self.survey.motion);
+            let jobs = self.next_jobs();
+            let known = Arc::clone(&self.known);
+            let motion = self.survey.motion;
             self.jobs.push_back(self.work.run(move |disk| {
                 let mut reader =
                     Reader { disk, known: &known, buffer: vec![0; BLOCK as usize], batches: Batches::default() };
@@ -396,7 +410,8 @@ impl<'a> Scan<'a> {
 
     fn next_jobs(&mut self) -> Vec<Job> {
         let index = self.index.lock();
-        let (mut jobs, mut cost) = (Vec::new(), 0);
+        let mut jobs = Vec::new();
+        let mut cost = 0;
         while cost < JOB_BYTES
             && let Some(task) = self.survey.tasks.pop_front()
         {

@@ -51,7 +51,9 @@ pub(crate) async fn send(
     sending: Sending,
 ) -> Result<Shared<Index>, Error> {
     let Sending { term, platform, freezer, max_pause, is_thorough, ending, progress } = sending;
-    let (clock, count, index) = (work.clock, work.roots().len(), Shared::<Index>::default());
+    let clock = work.clock;
+    let count = work.roots().len();
+    let index = Shared::<Index>::default();
     let loaded = work.on(&index, move |index, disk| {
         *index = Index::load(disk)?;
         Ok((index.digests(count), index.weight()))
@@ -93,7 +95,8 @@ pub(crate) async fn send(
         Ending::Freeze => (passes.with_freeze(walked).await?, None),
         Ending::Move { id, stopped } => (passes.with_stop(walked, stopped).await?, Some(id)),
     };
-    let (pause, surprises) = (passes.longest_pause, passes.surprises);
+    let pause = passes.longest_pause;
+    let surprises = passes.surprises;
     drop(passes);
 
     let recorded = state.roots.clone();
@@ -120,10 +123,12 @@ pub(crate) async fn send(
         differences: if is_thorough { surprises.saturating_add(accept.differences) } else { earlier_differences },
     };
     // From the commit on the standby may have this generation, so its number is used up, and a move may have ended.
-    (state.offered, state.counter) = (Some(finished), finished.generation.counter);
+    state.offered = Some(finished);
+    state.counter = finished.generation.counter;
     state.set_digests(work.roots(), &digests);
     state.save(work).await?;
-    let (age, after_accept) = (clock.now().duration_since(moment), moment.duration_since(accepted));
+    let age = clock.now().duration_since(moment);
+    let after_accept = moment.duration_since(accepted);
     wire.send(Frame::Commit(Commit { finished, digests, age, after_accept })).await?;
     progress.sent.store(wire.bytes_sent, Ordering::Relaxed);
     let Frame::Done = wire.receive().await?.0 else { return Err(out_of_turn()) };
@@ -133,7 +138,8 @@ pub(crate) async fn send(
 
 /// Takes what the standby has as the base of this copy. The listing's paths are never opened here.
 async fn adopt_listing(work: &Work<'_>, wire: &mut Wire<'_>, index: &Shared<Index>, most: u64) -> Result<(), Error> {
-    let (mut theirs, mut weight) = (Index::default(), 0);
+    let mut theirs = Index::default();
+    let mut weight = 0;
     loop {
         let operations = match wire.receive().await?.0 {
             Frame::Operations(operations) => operations,

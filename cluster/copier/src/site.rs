@@ -91,8 +91,10 @@ impl Site {
             Err(error) => return Err(error),
         };
         let mut next = State::new(state.record.workload, since, Role::Owner { since });
-        (next.roots, next.counter) = (state.roots, state.counter.max(of.counter.min(u64::MAX / 2)));
-        let (now, epoch) = (work.now(), work.epoch());
+        next.roots = state.roots;
+        next.counter = state.counter.max(of.counter.min(u64::MAX / 2));
+        let now = work.now();
+        let epoch = work.epoch();
         let taken = work.on(&index, move |index, disk| {
             // Programs will write here, so the stamps must meet an owner's rules.
             index.trust_only(epoch, |seen| aged(seen.stamp, now));
@@ -143,7 +145,9 @@ impl Site {
                 });
                 doubted.await?;
                 raise(&mut state, term);
-                (state.record.role, state.record.copy, state.offered) = (Role::Standby, Some(last), None);
+                state.record.role = Role::Standby;
+                state.record.copy = Some(last);
+                state.offered = None;
                 // The last writes may not be on the disk yet, so the copy counts only once it is checked.
                 state.is_damaged = true;
                 state.save(&work).await?;
@@ -183,7 +187,8 @@ impl Site {
         }
         let discarded = work.run(move |disk| {
             let mut next = State::new(state.record.workload, state.record.term, state.record.role);
-            (next.roots, next.counter) = (state.roots, state.counter);
+            next.roots = state.roots;
+            next.counter = state.counter;
             // Half of a copy must never count as one.
             next.store(disk)?;
             stored::remove(disk, INDEX)?;
@@ -212,7 +217,12 @@ impl Site {
                 let mut state = owner(&work, sending.term).await?;
                 let known = state.roots.clone();
                 let roots = work.run(move |disk| roots::own_all(disk, known)).await?;
-                state.change(&work, |state| (state.roots, state.record.term) = (roots, sending.term)).await?;
+                state
+                    .change(&work, |state| {
+                        state.roots = roots;
+                        state.record.term = sending.term;
+                    })
+                    .await?;
                 let index = send(&work, &mut wire, &mut state, sending).await?;
                 Ok((state, index))
             };

@@ -24,7 +24,8 @@ pub(crate) struct Inspected {
 
 /// Reads the files whose stamps have changed, or all of them, and records whether the copy is damaged.
 pub(crate) async fn inspect(work: &Work<'_>, state: &mut State, is_thorough: bool) -> Result<Inspected, Error> {
-    let (index, known) = (Shared::<Index>::default(), state.roots.clone());
+    let index = Shared::<Index>::default();
+    let known = state.roots.clone();
     let doubts_from = if is_thorough { i64::MIN } else { i64::MAX };
     // No program runs here, so a stamp need not be old.
     let rules = Rules { motion: Motion::Still, doubts_from, trusts: |_, _| Some(i64::MAX) };

@@ -81,7 +81,8 @@ impl Walk {
         for key in roots.clone().map(Key::top) {
             found.extend(disk.about(key.place())?.map(|about| Arc::new(Found { key, about, first: None })));
         }
-        let (mut next, mut weight) = (0, 0);
+        let mut next = 0;
+        let mut weight = 0;
         while let Some(one) = found.get(next) {
             next += 1;
             weight += ENTRY_WEIGHT + one.key.path.len() as u64;

@@ -157,7 +157,8 @@ impl<'a> Wire<'a> {
 
     async fn send_encoded(&mut self, encoded: Encoded) -> Result<(), Error> {
         self.bytes_sent += (encoded.0.len() + encoded.1.len()) as u64;
-        let (outgoing, clock) = (self.outgoing.clone(), self.clock);
+        let outgoing = self.outgoing.clone();
+        let clock = self.clock;
         if self.unless_broken(outgoing.send(encoded)).await?.is_ok() {
             return Ok(());
         }

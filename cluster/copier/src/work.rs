@@ -141,7 +141,8 @@ impl<'a> Work<'a> {
         &self,
         job: impl FnOnce(&Disk) -> Result<T, Error> + Send + 'static,
     ) -> Pending<Result<T, Error>> {
-        let (disk, busy) = (Arc::clone(&self.disk), Arc::clone(&self.busy).try_read_owned());
+        let disk = Arc::clone(&self.disk);
+        let busy = Arc::clone(&self.busy).try_read_owned();
         start(self.threads, move || {
             let _busy = busy;
             disk.go_on().and_then(|()| job(&disk))

@@ -50,14 +50,16 @@ impl Open {
     fn resize(&mut self, disk: &Disk, size: u64) -> Result<(), Error> {
         if size != self.size {
             disk.at("resize", self.key.place(), |_| self.file.set_size(size))?;
-            (self.size, self.written) = (size, self.written.min(size));
+            self.size = size;
+            self.written = self.written.min(size);
         }
         Ok(())
     }
 
     fn write(&mut self, disk: &Disk, block: &Block, bytes: &[u8]) -> Result<(), Error> {
         let start = block.number * BLOCK;
-        let (end, stale_end) = (start + bytes.len() as u64, self.written.min(start + BLOCK));
+        let end = start + bytes.len() as u64;
+        let stale_end = self.written.min(start + BLOCK);
         disk.at("write", self.key.place(), |_| {
             if !bytes.is_empty() {
                 self.file.write_at(start, bytes)?;

@@ -60,9 +60,11 @@ pub(crate) fn main() {
         (at(40), Event::Timer, vec![]),
         (at(55), Event::Timer, vec![Effect::Light(false)]),
     ];
-    let (mut lamp, mut recording) = (Lamp::default(), Recording { base: Lamp::default(), turns: Vec::new() });
+    let mut lamp = Lamp::default();
+    let mut recording = Recording { base: Lamp::default(), turns: Vec::new() };
     for (number, (now, event, expected)) in (1..).zip(table) {
-        let (turn, mut effects) = (Turn { now, ..Turn::default() }, Vec::new());
+        let turn = Turn { now, ..Turn::default() };
+        let mut effects = Vec::new();
         lamp.on(turn, event.clone(), &mut effects);
         println!("{event:?} -> {effects:?}");
         assert_eq!(effects, expected);

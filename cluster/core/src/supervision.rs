@@ -206,7 +206,8 @@ impl Supervision {
         match child.phase {
             Phase::Stopping { killed: false } => {
                 child.phase = Phase::Stopping { killed: true };
-                let (id, run) = (child.id.clone(), child.run);
+                let id = child.id.clone();
+                let run = child.run;
                 effects.push(Effect::Kill { id: id.clone(), run });
                 effects.push(Effect::OverdueAt { id, run, at: turn.now.saturating_add(SUPERVISION_KILL_WITHIN) });
             }
@@ -245,7 +246,8 @@ impl Supervision {
             {
                 child.phase = Phase::Stopping { killed: false };
                 self.busy = Some(place);
-                let (id, run) = (child.id.clone(), child.run);
+                let id = child.id.clone();
+                let run = child.run;
                 effects.push(Effect::Stop { id: id.clone(), run });
                 effects.push(Effect::OverdueAt { id, run, at: turn.now.saturating_add(child.rule.stop_within) });
                 return;

@@ -72,7 +72,8 @@ impl TermHistory {
     pub(crate) fn founded(&self) {
         self.change(|known| {
             if known.leader.is_none() {
-                (known.term, known.cause) = (1, TermCause::Initialized);
+                known.term = 1;
+                known.cause = TermCause::Initialized;
             }
         });
     }

@@ -128,7 +128,8 @@ impl MemberClient {
 
     async fn send_chunks(&self, vote: &Vote, meta: &StateSnapshotMeta, data: &[u8]) -> Result<Vote, RPCError<Types>> {
         let total = data.len() as u64;
-        let (mut offset, mut retries) = (0_usize, 0);
+        let mut offset = 0_usize;
+        let mut retries = 0;
         loop {
             let end = (offset + RAFT_CHUNK_BYTES).min(data.len());
             let chunk = data[offset..end].to_vec();

@@ -67,7 +67,8 @@ impl StoppedMember {
         state: ClusterState,
     ) -> Result<(), ConsensusError> {
         store.raise_level(state.level)?;
-        let (index, membership) = (state.version.0, MembershipRecord { voters: Vec::new(), nodes: state.controls() });
+        let index = state.version.0;
+        let membership = MembershipRecord { voters: Vec::new(), nodes: state.controls() };
         Self { me, log, store, state, last: None, membership }.write(0, index).await
     }
 
@@ -148,7 +149,8 @@ impl StoppedMember {
         let membership =
             MembershipRecord { voters: vec![BTreeSet::from([self.me])], nodes: BTreeMap::from([(self.me, address)]) };
         let meta = StateSnapshotMeta { last, membership_at: Some(last), membership };
-        let (meta, data) = (codec::encode(&meta), codec::encode(&self.state));
+        let meta = codec::encode(&meta);
+        let data = codec::encode(&self.state);
         let vote = codec::encode(&VoteRecord { term, node: self.me, granted: false });
         let failed = |error: std::io::Error| corrupt(&error.to_string());
         durable(|done| self.store.save_snapshot_then(meta, data, done)).await.map_err(failed)?;

@@ -135,7 +135,8 @@ impl StateMachine {
             EntryPayload::Blank => None,
             EntryPayload::Normal(proposal) => {
                 let Proposal { command, trace, .. } = proposal;
-                let (index, kind) = (entry.log_id.index, command.action.kind());
+                let index = entry.log_id.index;
+                let kind = command.action.kind();
                 // The state is copied only if a reader still holds it.
                 let Present { state, changes, .. } = &mut *present;
                 let outcome = changes.apply(Arc::make_mut(state), index, *command);
@@ -214,7 +215,8 @@ impl RaftSnapshotBuilder<Types> for FrozenState {
         let bytes = self.bytes()?;
         let mut saved = self.machine.0.saved.lock().await;
         if saved.is_none_or(|saved| saved < record.last) {
-            let (meta, data) = (codec::encode(&record), bytes.clone());
+            let meta = codec::encode(&record);
+            let data = bytes.clone();
             durable(|done| self.machine.0.store.save_snapshot_then(meta, data, done)).await?;
             *saved = Some(record.last);
         }
@@ -274,7 +276,9 @@ impl RaftStateMachine<Types> for StateMachine {
         let state = Arc::new(state);
         let membership = meta.last_membership.clone();
         let mut present = self.present();
-        (present.state, present.last, present.membership) = (Arc::clone(&state), Some(last), membership);
+        present.state = Arc::clone(&state);
+        present.last = Some(last);
+        present.membership = membership;
         present.changes = Changes::unknown_until(state.version);
         drop(present);
         self.publish(last, &state);

@@ -55,7 +55,8 @@ impl<T> Channel<T> {
         let mut ends = channel.ends();
         ends.subscriptions += 1;
         ends.last_number += 1;
-        let (number, seen) = (ends.last_number, seen.unwrap_or(ends.version));
+        let number = ends.last_number;
+        let seen = seen.unwrap_or(ends.version);
         drop(ends);
         Subscription { channel: Arc::clone(channel), number, seen }
     }

@@ -18,7 +18,8 @@ impl AllowedTargets {
     /// Whether a link may connect to this address. Names are resolved first, so that DNS cannot lead elsewhere.
     #[must_use]
     pub fn allows(&self, target: SocketAddr) -> bool {
-        let (ip, port) = (target.ip().to_canonical(), target.port());
+        let ip = target.ip().to_canonical();
+        let port = target.port();
         self.0
             .as_ref()
             .is_none_or(|all| all.iter().any(|(network, ports)| network.contains(&ip) && ports.contains(&port)))
@@ -73,7 +74,8 @@ fn entry(text: &str) -> Option<(IpNet, RangeInclusive<u16>)> {
     let network: IpNet = if network.contains('/') { network.parse().ok()? } else { address.to_canonical().into() };
     let Some(ports) = ports else { return Some((network, 1..=u16::MAX)) };
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+    let first: u16 = first.parse().ok()?;
+    let last: u16 = last.parse().ok()?;
     (0 < first && first <= last).then_some((network, first..=last))
 }
 

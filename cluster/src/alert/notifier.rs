@@ -192,7 +192,8 @@ impl Notifier {
         if self.term == term {
             return;
         }
-        let (agreed, ended) = (core::mem::take(&mut self.agreed), core::mem::take(&mut self.ended));
+        let agreed = core::mem::take(&mut self.agreed);
+        let ended = core::mem::take(&mut self.ended);
         *self =
             Self { term, agreed, ended, ..Self::new(self.me, self.policy, core::mem::take(&mut self.integrations)) };
         self.send(effects);
@@ -303,7 +304,8 @@ impl Notifier {
     /// How many problems get no alert, since too many are open: by the node that alone reports them, or none.
     #[must_use]
     pub fn omitted(&self) -> BTreeMap<Option<String>, usize> {
-        let (mut open, found) = (self.agreed.open.clone(), self.alerting(self.policy.begins_after));
+        let mut open = self.agreed.open.clone();
+        let found = self.alerting(self.policy.begins_after);
         rules::open(&mut open, Version::default(), found.clone());
         let mut omitted = BTreeMap::new();
         for problem in found.iter().filter(|problem| !open.contains_key(&problem.key())) {

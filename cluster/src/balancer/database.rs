@@ -228,7 +228,8 @@ impl DatabaseBalancer {
                     answer.connections = answer.connections_max;
                 }
                 evidence.answer = Some((now, answer));
-                (evidence.assumed, evidence.waits) = (false, 0);
+                evidence.assumed = false;
+                evidence.waits = 0;
                 evidence.remembered = None;
                 self.answers += 1;
                 self.numbers.insert(node.to_owned(), self.answers);
@@ -289,7 +290,8 @@ impl DatabaseBalancer {
                     // Only a whole answer ends a refusal.
                     let refused = matches!(before, Some(Said::Healthy { refuses: true, .. }));
                     let refuses = refusal.is_some() || (refused && failure.is_some());
-                    let (role, epoch) = (answer.role, answer.epoch);
+                    let role = answer.role;
+                    let epoch = answer.epoch;
                     let mut lines = changes(node, before, answer, refusal);
                     if refused && !refuses {
                         lines.push(LogEvent::Restored { node: node.clone(), role, epoch });
@@ -385,7 +387,9 @@ fn place(write: &Result<Target, NoPrimary>) -> Option<&Target> {
 
 /// The log lines about a healthy node of which `before` was last logged.
 fn changes(node: &str, before: Option<&Said>, answer: &ProbeAnswer, refusal: Option<&ProbeError>) -> Vec<LogEvent> {
-    let (node, role, epoch) = (node.to_owned(), answer.role, answer.epoch);
+    let node = node.to_owned();
+    let role = answer.role;
+    let epoch = answer.epoch;
     let Some(Said::Healthy { role: was, epoch: bore, refuses }) = before else {
         return vec![LogEvent::Restored { node, role, epoch }];
     };

@@ -181,7 +181,8 @@ impl Orderer {
                 effects.push(Effect::Call { call: self.call, order: run.order, task });
             }
             Next::End => {
-                (self.ended, self.phase) = (Some(run.order), Phase::Idle);
+                self.ended = Some(run.order);
+                self.phase = Phase::Idle;
                 effects.extend([Effect::Close, Effect::Survey]);
             }
             Next::NotRecorded(refusal) => self.pause(refusal, effects),

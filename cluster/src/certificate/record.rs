@@ -62,7 +62,8 @@ impl CertificateRecords {
 
     /// Has the next order replace the account, and ends the order that may still use it.
     pub(crate) fn retire_account(&mut self) {
-        (self.is_account_outdated, self.order) = (self.account.is_some(), None);
+        self.is_account_outdated = self.account.is_some();
+        self.order = None;
     }
 
     /// Follows the cluster's time back to `now`. A pause that began in the future would otherwise last until then.
@@ -129,7 +130,8 @@ impl HostRecord {
 
     /// Has the name ordered at once.
     pub(crate) const fn replace_now(&mut self) {
-        (self.is_outdated, self.retry_at) = (true, WallTime(0));
+        self.is_outdated = true;
+        self.retry_at = WallTime(0);
     }
 
     pub(super) fn forget_failures(&mut self) {

@@ -37,10 +37,13 @@ pub(super) fn enable(records: &mut CertificateRecords, authority: Authority) -> 
         record.is_outdated |= is_other;
     }
     if is_other {
-        (records.account, records.is_account_outdated) = (None, false);
+        records.account = None;
+        records.is_account_outdated = false;
     }
     let audit = format!("ACME enabled, and the terms of {} agreed to", authority.directory);
-    (records.authority, records.is_enabled, records.order) = (Some(authority), true, None);
+    records.authority = Some(authority);
+    records.is_enabled = true;
+    records.order = None;
     Ok(Applied::audited(audit))
 }
 
@@ -151,7 +154,8 @@ fn check_size(sealed: &Sealed) -> Result<(), Refusal> {
 pub(super) fn account(records: &mut CertificateRecords, order: Version, sealed: Sealed) -> Result<Applied, Refusal> {
     running(records, order)?;
     check_size(&sealed)?;
-    (records.account, records.is_account_outdated) = (Some(sealed), false);
+    records.account = Some(sealed);
+    records.is_account_outdated = false;
     Ok(UNAUDITED)
 }
 
@@ -210,7 +214,8 @@ pub(super) fn failed(
     let (_, record) = running(records, order)?;
     record.back_off(failure, entry.at);
     record.last_error = Some((failure.cause, cleaned(&failure.reason, FAILURE_CHARS_MAX)));
-    (records.order, records.failed_at) = (None, entry.at);
+    records.order = None;
+    records.failed_at = entry.at;
     Ok(UNAUDITED)
 }
 

@@ -182,7 +182,8 @@ impl ControlConnections {
     /// not be able to end every node.
     fn is_removed(&self) -> bool {
         let others = self.nodes.iter().filter(|(node, _)| **node != self.me);
-        let (disowning, others) = (others.clone().filter(|(_, other)| other.disowns).count(), others.count());
+        let disowning = others.clone().filter(|(_, other)| other.disowns).count();
+        let others = others.count();
         disowning * 2 > others
     }
 

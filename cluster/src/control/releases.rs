@@ -128,7 +128,10 @@ impl Releases {
     pub fn heard(&mut self, state: &ClusterState, node: NodeId, release: &Release, now: MonotonicTime) {
         let release = release.cleaned();
         match self.0.get_mut(&node) {
-            Some(known) if known.release == release => (known.since, known.last) = (known.since.or(Some(now)), now),
+            Some(known) if known.release == release => {
+                known.since = known.since.or(Some(now));
+                known.last = now;
+            }
             _ => {
                 self.0.insert(node, Heard { release, since: Some(now), last: now });
                 self.0.retain(|node, _| state.nodes.contains_key(node));

@@ -261,14 +261,16 @@ impl Judge {
         let last = LastVote { bad_addresses, ..numbers.describe(&ballots, &judgement) };
         let marked_at = self.marks(turn.now, &numbers, &judgement, &last);
         let News { results, held } = self.news(turn.now, &numbers, &judgement, &last, &marked_at);
-        (self.last, self.marked_at) = (last, marked_at);
+        self.last = last;
+        self.marked_at = marked_at;
         self.holding_since = held.then(|| self.holding_since.unwrap_or(turn.now));
         if self.framed_at.is_none_or(|at| turn.now.duration_since(at) >= FRAME_INTERVAL) {
             self.framed_at = Some(turn.now);
             effects.push(Effect::Remember { frame: self.frame() });
         }
         if !results.is_empty() && !self.is_proposing {
-            (self.is_proposing, self.proposed_at) = (true, Some(turn.now));
+            self.is_proposing = true;
+            self.proposed_at = Some(turn.now);
             effects.push(Effect::Propose { action: HealthAction::Judge { results } });
         }
     }

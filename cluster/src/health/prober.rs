@@ -277,7 +277,8 @@ impl Prober {
         outcome: Result<ProbeSuccess, ProbeError>,
         effects: &mut Vec<Effect>,
     ) {
-        let (period, timeout) = (self.period, self.timeout());
+        let period = self.period;
+        let timeout = self.timeout();
         let Some(server) = self.servers.get_mut(&name).filter(|server| server.target.changed == changed) else {
             return;
         };

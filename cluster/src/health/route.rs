@@ -54,7 +54,8 @@ fn served(members: &[(&Name, &ServerRecord)]) -> Vec<RouteServer> {
     let best = members.iter().map(|(_, record)| verdict(record)).min().flatten();
     let good = members.iter().filter(|(_, record)| verdict(record) == best);
     let server = |(name, record): &(&Name, &ServerRecord)| {
-        let (name, address) = ((*name).clone(), record.spec.address.clone()?);
+        let name = (*name).clone();
+        let address = record.spec.address.clone()?;
         Some(RouteServer {
             name,
             address,

@@ -85,9 +85,11 @@ pub(super) fn set(
     let same_service =
         (&known.spec.address, &known.spec.probe, known.spec.node) == (&spec.address, &spec.probe, spec.node);
     if !same_service {
-        (known.verdict, known.mark) = (None, spec.address.as_ref().map(|_| Mark::new_server(entry.at)));
+        known.verdict = None;
+        known.mark = spec.address.as_ref().map(|_| Mark::new_server(entry.at));
     }
-    (known.spec, known.changed) = (spec, entry.version);
+    known.spec = spec;
+    known.changed = entry.version;
     Ok(Applied::audited(audit))
 }
 
@@ -113,7 +115,8 @@ pub(super) fn remove(records: &mut HealthRecords, name: &Name) -> Result<Applied
 
 /// Takes the results of a vote. Those about a server that was changed meanwhile are outdated.
 pub(super) fn judge(records: &mut HealthRecords, entry: Entry, results: BTreeMap<Name, Judged>) -> Applied {
-    let (mut has_changed, mut news) = (false, BTreeMap::<_, Vec<_>>::new());
+    let mut has_changed = false;
+    let mut news = BTreeMap::<_, Vec<_>>::new();
     for (name, judged) in results {
         let Some(record) = records.servers.get_mut(&name).filter(|record| record.changed == judged.changed) else {
             continue;

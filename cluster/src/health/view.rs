@@ -218,7 +218,8 @@ pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterI
 
 /// On the clients' port, the local check covers the listener too. A relay is its own listener.
 fn front(spec: &ServerSpec) -> Option<String> {
-    let (address, local) = (spec.address.as_ref()?, spec.local.as_ref()?);
+    let address = spec.address.as_ref()?;
+    let local = spec.local.as_ref()?;
     let is_apart = address.rsplit(':').next() != local.rsplit(':').next();
     (is_apart && spec.probe.protocol != Protocol::Relay).then(|| address.clone())
 }

@@ -202,7 +202,8 @@ impl Agent {
         let mut fresh: Vec<_> = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table)).collect();
         fresh.stable_sort_by_key(|(_, heard)| heard.at);
         let moments = fresh.iter().map(|&(balancer, heard)| {
-            let (made, ahead) = (heard.report.made, heard.at.duration_since(fresh[fresh.len() / 2].1.at));
+            let made = heard.report.made;
+            let ahead = heard.at.duration_since(fresh[fresh.len() / 2].1.at);
             let at = MonotonicTime(made.at.0.saturating_sub(ahead.as_nanos() as u64));
             (balancer.clone(), Timestamp { at, ..made })
         });

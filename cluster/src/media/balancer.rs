@@ -56,7 +56,8 @@ impl fmt::Display for Unplaced {
         match self {
             Self::NoTable => f.write_str("no configuration: no media table names this balancer"),
             Self::Stale { version, age: Some(age), limit } => {
-                let (age, limit) = (age.as_millis().div_ceil(1_000), limit.as_secs());
+                let age = age.as_millis().div_ceil(1_000);
+                let limit = limit.as_secs();
                 write!(f, "stale configuration: {version} was last confirmed {age} s ago, and the limit is {limit} s")
             }
             Self::Stale { version, age: None, .. } => {
@@ -126,7 +127,8 @@ impl Routing {
     /// The table, while new requests may be placed by it.
     fn fresh_table(&self, now: MonotonicTime) -> Result<&Table, Unplaced> {
         let view = self.view().ok_or(Unplaced::NoTable)?;
-        let (age, limit) = (self.age(now), view.table.max_age());
+        let age = self.age(now);
+        let limit = view.table.max_age();
         if self.source == Source::File || age.is_some_and(|age| age <= limit) {
             return Ok(&view.table);
         }
@@ -171,7 +173,8 @@ impl Routing {
     /// Where a namespace would go if `current` died, unless that is a last resort.
     #[must_use]
     pub fn standby(&self, namespace: &Namespace, current: &Name) -> Option<Name> {
-        let (table, mut findings) = (self.table()?, self.merged.clone());
+        let table = self.table()?;
+        let mut findings = self.merged.clone();
         findings.health.entry(current.clone()).or_default().state = RelayState::Down;
         let next = findings.place(table, namespace)?.relay;
         (findings.state(table, &next) < RelayState::Draining).then_some(next)
@@ -334,7 +337,8 @@ impl Behavior for MediaBalancer {
     type Effect = Effect;
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
-        let (before, is_report_due) = (self.routing.clone(), event == Event::ReportTimer);
+        let before = self.routing.clone();
+        let is_report_due = event == Event::ReportTimer;
         match event {
             Event::View(view) => self.activate(turn.now, view),
             Event::Observed(all) => all.into_iter().for_each(|(relay, observation)| self.observe(relay, observation)),

@@ -52,7 +52,10 @@ impl Handover {
                 return false;
             }
             Some((newest, _)) if generation <= newest => {}
-            _ => (self.newest, self.has_caught_up) = (Some((generation, group)), false),
+            _ => {
+                self.newest = Some((generation, group));
+                self.has_caught_up = false;
+            }
         }
         true
     }

@@ -78,7 +78,8 @@ fn escape(field: &[u8]) -> String {
 }
 
 fn unescape(field: &str) -> Option<Vec<u8>> {
-    let (mut text, mut bytes) = (field.bytes(), Vec::new());
+    let mut text = field.bytes();
+    let mut bytes = Vec::new();
     while let Some(byte) = text.next() {
         let mut digit = || char::from(text.next()?).to_digit(16);
         bytes.push(if byte == b'%' { (digit()? * 16 + digit()?) as u8 } else { byte });

@@ -125,7 +125,8 @@ impl Findings {
         let hashed = hash_order(table, &key).into_iter().map(|relay| (relay, Rule::Hash(key.clone())));
         let mut choices = [pinned, prefix, overflow].into_iter().flatten().chain(hashed).peekable();
 
-        let (first, active) = (choices.peek()?.0, self.active(table));
+        let first = choices.peek()?.0;
+        let active = self.active(table);
         let (relay, rule) = choices.find_map(|(relay, rule)| {
             if active.contains(relay) {
                 return Some((relay, rule));

@@ -176,7 +176,8 @@ impl MediaRecords {
         reports.retain(|balancer, _| table.balancers.contains(balancer));
         let reason = (findings != current.findings).then(|| describe(table, &current.findings, &findings));
         // What a single balancer can bring about must not fill the audit.
-        let (table, is_audited) = (current.table, findings.health != current.findings.health);
+        let table = current.table;
+        let is_audited = findings.health != current.findings.health;
         self.confirmed.extend(reports);
         for published in self.history.iter_mut().filter(|published| published.slowest.is_none()) {
             published.slowest = arrived.remove(&published.version);

@@ -194,7 +194,8 @@ impl Table {
     }
 
     fn relay_errors(&self) -> Vec<TableError> {
-        let (mut errors, mut addresses) = (Vec::new(), BTreeMap::new());
+        let mut errors = Vec::new();
+        let mut addresses = BTreeMap::new();
         for (name, relay) in &self.relays {
             let twin = addresses.insert(&relay.address, name).map(|twin| ("address", format!("is that of {twin} too")));
             let found = relay.errors().chain(twin);

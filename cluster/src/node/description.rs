@@ -68,7 +68,8 @@ impl Configured {
 
     /// The cluster has it now.
     pub(super) fn accepted(&mut self) {
-        (self.proposing, self.failures) = (false, 0);
+        self.proposing = false;
+        self.failures = 0;
     }
 
     /// The cluster has refused it.
@@ -82,7 +83,8 @@ impl Configured {
     pub(super) fn failed(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         self.failures += 1;
         if self.failures >= DESCRIPTION_TRIES_MAX {
-            (self.proposing, self.failures) = (false, 0);
+            self.proposing = false;
+            self.failures = 0;
             return;
         }
         let wait = retry::backoff(&turn, self.failures, DIAL_RETRY_MIN, DIAL_RETRY_MAX);

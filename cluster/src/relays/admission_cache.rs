@@ -106,7 +106,8 @@ impl AdmissionCache {
         }
         admissions.tunnels.retain(|(_, until)| *until > now);
         let tunnel = admissions.tunnels.pop_front().map(|(tunnel, _)| tunnel);
-        (admissions.opened, admissions.last) = (admissions.opened + 1, now);
+        admissions.opened += 1;
+        admissions.last = now;
         CacheTake { tunnel, request: self.order(now, via.link) }
     }
 
@@ -123,7 +124,10 @@ impl AdmissionCache {
             return None;
         }
         let until = now.saturating_add(ADMISSION_CACHE_TTL);
-        (admissions.opened, admissions.since, admissions.ordered, admissions.rests_until) = (0, now, tunnels, until);
+        admissions.opened = 0;
+        admissions.since = now;
+        admissions.ordered = tunnels;
+        admissions.rests_until = until;
         // A link that was not used for so long has no valid tunnel left.
         self.0.retain(|_, admissions| admissions.is_busy(now));
         Some(AdmissionRequest { tunnels, until })

@@ -70,7 +70,8 @@ impl RelayBackoff {
     }
 
     fn first(&mut self, now: MonotonicTime, relay: NodeId, link: LinkId, code: Code) -> Option<RefusalLog> {
-        let (until, next) = (now.saturating_add(RELAY_BACKOFF_MIN), now.saturating_add(RELAY_BACKOFF_RETRY));
+        let until = now.saturating_add(RELAY_BACKOFF_MIN);
+        let next = now.saturating_add(RELAY_BACKOFF_RETRY);
         if self.0.len() >= RELAY_BACKOFFS_MAX && !self.0.contains_key(&(relay, link)) {
             return None;
         }

@@ -72,7 +72,8 @@ pub struct Wanted<'a> {
 /// nothing yet.
 #[must_use]
 pub fn changes(me: NodeId, before: Option<Wanted<'_>>, after: Wanted<'_>) -> Vec<Change> {
-    let (no_relays, no_links) = (BTreeMap::new(), BTreeMap::new());
+    let no_relays = BTreeMap::new();
+    let no_links = BTreeMap::new();
     let old = before.unwrap_or(Wanted { relays: &no_relays, links: &no_links });
     let mut changes = session_changes(old.relays, after.relays);
     let seconds = ping_seconds(after.relays.len());
@@ -87,7 +88,8 @@ pub fn changes(me: NodeId, before: Option<Wanted<'_>>, after: Wanted<'_>) -> Vec
     if before.is_none() || endpoints(me, old.links) != wanted {
         changes.push(Change::Endpoints { wanted });
     }
-    let (old_peers, new_peers) = (peers(me, old.links), peers(me, after.links));
+    let old_peers = peers(me, old.links);
+    let new_peers = peers(me, after.links);
     changes.extend(new_peers.difference(&old_peers).map(|peer| Change::PeerStart { peer: *peer }));
     changes.extend(link_changes(old.links, after.links));
     changes.extend(old_peers.difference(&new_peers).map(|peer| Change::PeerStop { peer: *peer }));
@@ -115,7 +117,8 @@ fn endpoints(me: NodeId, links: &BTreeMap<LinkId, LinkView>) -> BTreeMap<LinkId,
 }
 
 fn session_changes(before: &BTreeMap<NodeId, RelayView>, after: &BTreeMap<NodeId, RelayView>) -> Vec<Change> {
-    let (mut before, mut changes) = (sessions(before), Vec::new());
+    let mut before = sessions(before);
+    let mut changes = Vec::new();
     for (relay, address) in sessions(after) {
         match before.remove(&relay) {
             None => changes.push(Change::SessionStart { relay, address }),

@@ -228,7 +228,10 @@ impl Circuit {
                 }
             }
             // Until now, answers to probes were not authenticated.
-            Event::Connected => (self.connected, self.rounds_left) = (true, PATH_PROBE_ROUNDS_AFTER_CHANGE),
+            Event::Connected => {
+                self.connected = true;
+                self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
+            }
             Event::Tick(counters) => self.tick(now, counters, effects),
             Event::ProbeAnswered { relay, sequence } => self.echoed(now, relay, sequence, effects),
             Event::PeerPath { path } => self.heard(now, path, effects),
@@ -292,7 +295,8 @@ impl Circuit {
         self.has_large_packets = counters.has_large_packets;
         self.detect_failure(now, counters, effects);
         if counters.traffic != self.traffic {
-            (self.traffic, self.rounds_left) = (counters.traffic, self.rounds_left.max(1));
+            self.traffic = counters.traffic;
+            self.rounds_left = self.rounds_left.max(1);
         }
         self.data_round_trip = counters.round_trip.filter(|_| counters.in_flight).unwrap_or_default();
         let mut unanswered = false;

@@ -33,7 +33,8 @@ impl BaseRoundTrip {
     /// Takes a ping's round trip, and returns how much of it was spent waiting.
     pub fn excess(&mut self, now: MonotonicTime, round_trip: Duration) -> Duration {
         if now.duration_since(self.since) >= ROUND_TRIP_BASE_FOR {
-            (self.shortest, self.since) = ([self.shortest[1], round_trip], now);
+            self.shortest = [self.shortest[1], round_trip];
+            self.since = now;
         }
         self.shortest[1] = self.shortest[1].min(round_trip);
         round_trip.saturating_sub(self.shortest[0].min(self.shortest[1]))

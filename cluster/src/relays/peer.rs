@@ -409,7 +409,8 @@ impl Behavior for Peer {
                 }
             }
             Event::Assigned { relays, circuits } => {
-                (self.assigned_relays, self.reported_circuits) = (relays, circuits);
+                self.assigned_relays = relays;
+                self.reported_circuits = circuits;
                 self.reported_circuits.retain(|circuit, _| self.circuits.contains_key(circuit));
                 self.level(turn, effects);
             }
@@ -421,7 +422,8 @@ impl Behavior for Peer {
             }
             Event::CloseRejected { circuit } => {
                 if let Some(known) = self.circuits.get_mut(&circuit) {
-                    (known.closing, known.surplus) = (false, false);
+                    known.closing = false;
+                    known.surplus = false;
                 }
             }
             Event::Timer(timer) => self.timer(turn, timer, effects),

@@ -39,7 +39,8 @@ pub fn unreachable(
         let rules = Rules { quorum, outweigh: 1, ..Rules::default() };
         vote::judge(&observers, &subjects, &rules).findings
     };
-    let (usual, silent) = (judge(QUORUM), judge(1));
+    let usual = judge(QUORUM);
+    let silent = judge(1);
     let found = |(relay, place): &(&NodeId, &usize)| {
         let findings = if is_silent(**relay) { &silent } else { &usual };
         findings[**place].verdict.is_some()

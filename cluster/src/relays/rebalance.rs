@@ -107,7 +107,8 @@ fn best(
     loads: &BTreeMap<NodeId, (u64, u64)>,
 ) -> Option<(usize, CircuitMove)> {
     let candidate = |(at, circuit): (usize, &CircuitLoad), to: NodeId| {
-        let ((from_weight, from_flows), (to_weight, to_flows)) = (*loads.get(&circuit.relay)?, *loads.get(&to)?);
+        let (from_weight, from_flows) = *loads.get(&circuit.relay)?;
+        let (to_weight, to_flows) = *loads.get(&to)?;
         let larger = (from_weight - circuit.weight()).max(to_weight + circuit.weight());
         // A difference of one flow is not worth a move.
         if to == circuit.relay || larger + 1 > from_weight {

@@ -20,7 +20,8 @@ impl Retries {
         let slot_of = |time: MonotonicTime| time.0 / RETRY_SLOT.as_nanos() as u64;
         self.slots = self.slots.split_off(&slot_of(now));
         let cost = if grace.is_zero() { 1 } else { RETRIES_PER_SLOT / 2 };
-        let (mut planned, latest) = (wait + grace, wait + grace + RETRY_DELAY_MAX);
+        let mut planned = wait + grace;
+        let latest = wait + grace + RETRY_DELAY_MAX;
         loop {
             let taken = self.slots.entry(slot_of(now.saturating_add(planned))).or_default();
             if *taken + cost <= RETRIES_PER_SLOT || planned >= latest {

@@ -32,7 +32,9 @@ impl RoundTripWatch {
         let mut sorted = Vec::from(self.recent.clone());
         self.recent.pop_front();
         sorted.stable_sort();
-        let (shortest, median, longest) = (sorted[0], sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
+        let shortest = sorted[0];
+        let median = sorted[sorted.len() / 2];
+        let longest = sorted[sorted.len() - 1];
         let has_changed = !is_near_enough(shortest, self.usual) || !is_near_enough(self.usual, longest);
         if has_changed {
             self.usual = median;

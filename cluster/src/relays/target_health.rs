@@ -85,7 +85,8 @@ impl TargetHealth {
     pub fn failing(&self, now: MonotonicTime) -> impl Iterator<Item = (LinkId, TargetFailure)> {
         self.0.iter().filter_map(move |(link, target)| {
             let Failures { count, first, reason, .. } = target.failing(now)?;
-            let (generation, seconds) = (target.generation, now.duration_since(*first).as_secs());
+            let generation = target.generation;
+            let seconds = now.duration_since(*first).as_secs();
             Some((*link, TargetFailure { generation, connections: *count, seconds, reason: reason.clone() }))
         })
     }

@@ -155,7 +155,8 @@ impl TcpFallback {
                 if unused > TCP_SILENCE_MAX && !self.is_overdue() {
                     self.unanswered = None;
                 }
-                (self.sent, self.is_used) = (now, true);
+                self.sent = now;
+                self.is_used = true;
                 if now >= self.acknowledges_until {
                     self.unanswered.get_or_insert(now);
                 }
@@ -169,7 +170,8 @@ impl TcpFallback {
             Event::Suspected { silence } if self.is_idle() => {
                 let since = MonotonicTime(now.0.saturating_sub(silence.as_nanos() as u64));
                 self.unanswered = Some(self.unanswered.map_or(since, |unanswered| unanswered.min(since)));
-                (self.is_suspected, self.is_used) = (true, true);
+                self.is_suspected = true;
+                self.is_used = true;
                 self.follow(now)
             }
             Event::Suspected { .. } => None,
@@ -202,7 +204,8 @@ impl TcpFallback {
                 Some(self.give_up_udp(now))
             }
             Phase::Returning { until } if now >= until => {
-                (self.phase, self.blocked) = (Phase::Udp, None);
+                self.phase = Phase::Udp;
+                self.blocked = None;
                 Some(Effect::Disconnect)
             }
             _ => None,
@@ -210,7 +213,8 @@ impl TcpFallback {
     }
 
     const fn connect(&mut self) -> Effect {
-        (self.phase, self.is_used) = (Phase::Connecting, false);
+        self.phase = Phase::Connecting;
+        self.is_used = false;
         Effect::Connect
     }
 
@@ -220,14 +224,16 @@ impl TcpFallback {
         let longer = if flaps { self.probe_interval * 2 } else { UDP_PROBE_INTERVAL_MIN };
         self.probe_interval = longer.min(UDP_PROBE_INTERVAL_MAX);
         self.blocked.get_or_insert(Blocked { since: now, tcp_answered: None });
-        (self.unanswered, self.is_suspected) = (None, false);
+        self.unanswered = None;
+        self.is_suspected = false;
         self.phase = Phase::Tcp { probes_at: now.saturating_add(self.probe_interval) };
         Effect::Repeat
     }
 
     /// A host that answers over UDP as soon as over TCP was silent itself, which does not count against the network.
     fn return_to_udp(&mut self, now: MonotonicTime) {
-        (self.phase, self.unanswered) = (Phase::Returning { until: now.saturating_add(TCP_LINGER) }, None);
+        self.phase = Phase::Returning { until: now.saturating_add(TCP_LINGER) };
+        self.unanswered = None;
         self.acknowledges_until = now;
         match self.blocked.and_then(|blocked| blocked.tcp_answered) {
             Some(answered) if now.duration_since(answered) > UDP_PROBE_TIMEOUT => self.returned = Some(now),
@@ -238,7 +244,8 @@ impl TcpFallback {
     /// The first answer shows that the host is awake, so UDP is asked once more.
     fn heard_over_tcp(&mut self, now: MonotonicTime) -> Option<Effect> {
         let blocked = self.blocked.as_mut().filter(|_| matches!(self.phase, Phase::Tcp { .. }))?;
-        (self.unanswered, self.failures) = (None, 0);
+        self.unanswered = None;
+        self.failures = 0;
         self.acknowledges_until = now.saturating_add(FALLBACK_ACK_WITHIN);
         let is_first = blocked.tcp_answered.is_none();
         blocked.tcp_answered.get_or_insert(now);
@@ -258,8 +265,11 @@ impl TcpFallback {
             }
             Phase::Udp | Phase::Connecting | Phase::Comparing { .. } => {
                 let was_comparing = matches!(self.phase, Phase::Comparing { .. });
-                (self.phase, self.unanswered, self.blocked) = (Phase::Udp, None, None);
-                (self.failures, self.is_suspected) = (0, false);
+                self.phase = Phase::Udp;
+                self.unanswered = None;
+                self.blocked = None;
+                self.failures = 0;
+                self.is_suspected = false;
                 was_comparing.then_some(Effect::Disconnect)
             }
         }
@@ -270,7 +280,8 @@ impl TcpFallback {
             return Effect::Disconnect;
         }
         if self.blocked.is_some() {
-            (self.phase, self.unanswered) = (Phase::Tcp { probes_at: now }, None);
+            self.phase = Phase::Tcp { probes_at: now };
+            self.unanswered = None;
             return Effect::Repeat;
         }
         self.phase = Phase::Comparing { until: now.saturating_add(UDP_PROBE_TIMEOUT + self.grace) };
@@ -281,17 +292,21 @@ impl TcpFallback {
         match self.phase {
             // At once only after a connection that has answered: a proxy before a dead relay accepts every one.
             Phase::Tcp { .. } if self.failures == 0 => {
-                (self.phase, self.failures) = (Phase::Connecting, 1);
+                self.phase = Phase::Connecting;
+                self.failures = 1;
                 Some(Effect::Reconnect)
             }
             Phase::Tcp { .. } | Phase::Connecting | Phase::Comparing { .. } => {
                 let wait = (DIAL_RETRY_MIN * (1 << self.failures.min(6))).min(DIAL_RETRY_MAX);
-                (self.phase, self.connects_from) = (Phase::Udp, now.saturating_add(wait));
-                (self.failures, self.is_suspected) = (self.failures.saturating_add(1), false);
+                self.phase = Phase::Udp;
+                self.connects_from = now.saturating_add(wait);
+                self.failures = self.failures.saturating_add(1);
+                self.is_suspected = false;
                 None
             }
             Phase::Returning { .. } => {
-                (self.phase, self.blocked) = (Phase::Udp, None);
+                self.phase = Phase::Udp;
+                self.blocked = None;
                 None
             }
             Phase::Udp => None,

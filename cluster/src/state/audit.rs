@@ -62,12 +62,14 @@ impl ClusterState {
     }
 
     pub(super) fn note_key_use(&self, by: NodeId, key: &Name, what: &str) -> Result<Change, Refusal> {
-        let (node, what) = (&self.node(by)?.name, cleaned(what, REASON_BYTES_MAX));
+        let node = &self.node(by)?.name;
+        let what = cleaned(what, REASON_BYTES_MAX);
         Ok(Change::made(format!("the deploy key {key} asks {node} to {what}")))
     }
 
     pub(super) fn note_ssh_use(&self, by: NodeId, user: &str, what: &str) -> Result<Change, Refusal> {
-        let (user, what) = (cleaned(user, REASON_BYTES_MAX), cleaned(what, REASON_BYTES_MAX));
+        let user = cleaned(user, REASON_BYTES_MAX);
+        let what = cleaned(what, REASON_BYTES_MAX);
         Ok(Change::made(format!("{user} has asked {} over ssh for {what}", self.node(by)?.name)))
     }
 

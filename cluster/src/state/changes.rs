@@ -66,7 +66,8 @@ impl Changes {
         let renews = matches!(command.action, Action::PolicyLeaseRenew | Action::TimeReset | Action::SettingSet { .. });
         // Now and then a renewal also issues the grants again, or forgets revocations.
         let ageing = |state: &ClusterState| (state.grants_issued, state.revocations.routes.len());
-        let (before, aged) = (state.version, ageing(state));
+        let before = state.version;
+        let aged = ageing(state);
         let outcome = state.apply(index, command);
         let version = state.version;
         if version == before {

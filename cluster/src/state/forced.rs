@@ -73,12 +73,14 @@ impl ClusterState {
 
     /// The routes of other consumers keep their generation, so their flows go on.
     fn take_off_links(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
-        let (mut changes, mut useless) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut useless = Vec::new();
         let end = |node: NodeId, address: &str| {
             format!("{}={address}", self.nodes.get(&node).map_or("?", |record| record.name.as_str()))
         };
         for (link, record) in &mut self.links {
-            let (name, spec) = (&record.name, &mut record.spec);
+            let name = &record.name;
+            let spec = &mut record.spec;
             let listen = spec.consumers.remove(&node);
             if spec.target == node || spec.consumers.is_empty() {
                 let others = spec.consumers.iter().map(|(consumer, listen)| end(*consumer, listen));
@@ -117,7 +119,8 @@ impl ClusterState {
     pub(super) fn revoke_open_tokens(&mut self, now: WallTime) -> bool {
         let mut has_revoked = false;
         for token in self.tokens.values_mut().filter(|token| token.is_open(now)) {
-            (token.revoked, has_revoked) = (Some(now), true);
+            token.revoked = Some(now);
+            has_revoked = true;
         }
         has_revoked
     }

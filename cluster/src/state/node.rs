@@ -331,7 +331,8 @@ impl ClusterState {
         let what = match cut {
             Some((_, 0)) => None,
             Some((circuits, flows)) => {
-                let (flows, circuits) = (count(flows, "flow"), count(circuits, "circuit"));
+                let flows = count(flows, "flow");
+                let circuits = count(circuits, "circuit");
                 Some(format!("{line}: it cuts {flows} on {circuits} that could not move"))
             }
             None => Some(format!("{line} while the leader changed: what that cut was not seen")),

@@ -62,7 +62,8 @@ impl ClusterState {
         words.copy_from_slice(NO_HOST);
         number.copy_from_slice(&lost.0.to_le_bytes());
         let successor = self.succeed(entry, lost, public);
-        (self.version, self.time) = (entry.version, entry.at);
+        self.version = entry.version;
+        self.time = entry.at;
         self.add_to_audit(by, false, format!("{name} ({lost}) is revoked, and waits for a host as {successor}"));
     }
 
@@ -115,7 +116,8 @@ impl ClusterState {
         enrolment: &Enrolment,
     ) -> Result<Change, Refusal> {
         self.check_reenrolment(node)?;
-        let (name, public) = (self.node(node)?.name.clone(), enrolment.public);
+        let name = self.node(node)?.name.clone();
+        let public = enrolment.public;
         if name != enrolment.name {
             return Err(Refusal::new(
                 code::TOKEN_OTHER_NAME,

@@ -35,7 +35,8 @@ impl ClusterState {
         if core::mem::replace(&mut record.is_unreachable, is_unreachable) == is_unreachable {
             return Ok(Change::None(None));
         }
-        let (name, address) = (&record.name, record.advertised.as_deref().unwrap_or_default());
+        let name = &record.name;
+        let address = record.advertised.as_deref().unwrap_or_default();
         let what = if is_unreachable {
             format!("relay {name} is unreachable: most nodes cannot reach {address}, so it is only a last resort")
         } else {
@@ -46,7 +47,8 @@ impl ClusterState {
 
     /// Records once that a relay has run on its last policy (RP-29). It repeats a proposal whose answer was lost.
     pub(super) fn stale_policy(&self, relay: NodeId, from: WallTime, to: WallTime) -> Result<Change, Refusal> {
-        let (name, minutes) = (&self.node_with(relay, Role::Relay)?.name, to.since(from).as_secs() / 60);
+        let name = &self.node_with(relay, Role::Relay)?.name;
+        let minutes = to.since(from).as_secs() / 60;
         let what = format!(
             "relay {name} ran on its last policy for {minutes} min, from {} to {} (relay.instance.policy.stale_period)",
             utc(from),
@@ -171,10 +173,12 @@ impl ClusterState {
 
 /// A time as in RFC 3339. The audit's text is part of the agreed state, so no library's version may decide it.
 fn utc(time: WallTime) -> String {
-    let (days, seconds) = (time.0 / 86_400_000, time.0 / 1_000 % 86_400);
+    let days = time.0 / 86_400_000;
+    let seconds = time.0 / 1_000 % 86_400;
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     // The calendar repeats after 400 years.
-    let (mut year, mut day) = (1_970 + days / 146_097 * 400, days % 146_097);
+    let mut year = 1_970 + days / 146_097 * 400;
+    let mut day = days % 146_097;
     while day >= 365 + u64::from(is_leap(year)) {
         day -= 365 + u64::from(is_leap(year));
         year += 1;
@@ -184,7 +188,8 @@ fn utc(time: WallTime) -> String {
         if day < length {
             break;
         }
-        (day, month) = (day - length, month + 1);
+        day -= length;
+        month += 1;
     }
     format!("{year}-{month:02}-{:02}T{:02}:{:02}:{:02}Z", day + 1, seconds / 3_600, seconds / 60 % 60, seconds % 60)
 }

@@ -48,12 +48,14 @@ impl ClusterState {
         issuer: IssuerRecord,
         unused_key: &mut dyn FnMut() -> PublicKeyBytes,
     ) -> Result<Self, Refusal> {
-        let (node, age) = (self.restoring_node(now), now.since(self.time).as_secs());
+        let node = self.restoring_node(now);
+        let age = now.since(self.time).as_secs();
         let version = Version(self.version.0 + RECOVERY_VERSION_JUMP + age * RESTORE_VERSIONS_PER_SECOND);
         let entry = Entry { version, at: self.time.max(now) };
         let is_control = |_: &NodeId, record: &mut NodeRecord| record.roles.contains(&Role::Control);
         let lost: BTreeMap<NodeId, NodeRecord> = self.nodes.extract_if(.., is_control).collect_map();
-        let (predecessor, hint) = (predecessor(&lost, &first), take_a_lost_place(&lost));
+        let predecessor = predecessor(&lost, &first);
+        let hint = take_a_lost_place(&lost);
         let mut restore = Restore {
             node,
             at: entry.at,
@@ -93,7 +95,9 @@ impl ClusterState {
         for hooks in hooks_by_stage() {
             hooks.resume_from_backup(&mut self, entry);
         }
-        (self.version, self.time, self.grants_issued) = (version, entry.at, entry.at);
+        self.version = version;
+        self.time = entry.at;
+        self.grants_issued = entry.at;
         self.restore = Some(Box::new(restore));
         self.add_to_audit(node, false, what);
         Ok(self)

@@ -79,12 +79,14 @@ impl ClusterState {
         role: Role,
         advertised: Option<String>,
     ) -> Result<Change, Refusal> {
-        let (roles, known) = (self.check_new_role(node, role, advertised.as_deref())?, self.node(node)?);
+        let roles = self.check_new_role(node, role, advertised.as_deref())?;
+        let known = self.node(node)?;
         let advertised = advertised.or_else(|| known.advertised.clone());
         if (&known.roles, &known.advertised) == (&roles, &advertised) {
             return Ok(Change::None(None));
         }
-        let (name, leases) = (known.name.clone(), self.leases_of(node));
+        let name = known.name.clone();
+        let leases = self.leases_of(node);
         if role == Role::Node && !leases.is_empty() {
             let message = format!("{name} still votes on the lease of {}", some(leases));
             let hint = format!("Have other relays take its place first: postroad relay drain {name}");
@@ -96,7 +98,9 @@ impl ClusterState {
         }
         let record = self.node_mut(node)?;
         if role == Role::Node {
-            (record.ready, record.drain, record.is_unreachable) = (false, None, false);
+            record.ready = false;
+            record.drain = None;
+            record.is_unreachable = false;
             record.ready_reason.clear();
         } else if !record.roles.contains(&Role::Relay) || record.advertised != advertised {
             record.make_pending();
@@ -105,7 +109,8 @@ impl ClusterState {
         record.awaits_promotion &= role == Role::Control;
         record.policy_ends = record.policy_ends.filter(|_| role == Role::Relay);
         record.was_demoted |= is_demoted;
-        (record.roles, record.advertised) = (roles, advertised);
+        record.roles = roles;
+        record.advertised = advertised;
         Ok(Change::made(format!("{name} has the role {role} now")))
     }
 }

@@ -113,7 +113,8 @@ impl ClusterState {
 
     // Exactly one joiner gets a token, and the same one gets the same answer again.
     pub(super) fn enrol(&mut self, entry: Entry, token: TokenId, enrolment: Enrolment) -> Result<Change, Refusal> {
-        let (now, record) = (entry.at, self.token(token, MAKE_ANOTHER)?);
+        let now = entry.at;
+        let record = self.token(token, MAKE_ANOTHER)?;
         if let Some(used) = record.holder.used() {
             return self.enrolled_before(now, record, used, &enrolment).map(|outcome| Change::None(Some(outcome)));
         }

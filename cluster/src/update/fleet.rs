@@ -186,7 +186,8 @@ impl Fleet {
         let others_missing = |voters: &BTreeMap<NodeId, bool>| -> Vec<NodeId> {
             voters.iter().filter(|(other, votes)| **other != node && !**votes).map(|(other, _)| *other).collect()
         };
-        let (voters, missing) = (self.control_voters.len(), others_missing(&self.control_voters));
+        let voters = self.control_voters.len();
+        let missing = others_missing(&self.control_voters);
         // One or two control nodes lose their majority in any case, and only for the moment of the handover.
         if self.control_voters.contains_key(&node) && !missing.is_empty() && voters - 1 - missing.len() <= voters / 2 {
             let missing = self.names(missing);

@@ -120,7 +120,8 @@ impl<'a> Latest<'a> {
 
     /// Why a run to `target` would leave the changed nodes on a program that the operator is moving away from.
     fn conflict(&self, target: &Target) -> Option<Refusal> {
-        let (earlier, changed) = (&self.run.target, Some(&self.changed).filter(|names| !names.is_empty())?);
+        let earlier = &self.run.target;
+        let changed = Some(&self.changed).filter(|names| !names.is_empty())?;
         let version = &earlier.version;
         let is_other_build = target.archives.iter().map(|archive| &archive.description).any(|new| {
             earlier
@@ -194,7 +195,8 @@ fn planned(target: &Target, fleet: &Fleet, id: NodeId, member: &Member) -> Plann
 
 /// How many minor versions `version` is behind `target`. The first of a major version follows any of the one before.
 fn minors_behind(version: &str, target: &str) -> u64 {
-    let (Some(own), Some(target)) = (ReleaseVersion::parse(version), ReleaseVersion::parse(target)) else { return 0 };
+    let Some(own) = ReleaseVersion::parse(version) else { return 0 };
+    let Some(target) = ReleaseVersion::parse(target) else { return 0 };
     match target.major.checked_sub(own.major) {
         None => 0,
         Some(0) => target.minor.saturating_sub(own.minor),

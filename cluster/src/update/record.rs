@@ -72,7 +72,8 @@ impl Target {
         let Some(first) = archives.first().filter(|_| archives.len() <= ARCHITECTURES_MAX) else {
             return Err(invalid(format!("an update takes 1 to {ARCHITECTURES_MAX} archives, not {}", archives.len())));
         };
-        let (version, level) = (first.description.version.clone(), first.description.level);
+        let version = first.description.version.clone();
+        let level = first.description.level;
         for (at, archive) in archives.iter().enumerate() {
             archive.check()?;
             let own = &archive.description;

@@ -28,7 +28,9 @@ fn enter(step: &mut Step, entry: Entry, phase: Phase, note: &str) {
     if step.phase == phase {
         return;
     }
-    (step.phase, step.entry, step.since) = (phase, entry.version, entry.at);
+    step.phase = phase;
+    step.entry = entry.version;
+    step.since = entry.at;
     step.drain = match phase {
         Phase::Draining => Some(entry.version),
         Phase::Replacing => step.drain,
@@ -197,7 +199,10 @@ pub(super) fn restore(run: &mut Run, entry: Entry, force: bool, cluster: &dyn Cl
         let found = format!("there is no way back from {}: {why}", run.title());
         return Err(Refusal::new(code::UPDATE_FINAL, found, "Install a later release: postroad update start ARCHIVE"));
     }
-    (run.id, run.began, run.state, run.is_restore) = (entry.version, entry.at, RunState::Running, true);
+    run.id = entry.version;
+    run.began = entry.at;
+    run.state = RunState::Running;
+    run.is_restore = true;
     run.options.force = force;
     run.steps.retain(|_, step| step.is_changed);
     for step in run.steps.values_mut() {
@@ -230,7 +235,8 @@ pub(super) fn advance(
     transitions: BTreeMap<NodeId, Transition>,
     cluster: &dyn ClusterInfo,
 ) -> Applied {
-    let (is_running, mut failure) = (run.state == RunState::Running, None);
+    let is_running = run.state == RunState::Running;
+    let mut failure = None;
     for (node, Transition { phase, note, runs }) in transitions {
         let may_move = |step: &&mut Step| is_running || step.phase.is_committed() && phase.is_after_replacing();
         let Some(step) = run.steps.get_mut(&node).filter(may_move) else { continue };

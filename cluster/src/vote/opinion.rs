@@ -48,16 +48,21 @@ impl Opinion {
 #[must_use]
 pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<Opinion> {
     let newest = probes.last().filter(|probe| probe.age <= rules.fresh)?;
-    let (mut failures, mut successes, mut run_began, mut is_claim) = (0, 0, Duration::ZERO, false);
+    let mut failures = 0;
+    let mut successes = 0;
+    let mut run_began = Duration::ZERO;
+    let mut is_claim = false;
     for (at, probe) in probes.iter().enumerate() {
         if probe.answered {
-            (failures, successes) = (0, successes + 1);
+            failures = 0;
+            successes += 1;
             is_claim &= successes < rules.clear_length * times_hidden;
         } else {
             if failures == 0 {
                 run_began = probe.age;
             }
-            (failures, successes) = (failures + 1, 0);
+            failures += 1;
+            successes = 0;
             let run_ended = probes.get(at + 1).map_or(Duration::ZERO, |next| next.age);
             is_claim |= failures >= rules.run_length && run_began.saturating_sub(run_ended) >= rules.fresh;
         }
@@ -79,7 +84,9 @@ pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<O
 /// Whether probes fail often and repeatedly. A single outage that is over does not make a path lossy.
 #[must_use]
 pub fn is_lossy(probes: impl IntoIterator<Item = bool>) -> bool {
-    let (mut failures, mut runs, mut was_answered) = (0, 0, true);
+    let mut failures = 0;
+    let mut runs = 0;
+    let mut was_answered = true;
     for answered in probes {
         failures += usize::from(!answered);
         runs += usize::from(was_answered && !answered);

@@ -267,7 +267,8 @@ impl Placement {
         match self.phase {
             Phase::Idle if self.is_wanted() && self.is_prepared() => self.begin(effects),
             Phase::Idle | Phase::Waiting if !self.is_wanted() => {
-                (self.phase, self.failures) = (Phase::Idle, 0);
+                self.phase = Phase::Idle;
+                self.failures = 0;
                 effects.push(Effect::Report);
             }
             Phase::Running(running) if !self.is_wanted() => self.drain(running, effects),
@@ -284,7 +285,8 @@ impl Placement {
         let version = self.view.replica.version;
         let lowest = Epoch::of_voters(self.view.revision.max(version.0).try_into().unwrap_or(u32::MAX));
         let epoch = self.last.max(self.raised(lowest)).next();
-        (self.phase, self.last) = (Phase::Writing { epoch, version }, epoch);
+        self.phase = Phase::Writing { epoch, version };
+        self.last = epoch;
         effects.push(Effect::Write { epoch, version });
     }
 

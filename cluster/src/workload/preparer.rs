@@ -190,7 +190,8 @@ impl Preparer {
         let plan = |job: Job| known.remove(&job).unwrap_or(Scheduled { job, due: now, must_pull: false, errors: 0 });
         self.schedule = duties.jobs().map(plan).collect();
         self.findings.follow(&duties);
-        let (had, has) = (core::mem::replace(&mut self.duties, duties.clone()), duties);
+        let had = core::mem::replace(&mut self.duties, duties.clone());
+        let has = duties;
         let order = |duties: &Duties, name: &Name| duties.workloads.get(name).and_then(|duty| duty.order);
         self.hasten(now, |job| match job {
             Job::Original { workload, .. } => order(&had, workload) != order(&has, workload),
@@ -206,7 +207,8 @@ impl Preparer {
 
     fn ended(&mut self, now: MonotonicTime, job: &Job, outcome: Outcome) {
         self.under_way.retain(|(other, _)| other != job);
-        let (order, had_engine) = (self.order(job), self.findings.has_engine());
+        let order = self.order(job);
+        let had_engine = self.findings.has_engine();
         let Some(scheduled) = self.schedule.iter_mut().find(|scheduled| scheduled.job == *job) else { return };
         scheduled.plan(now, &outcome, order);
         let doubts_engine = had_engine && *job != Job::Engine && matches!(outcome, Outcome::Delayed { .. });
@@ -280,7 +282,8 @@ impl Behavior for Preparer {
     type Effect = Effect;
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
-        let (now, before) = (turn.now, self.findings.clone());
+        let now = turn.now;
+        let before = self.findings.clone();
         match event {
             Event::Changed { duties } => self.follow(now, *duties),
             Event::EngineChanged => self.hasten(now, |job| matches!(job, Job::Engine | Job::Original { .. })),

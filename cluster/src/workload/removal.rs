@@ -50,19 +50,23 @@ pub(crate) fn take_off(records: &mut WorkloadRecords, entry: Entry, node: NodeId
 /// Takes a node off a workload's list, and says what is left.
 fn disallow(record: &mut WorkloadRecord, node: NodeId) -> String {
     record.spec.on.retain(|listed| *listed != node);
-    let (left, policy) = (record.spec.on.len() as u32, &mut record.spec.policy);
+    let left = record.spec.on.len() as u32;
+    let policy = &mut record.spec.policy;
     if left < 2 {
         policy.failback_delay_seconds = None;
     }
     if left == 0 {
         // An empty list allows every node, which the operator has not asked for.
-        (record.lease.wanted, record.history.is_restart_queued, record.moves_to) = (Wanted::Stopped, false, None);
+        record.lease.wanted = Wanted::Stopped;
+        record.history.is_restart_queued = false;
+        record.moves_to = None;
         return "has no node left and is stopped; name its nodes with --on before you start it".to_owned();
     }
     if policy.replicas <= left {
         return "has one node less to run on".to_owned();
     }
-    (policy.replicas, policy.max_unavailable) = (left, policy.max_unavailable.min(left));
+    policy.replicas = left;
+    policy.max_unavailable = policy.max_unavailable.min(left);
     // Its replicas have run side by side, so the last one needs no lease.
     (policy.available_mode, policy.max_surge) = if left == 1 { (true, 0) } else { (false, policy.max_surge.min(left)) };
     format!("has one node less to run on, and its replicas are reduced to {left}")
@@ -73,7 +77,8 @@ pub(crate) fn forget_link(records: &mut WorkloadRecords, entry: Entry, link: &Na
     for record in records.workloads.values_mut() {
         if record.spec.links.remove(link).is_some() {
             record.spec.aliases.remove(link);
-            (record.changed, record.lease.revision) = (entry.version, entry.version.0);
+            record.changed = entry.version;
+            record.lease.revision = entry.version.0;
         }
     }
 }
@@ -86,7 +91,8 @@ pub(crate) fn replace_node(records: &mut WorkloadRecords, old: NodeId, new: Node
         is_named |= data::replace_node(record, old, new);
         let spec = &mut record.spec;
         for listed in spec.on.iter_mut().filter(|listed| **listed == old) {
-            (*listed, is_named) = (new, true);
+            *listed = new;
+            is_named = true;
         }
         if let Some(listen) = spec.consumers.remove(&old) {
             spec.consumers.insert(new, listen);
@@ -127,7 +133,8 @@ pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &Lea
         lease.clone_from(newer);
     } else if newer.voters_version > lease.voters_version {
         // The restored cluster has changed the lease already, but not its voters.
-        (lease.revision, lease.voters_version) = (entry.version.0, newer.voters_version);
+        lease.revision = entry.version.0;
+        lease.voters_version = newer.voters_version;
         lease.voters.clone_from(&newer.voters);
         if is_held && newer.wanted != Wanted::Stopped {
             lease.wanted = Wanted::Running;

@@ -56,7 +56,8 @@ impl Template {
     /// How a node checks a replica.
     #[must_use]
     pub fn check_plan(&self) -> Option<CheckPlan> {
-        let (path, spec) = (self.health.as_deref(), self.check.as_ref());
+        let path = self.health.as_deref();
+        let spec = self.check.as_ref();
         if self.program.workload_kind().needs_engine() {
             Some(CheckPlan::of_containers(self.port, path, spec))
         } else {

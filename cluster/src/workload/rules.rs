@@ -67,7 +67,8 @@ pub(super) fn add(
     }
     spec::check_with_others(records, &name, &spec, cluster)?;
     let audit = format!("workload {name} added: {}", describe(&spec, cluster));
-    let (lease, owner) = (first_lease(entry, &spec, None, cluster)?, data::first_owner(None, &spec));
+    let lease = first_lease(entry, &spec, None, cluster)?;
+    let owner = data::first_owner(None, &spec);
     let mut record = WorkloadRecord {
         spec,
         made: entry.at,
@@ -278,7 +279,8 @@ fn revise(
     spec: WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
-    let (known, template) = (records.workloads.get(name).ok_or_else(|| unknown(name))?, Template::of(&spec));
+    let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
+    let template = Template::of(&spec);
     check_at_rest(name, known)?;
     container::check_same_kind(name, &known.spec.program, &spec.program)?;
     spec::check_with_others(records, name, &spec, cluster)?;
@@ -321,7 +323,8 @@ fn revise(
     }
     known.lease.terms = spec.failover.terms();
     known.lease.revision = entry.version.0;
-    (known.spec, known.changed) = (spec, entry.version);
+    known.spec = spec;
+    known.changed = entry.version;
     if let Some(owner) = owner {
         data::begin(known, entry, owner, cluster);
     }
@@ -371,7 +374,8 @@ fn begin_lease(
         lease.wanted = Wanted::Stopped;
     }
     known.former_voters.clone_from(&lease.voters);
-    (known.lease, known.unleased) = (lease, None);
+    known.lease = lease;
+    known.unleased = None;
     known.placements.clear();
     known.history.restart = None;
     known.standbys.clear();

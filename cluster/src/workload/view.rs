@@ -231,8 +231,8 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
     let own = records.workloads.iter().filter(|(_, record)| record.targets().any(|target| target == node));
     let checks =
         own.filter_map(|(name, record)| Some((name.clone(), record.template_on(node).health_check()?))).collect_map();
-    let (workloads, placements): (BTreeMap<_, WorkloadItem>, BTreeMap<_, PlacementView>) =
-        (workloads.collect_map(), placements.collect_map());
+    let workloads: BTreeMap<_, WorkloadItem> = workloads.collect_map();
+    let placements: BTreeMap<_, PlacementView> = placements.collect_map();
     let with_lease = workloads.values().filter_map(|item| item.replica.as_ref());
     let may_run = placements.values().filter(|it| it.is_wanted || it.spare.is_some());
     let may_start = with_lease.chain(may_run.map(|it| &it.replica));
@@ -316,7 +316,8 @@ fn placed(record: &WorkloadRecord, node: NodeId, level: Level) -> Option<Placeme
 }
 
 fn replica(record: &WorkloadRecord, node: NodeId, level: Level) -> ReplicaView {
-    let (template, history) = (record.template_on(node), &record.history);
+    let template = record.template_on(node);
+    let history = &record.history;
     // A replica that starts anyway while it waits for its turn in a restart need not restart again.
     let placement = record.placement_on(node).filter(|_| !record.awaits_restart(node));
     let is_unproven = history.revision(record.revision_on(node)).is_some_and(|revision| revision.proven.is_none());

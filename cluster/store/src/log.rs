@@ -199,7 +199,8 @@ impl LogStore {
     pub fn entries(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let memory = self.memory()?;
         let Some((first, last)) = memory.range else { return Ok(Vec::new()) };
-        let (from, until) = (from.max(first), until.min(last + 1));
+        let from = from.max(first);
+        let until = until.min(last + 1);
         if from >= until {
             return Ok(Vec::new());
         }
@@ -349,7 +350,9 @@ fn load(database: &Database) -> Result<Memory, StoreError> {
         let entries = view.open_table(ENTRIES)?;
         let first = entries.first()?.map(|(index, _)| index.value());
         let last = entries.last()?.map(|(index, _)| index.value());
-        let (vote, committed, is_catching_up) = (fact(VOTE)?, fact(COMMITTED)?, fact(CATCHING_UP)?.is_some());
+        let vote = fact(VOTE)?;
+        let committed = fact(COMMITTED)?;
+        let is_catching_up = fact(CATCHING_UP)?.is_some();
         let memory = Memory { range: first.zip(last), vote, committed, is_catching_up, ..Memory::default() };
         Ok((memory, fact(PURGED)?, entries.len()?))
     })?;

@@ -192,7 +192,8 @@ impl NodeStore {
 fn check_sizes(puts: &[KeyWrite]) -> Result<usize, StoreError> {
     let mut total: usize = 0;
     for put in puts {
-        let (key, value) = (put.key.len(), put.value.as_ref().map_or(0, Vec::len));
+        let key = put.key.len();
+        let value = put.value.as_ref().map_or(0, Vec::len);
         for (what, bytes, bytes_max) in
             [("key", key, limits::STORE_KEY_BYTES_MAX), ("value", value, limits::STORE_VALUE_BYTES_MAX)]
         {

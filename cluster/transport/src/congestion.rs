@@ -220,7 +220,8 @@ impl CircuitController {
         if moves != self.seen_moves {
             self.seen_moves = moves;
             self.moved = Some(now);
-            (self.queue_delay, self.random_loss) = (QueueDelay::new(), RandomLoss::new());
+            self.queue_delay = QueueDelay::new();
+            self.random_loss = RandomLoss::new();
             self.beyond = CIRCUIT_WINDOW_OVERSHOOT_MAX;
             self.cubic = Cubic::new(Arc::clone(&self.config), now, self.mtu);
         }

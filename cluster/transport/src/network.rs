@@ -58,7 +58,8 @@ pub trait TcpRead: Send + 'static {
     /// The same into the room that `buffer` has after its bytes; there must be some. A port may leave that room
     /// uninitialized before.
     fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        let (held, room) = (buffer.len(), buffer.capacity());
+        let held = buffer.len();
+        let room = buffer.capacity();
         buffer.resize(room, 0);
         let read = self.try_read(&mut buffer[held..]);
         buffer.truncate(held + read.as_ref().map_or(0, |count| *count));

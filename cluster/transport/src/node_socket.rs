@@ -345,7 +345,8 @@ impl NodeSocket {
     /// How the small packets of all circuits to a peer have fared.
     #[doc(hidden)]
     pub fn messages(&self, peer: NodeId) -> Messages {
-        let (table, key) = (self.read(), |circuit| CircuitKey { peer, circuit: CircuitId(circuit) });
+        let table = self.read();
+        let key = |circuit| CircuitKey { peer, circuit: CircuitId(circuit) };
         let each = table.by_key.range(key(0)..=key(u64::MAX)).map(|(_, circuit)| circuit.feedback().messages());
         each.fold(Messages::default(), |sum, it| Messages { all: sum.all + it.all, delayed: sum.delayed + it.delayed })
     }

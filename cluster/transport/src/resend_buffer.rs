@@ -51,7 +51,8 @@ impl Entry {
     /// Adds as many of quinn's datagrams as one send allows, each after room for its header. `number` is that of the
     /// last packet in `transmit`. Returns the contents that did not fit.
     pub fn fill<'a>(&mut self, transmit: &Transmit<'a>, number: u64, segments_max: usize) -> &'a [u8] {
-        let (bytes, room) = (datagram_bytes(transmit), self.room(transmit, segments_max));
+        let bytes = datagram_bytes(transmit);
+        let room = self.room(transmit, segments_max);
         if room == 0 {
             return transmit.contents;
         }

@@ -206,7 +206,8 @@ impl Splice {
 
 impl fmt::Debug for Splice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (up, down) = (self.up.bytes, self.down.bytes);
+        let up = self.up.bytes;
+        let down = self.down.bytes;
         f.debug_struct("Splice").field("client_bytes", &up).field("node_bytes", &down).finish_non_exhaustive()
     }
 }

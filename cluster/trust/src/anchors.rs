@@ -69,7 +69,8 @@ impl Anchors {
         self.check_revoked(leaf.node)?;
         let mut identity = PeerIdentity::assemble(&leaf, &issuer);
         let validity = ValidityPeriod { starts: identity.starts, expires: identity.expires }.within(authority.validity);
-        (identity.starts, identity.expires) = (validity.starts, validity.expires);
+        identity.starts = validity.starts;
+        identity.expires = validity.expires;
         Ok(Verified::new_unchecked(identity))
     }
 

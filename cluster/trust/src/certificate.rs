@@ -76,7 +76,8 @@ pub(crate) struct ValidityPeriod {
 impl ValidityPeriod {
     /// The validity of a certificate issued at `wall`; it begins early for clocks that are behind.
     pub(crate) const fn issued(wall: WallTime, lifetime: Duration) -> Self {
-        let (starts, expires) = (wall.before(CERTIFICATE_EARLY), wall.after(lifetime));
+        let starts = wall.before(CERTIFICATE_EARLY);
+        let expires = wall.after(lifetime);
         Self { starts: WallTime(starts.0 / 1_000 * 1_000), expires: WallTime(expires.0 / 1_000 * 1_000) }
     }
 

@@ -299,7 +299,8 @@ impl fmt::Display for Utc {
         let seconds = i64::try_from(self.0.0 / 1_000).unwrap_or(i64::MAX);
         match OffsetDateTime::from_unix_timestamp(seconds) {
             Ok(at) => {
-                let (date, month) = (at.date(), u8::from(at.month()));
+                let date = at.date();
+                let month = u8::from(at.month());
                 write!(f, "{}-{month:02}-{:02} {:02}:{:02} UTC", date.year(), date.day(), at.hour(), at.minute())
             }
             Err(_) => f.write_str("a time after the year 9999"),

@@ -31,7 +31,8 @@ pub fn sign_revocations(
 pub fn verify_revocations(signed: &SignedRevocations, anchors: &Anchors) -> Result<Verified<Revocations>, TrustError> {
     let key = PublicKey(signed.key);
     anchors.verify_snapshot_key(signed.signer, &key, &signed.key_signature)?;
-    let (content, signature) = (signed.list.clone(), signed.signature.clone());
+    let content = signed.list.clone();
+    let signature = signed.signature.clone();
     let bytes = Signed { content, signer: signed.signer, key, signature }.verify(CONTEXT, &|_, _| true)?;
     let list: RevocationList =
         codec::decode(bytes.get()).map_err(|_| TrustError::ContentMalformed { what: "revocations" })?;

@@ -87,7 +87,8 @@ impl fmt::Debug for SecretKey {
 impl SecretKey {
     /// Creates a random key with a random number.
     pub fn generate(entropy: &dyn Entropy) -> Self {
-        let (mut id, mut bytes) = ([0; 8], Zeroizing::new([0; 32]));
+        let mut id = [0; 8];
+        let mut bytes = Zeroizing::new([0; 32]);
         entropy.fill(&mut id);
         entropy.fill(bytes.as_mut_slice());
         Self { id: SecretKeyId(u64::from_le_bytes(id)), bytes }

@@ -52,7 +52,8 @@ pub fn verify_snapshot(
 ) -> Result<Verified<HeldSnapshot>, TrustError> {
     let key = PublicKey(signed.key);
     anchors.verify_snapshot_key(signed.signer, &key, &signed.key_signature)?;
-    let (content, signature) = (signed.header.clone(), signed.signature.clone());
+    let content = signed.header.clone();
+    let signature = signed.signature.clone();
     let bytes = Signed { content, signer: signed.signer, key, signature }.verify(CONTEXT, &|_, _| true)?;
     let malformed = |what| TrustError::ContentMalformed { what };
     let header: SnapshotHeader = codec::decode(bytes.get()).map_err(|_| malformed("snapshot header"))?;

@@ -88,7 +88,8 @@ impl ApiState {
 
     /// Makes an actor fail, so that its supervisor restarts it: on this node, or on the one that the query names.
     async fn restart(&self, call: &ApiRequest) -> ApiResult {
-        let (path, query) = (&decode(&call.parameter), call.filters());
+        let path = &decode(&call.parameter);
+        let query = call.filters();
         let wanted = query.get("node");
         let own = wanted.is_empty() || wanted == self.context().name.as_str();
         if call.forwarded {
@@ -160,7 +161,8 @@ impl ApiState {
         let query = call.filters();
         let number = |key: &str| query.number(key).ok_or_else(|| Failure::usage(format!("{key} is not a number")));
         let circuit = call.parameter.parse().map_err(|_| Failure::usage("the circuit is not a number"))?;
-        let (peer, relay) = (NodeId(number("peer")?), NodeId(number("relay")?));
+        let peer = NodeId(number("peer")?);
+        let relay = NodeId(number("relay")?);
         let key = CircuitKey { peer, circuit: CircuitId(circuit) };
         self.relays().open_channel(key, relay).await;
         let socket = &self.relays().socket;
@@ -188,7 +190,8 @@ impl ApiState {
             let path = query.address(&format!("/api/moves/{}", circuit.circuit.0));
             let failure = if wanted.dry_run { None } else { self.act_on(circuit.node, path).await.err() };
             if let Some(failure) = &failure {
-                let (one, other) = (name(circuit.node), name(circuit.peer));
+                let one = name(circuit.node);
+                let other = name(circuit.peer);
                 warnings.push(format!("the circuit of {one} and {other} was not moved: {failure}"));
             }
             told.push(types::CircuitMove {
@@ -210,12 +213,15 @@ impl ApiState {
 
     /// Has each node whose automatic moves have failed try them again, and returns the names of those that do (RP-17).
     async fn retry_failed_moves(&self, warnings: &mut Vec<String>, name: impl Fn(NodeId) -> String) -> Vec<String> {
-        let (Some(facts), Some(api)) = (self.settled_facts().await, self.me.upgrade()) else { return Vec::new() };
+        let Some(facts) = self.settled_facts().await else { return Vec::new() };
+        let Some(api) = self.me.upgrade() else { return Vec::new() };
         let failed =
             facts.reports.iter().filter(|(node, report)| facts.hears(**node) && !report.failed_moves.is_empty());
-        let (mut asking, permits) = (JoinSet::new(), Arc::new(Semaphore::new(RETRIES_AT_ONCE)));
+        let mut asking = JoinSet::new();
+        let permits = Arc::new(Semaphore::new(RETRIES_AT_ONCE));
         for node in failed.map(|(node, _)| *node) {
-            let (api, permits) = (Arc::clone(&api), Arc::clone(&permits));
+            let api = Arc::clone(&api);
+            let permits = Arc::clone(&permits);
             asking.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 (node, api.act_on(node, "/api/rebalance/retry".to_owned()).await)

@@ -32,7 +32,8 @@ const JOURNAL_SHOWN: usize = 20;
 impl ApiState {
     /// The actor at a path; without one, all.
     async fn actor_show(&self, call: &ApiRequest) -> ApiResult {
-        let (directory, path) = (&self.context().registry, call.parameter.as_str());
+        let directory = &self.context().registry;
+        let path = call.parameter.as_str();
         if path.is_empty() {
             return Ok(data(directory.inspect()));
         }
@@ -41,24 +42,29 @@ impl ApiState {
             let paths = known.iter().map(|view| view.path.as_str());
             unknown("ACTOR_UNKNOWN", "actor", path, paths, "See them all: GET /api/actors")
         })?;
-        let (state, journal) = (directory.state(path), directory.journal(path, JOURNAL_SHOWN));
+        let state = directory.state(path);
+        let journal = directory.journal(path, JOURNAL_SHOWN);
         Ok(data(json!({ "actor": view, "state": state, "journal": journal })))
     }
 
     async fn tree_page(&self, call: &ApiRequest) -> ApiResult {
-        let (directory, query) = (&self.context().registry, &call.filters());
+        let directory = &self.context().registry;
+        let query = &call.filters();
         let history = |path: &str| directory.view(path).map(|view| view.history).unwrap_or_default();
         Ok(data(tree::tree(self.context().name.as_str(), &self.rows(actors::window(query)), query, history)))
     }
 
     async fn actors_page(&self, call: &ApiRequest) -> ApiResult {
-        let (directory, query) = (&self.context().registry, &call.filters());
+        let directory = &self.context().registry;
+        let query = &call.filters();
         let seconds = |path: &str| directory.view(path).map(|view| view.seconds).unwrap_or_default();
         Ok(data(actors::actors(self.context().name.as_str(), &self.rows(actors::window(query)), query, seconds)))
     }
 
     async fn actor_page(&self, call: &ApiRequest) -> ApiResult {
-        let (path, query, context) = (&decode(&call.parameter), call.filters(), self.context());
+        let path = &decode(&call.parameter);
+        let query = call.filters();
+        let context = self.context();
         let directory = &context.registry;
         let view = directory.view(path).ok_or_else(|| self.no_actor(path))?;
         let state_at = |number| directory.state_at(path, number);
@@ -88,7 +94,8 @@ impl ApiState {
     }
 
     async fn recording_page(&self, call: &ApiRequest) -> ApiResult {
-        let (path, query) = (&decode(&call.parameter), call.filters());
+        let path = &decode(&call.parameter);
+        let query = call.filters();
         let directory = &self.context().registry;
         let last = directory.replayable(path).map(|(_, last)| last).ok_or_else(|| self.no_actor(path))?;
         match directory.recording(path, query.number("at").unwrap_or(last)) {

@@ -116,7 +116,8 @@ const LOAD_APART: std::ops::RangeInclusive<u64> = 500..=30_000;
 
 /// Bytes a second that a relay has forwarded between two reports of its node.
 fn forwarded(before: &NodeStats, after: &NodeStats) -> Option<u64> {
-    let (relay, earlier) = (after.relay.as_ref()?, before.relay.as_ref()?);
+    let relay = after.relay.as_ref()?;
+    let earlier = before.relay.as_ref()?;
     let ms = after.now.0.checked_sub(before.now.0).filter(|ms| LOAD_APART.contains(ms))?;
     // A restarted relay counts from zero.
     Some(relay.bytes.checked_sub(earlier.bytes)?.saturating_mul(1_000) / ms)
@@ -425,7 +426,8 @@ impl ApiState {
     }
 
     pub(super) async fn own_overview(&self) -> Overview {
-        let (status, context) = (self.recent_status().await, self.context());
+        let status = self.recent_status().await;
+        let context = self.context();
         let members = match &self.control().consensus {
             Some(consensus) => {
                 let state = consensus.state();
@@ -459,7 +461,8 @@ impl ApiState {
         let mut asking = JoinSet::new();
         let permits = Arc::new(tokio::sync::Semaphore::new(ASKED_MAX));
         for node in state.nodes.keys().copied().filter(|node| *node != self.context().me) {
-            let (service, permits) = (Arc::clone(&service), Arc::clone(&permits));
+            let service = Arc::clone(&service);
+            let permits = Arc::clone(&permits);
             asking.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 let said = part_of::<NodeStats>(&service, node, "/api/console/stats".to_owned()).await;

@@ -100,7 +100,8 @@ impl ApiState {
     }
 
     fn promoted(&self) -> types::Promoted {
-        let (node, id) = (self.context().name.to_string(), self.context().me);
+        let node = self.context().name.to_string();
+        let id = self.context().me;
         types::Promoted { node, id, certified: false, voted: false, to_certify: None }
     }
 
@@ -136,7 +137,8 @@ impl ApiState {
 
     /// Waits until the log has reached this node: one that was just certified knows no nodes yet, not even itself.
     async fn learned(&self) -> Result<(), Failure> {
-        let (me, deadline) = (self.context().me, Instant::now() + CHANGE_TIMEOUT);
+        let me = self.context().me;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         while self.control().group().is_none_or(|group| !group.state().nodes.contains_key(&me)) {
             if Instant::now() >= deadline {
                 return Err(Failure::unreachable("this control node has not received the leader's log yet")
@@ -149,7 +151,8 @@ impl ApiState {
 
     /// Whether the authority has certified this node's keys and the cluster knows them.
     pub(super) fn is_certified(&self) -> bool {
-        let (context, Some(group)) = (self.context(), self.control().group()) else { return false };
+        let context = self.context();
+        let Some(group) = self.control().group() else { return false };
         let Some(keys) = context.stored_identity().issuing() else { return false };
         let state = group.state();
         let agreed =
@@ -255,7 +258,8 @@ impl ApiState {
     async fn remove_here(&self, node: NodeId, action: Action) -> Result<(), Failure> {
         let consensus = self.consensus()?;
         let mut trial = (*consensus.state()).clone();
-        let (at, proposer) = (self.context().clock.wall(), self.context().me);
+        let at = self.context().clock.wall();
+        let proposer = self.context().me;
         let command = Command { at, proposer, expected: None, action: action.clone() };
         if let Outcome::Refused(refused) = trial.apply(trial.version.0 + 1, command) {
             return Err(refused.into());

@@ -80,7 +80,8 @@ impl ApiState {
             return Ok(());
         }
         if route == endpoint::JOB_BEGIN.pattern {
-            let (task, (state, _)) = (call.read(endpoint::JOB_BEGIN)?.task, self.state().await?);
+            let task = call.read(endpoint::JOB_BEGIN)?.task;
+            let (state, _) = self.state().await?;
             let records = key.workloads.iter().filter_map(|name| state.workloads.workloads.get_key_value(name));
             let mut own = records.filter_map(|(name, record)| Some((name, record.spec.program.containers.as_ref()?)));
             return own

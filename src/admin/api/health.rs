@@ -76,12 +76,14 @@ impl ApiState {
     }
 
     fn judged(&self, with_past: bool) -> Option<Mesh> {
-        let (consensus, servers) = (self.consensus().ok()?, self.node.components().health.servers()?);
+        let consensus = self.consensus().ok()?;
+        let servers = self.node.components().health.servers()?;
         Some(Mesh { judged_by: Some(self.context().name.to_string()), servers, ..self.mesh(consensus, with_past) })
     }
 
     fn mesh(&self, consensus: &Consensus, with_past: bool) -> Mesh {
-        let (state, context) = (consensus.state(), self.context());
+        let state = consensus.state();
+        let context = self.context();
         let past = if with_past { bounded(self.node.components().health.past()) } else { Vec::new() };
         Mesh {
             now: context.wall(),

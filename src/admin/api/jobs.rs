@@ -69,7 +69,8 @@ impl ApiState {
                 None => EngineReport::default(),
             };
             let problem = if facts.hears(*id) { engine.problem } else { Some("its node is unreachable".to_owned()) };
-            let (engine, is_control) = (EngineReport { problem, ..engine }, record.roles.contains(&Role::Control));
+            let engine = EngineReport { problem, ..engine };
+            let is_control = record.roles.contains(&Role::Control);
             Some(EngineHost { id: *id, node: record.name.to_string(), engine, is_control })
         });
         let relays = state.nodes.values().filter(|record| record.roles.contains(&Role::Relay)).count();
@@ -124,8 +125,9 @@ impl ApiState {
     async fn job_here(&self, call: &ApiRequest) -> ApiResult {
         let JobCall { id, task } = call.read(endpoint::JOB_HERE)?;
         if let Some(task) = task {
-            let (limit, work, counted) =
-                (task.time_limit(), self.work(task)?, self.node.components().workload.count_job());
+            let limit = task.time_limit();
+            let work = self.work(task)?;
+            let counted = self.node.components().workload.count_job();
             let work = async move {
                 let _counted = counted;
                 work.await

@@ -21,7 +21,8 @@ pub(super) const ROUTES: &[Route] = &[serve(endpoint::LEAVE.pattern, &ApiState::
 impl ApiState {
     async fn leave(&self, call: &ApiRequest) -> ApiResult {
         self.check_no_replicas()?;
-        let (context, request) = (self.context(), self.stop.request());
+        let context = self.context();
+        let request = self.stop.request();
         let left = if self.control().group().is_some() {
             self.remove_control(call, context.me).await
         } else {

@@ -35,7 +35,8 @@ pub(super) const ROUTES: &[Route] = &[
 impl ApiState {
     /// What the agent knows, from any node. Without a leader, what this node's balancer knows: that is when it refuses.
     async fn media_page(&self, call: &ApiRequest) -> ApiResult {
-        let (media, context) = (&self.node.components().media, self.context());
+        let media = &self.node.components().media;
+        let context = self.context();
         let answer = match media.agent_status() {
             Some(status) => return Ok(endpoint::MEDIA_PAGE.answer(&status)),
             None if call.forwarded || self.consensus().is_ok() => self.get_from_leader("/api/leader/media").await,
@@ -87,7 +88,8 @@ impl ApiState {
         };
         let (before, warnings) = self.state().await?;
         if dry_run {
-            let (mut records, version) = (before.media.clone(), Version(before.version.0 + 1));
+            let mut records = before.media.clone();
+            let version = Version(before.version.0 + 1);
             Media::apply(&mut records, Entry { version, at: self.context().wall() }, action, &*before)?;
             return Ok(endpoint::MEDIA_PUBLISH.answer(&change(&before.media, &records, version)).warn(warnings));
         }

@@ -38,7 +38,8 @@ struct Heard {
 }
 
 fn row(state: &ClusterState, id: NodeId, record: &NodeRecord, heard: &Heard) -> types::Node {
-    let (facts, release) = (heard.facts.as_ref(), heard.releases.get(&id));
+    let facts = heard.facts.as_ref();
+    let release = heard.releases.get(&id);
     let links = || state.links.values();
     let named = |link: &postroad_cluster::state::LinkRecord| link.name.to_string();
     types::Node {
@@ -60,7 +61,8 @@ fn row(state: &ClusterState, id: NodeId, record: &NodeRecord, heard: &Heard) -> 
 
 impl ApiState {
     async fn heard_of_nodes(&self, state: &ClusterState) -> Heard {
-        let (facts, control) = (self.facts().await, self.control());
+        let facts = self.facts().await;
+        let control = self.control();
         let mut releases = known_releases(control.announced(), facts.as_ref());
         // An older leader keeps no releases, so each of the other control nodes knows only some.
         let is_missing =

@@ -31,7 +31,8 @@ impl ApiState {
     /// The newest part. `after=` takes an answer's position, and `before=` its `earlier`.
     async fn workload_output(&self, call: &ApiRequest) -> ApiResult {
         let name: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;
-        let (node, filters) = (self.context().name.to_string(), call.filters());
+        let node = self.context().name.to_string();
+        let filters = call.filters();
         let place = match filters.get("before") {
             "" => filters.number("after").map_or(OutputPlace::Newest, OutputPlace::After),
             before => OutputPlace::Before(before.to_owned()),

@@ -99,7 +99,8 @@ impl ApiState {
 
     async fn restore_report(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
-        let (restore, facts) = (latest_restore(&state)?, self.facts().await);
+        let restore = latest_restore(&state)?;
+        let facts = self.facts().await;
         Ok(endpoint::RESTORE_REPORT.answer(&report(&state, restore, facts.as_ref())).warn(warnings))
     }
 
@@ -136,7 +137,8 @@ impl ApiState {
         let secret = JoinSecret::generate(&*context.entropy);
         // The leader's clock stamps the entry, and may be behind this one.
         let expires = context.wall().after(TOKEN_LIFETIME_MAX).before(postroad_cluster::limits::CLOCK_OFF_MIN * 12);
-        let (token, verifier) = (secret.id(), VerifierBytes(secret.hash()));
+        let token = secret.id();
+        let verifier = VerifierBytes(secret.hash());
         self.propose(Action::TokenCreateAgain { token, verifier, expires, node, host: host.clone() }).await?;
         let created = TokenCreate {
             role: record.roles.first().copied().unwrap_or(Role::Node),
@@ -178,7 +180,8 @@ impl ApiState {
     async fn reenroll(&self, call: &ApiRequest) -> ApiResult {
         let ReEnroll { seeds, fingerprint, token, name } = call.read(endpoint::REENROLL)?;
         let invalid = || Failure::usage("the fingerprint or the token is invalid");
-        let (fingerprint, secret) = (fingerprint.parse().map_err(|_| invalid())?, JoinSecret::parse(&token));
+        let fingerprint = fingerprint.parse().map_err(|_| invalid())?;
+        let secret = JoinSecret::parse(&token);
         let invitation = Invitation { seeds, fingerprint, secret: secret.map_err(|_| invalid())?, name };
         let identity = self.node.reenrol(invitation).await.map_err(|error| match error.refusal() {
             Some(refusal) => refusal.clone().into(),

@@ -39,7 +39,8 @@ impl ApiState {
 
     /// Says where the upload goes on. An archive by an unknown key is refused before it takes any space.
     async fn release_begin(&self, call: &ApiRequest) -> ApiResult {
-        let (store, archive) = (self.release_store()?, call.read(endpoint::RELEASE_BEGIN)?);
+        let store = self.release_store()?;
+        let archive = call.read(endpoint::RELEASE_BEGIN)?;
         archive.check()?;
         let keys = store.keys();
         if !keys.contains(&archive.key) {
@@ -49,7 +50,8 @@ impl ApiState {
     }
 
     async fn release_part(&self, call: &ApiRequest) -> ApiResult {
-        let (store, part) = (self.release_store()?, call.read(endpoint::RELEASE_PART)?);
+        let store = self.release_store()?;
+        let part = call.read(endpoint::RELEASE_PART)?;
         let bytes = BASE64.decode(part.bytes_base64.as_bytes());
         let bytes = bytes.map_err(|_| Failure::usage("bytes_base64 is not valid Base64"))?;
         Ok(endpoint::RELEASE_PART.answer(&store.append(id_of(call)?, part.total, part.offset, bytes).await?))

@@ -54,7 +54,8 @@ impl Standing {
 impl ApiState {
     async fn node_role(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::NODE_ROLE)?;
-        let (me, role) = (self.context(), wanted.role);
+        let me = self.context();
+        let role = wanted.role;
         let has_role = me.snapshot().is_some_and(|accepted| {
             let address = accepted.content.relays.get(&me.me).map(|relay| &relay.address);
             let is_moved = wanted.advertise.as_ref().zip(address).is_some_and(|(new, old)| new != old);
@@ -88,8 +89,10 @@ impl ApiState {
         id: NodeId,
         wanted: &RoleChange,
     ) -> Result<String, Failure> {
-        let (record, role) = (state.node(id)?, wanted.role);
-        let (name, present) = (&record.name, highest_role(&record.roles));
+        let record = state.node(id)?;
+        let role = wanted.role;
+        let name = &record.name;
+        let present = highest_role(&record.roles);
         // A missing address may be in the node's configuration.
         match state.check_new_role(id, role, wanted.advertise.as_deref()) {
             Err(refusal) if refusal.code != code::ADDRESS_MISSING => return Err(refusal.into()),
@@ -131,11 +134,14 @@ impl ApiState {
         // A relay that has just replaced its worker is missing from the reports for a moment.
         let facts = self.facts_when(|facts| state.check_orphans(id, &heard_reports(facts)).is_ok()).await;
         let Some(facts) = facts else { return Ok(Some("the leader to answer".to_owned())) };
-        let (reports, record) = (heard_reports(&facts), state.node(id)?);
+        let reports = heard_reports(&facts);
+        let record = state.node(id)?;
         state.check_orphans(id, &reports)?;
-        let (present, now) = (reports.keys().copied().collect_set(), self.context().wall());
+        let present = reports.keys().copied().collect_set();
+        let now = self.context().wall();
         let phase = record.drain.map(|drain| drain::progress(&drain, id, &reports, &present, now).phase);
-        let (name, leases) = (&record.name, state.leases_of(id));
+        let name = &record.name;
+        let leases = state.leases_of(id);
         Ok(if phase == Some(Phase::Over) {
             (!leases.is_empty()).then(|| format!("other relays to vote on {} in place of {name}", some(leases)))
         } else {
@@ -151,7 +157,9 @@ impl ApiState {
         wanted: &RoleChange,
         progress: &mut RoleProgress,
     ) -> Result<(), Failure> {
-        let (name, id, role) = (record.name.as_str(), progress.id, wanted.role);
+        let name = record.name.as_str();
+        let id = progress.id;
+        let role = wanted.role;
         let standing = self.ask_standing(id, wanted).await?;
         let members = self.consensus()?.status();
         let votes = members.voters.contains_key(&id);
@@ -180,7 +188,8 @@ impl ApiState {
 
     /// Says how far this node has come towards a role, and takes the certificate of a new control node.
     async fn role_here(&self, call: &ApiRequest) -> ApiResult {
-        let (wanted, me) = (call.read(endpoint::ROLE_HERE)?, self.context());
+        let wanted = call.read(endpoint::ROLE_HERE)?;
+        let me = self.context();
         let is_plain = || me.snapshot().is_some_and(|accepted| !accepted.content.me.roles.contains(&Role::Relay));
         let needs_port = wanted.role != Role::Node && self.node.role() == Role::Node && is_plain();
         // The new role may arrive during the check. Then the node binds the port itself, and reports its own obstacles.

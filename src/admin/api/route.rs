@@ -110,7 +110,8 @@ fn no_route(call: &ApiRequest) -> Failure {
     if let Some(page) = call.page() {
         return Failure::usage(format!("{} {page:?}", compat::NO_PAGE));
     }
-    let (method, path) = (&call.method, &call.path);
+    let method = &call.method;
+    let path = &call.path;
     Failure::usage(format!("{} {method} {path}", compat::NO_ROUTE))
         .hint("Check that the command and the node are of the same release")
 }

@@ -52,7 +52,8 @@ impl ApiState {
             let message = format!("the secret {name} was set, but this node cannot tell which rollouts that has begun");
             return Err(Failure::unreachable(message).hint("Run the command again: the same value changes nothing"));
         }
-        let (mut rollouts, mut stopped) = (Vec::new(), Vec::new());
+        let mut rollouts = Vec::new();
+        let mut stopped = Vec::new();
         for (workload, record) in &state.workloads.workloads {
             // The rollout may have failed by now, and one of an earlier command may still be under way.
             let own = record.history.rollout_of(set.entry).filter(|_| set.is_new);

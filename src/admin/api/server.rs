@@ -88,9 +88,11 @@ async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
     if call.method == "GET" {
         return timeout(REQUEST_TIMEOUT, route::route(core, call)).await.unwrap_or_else(|_| late());
     }
-    let (context, begun) = (core.context(), context::context());
+    let context = core.context();
+    let begun = context::context();
     let trace = begun.trace.unwrap_or_else(|| TraceId::sampled(context.entropy.next_u64()));
-    let (at, kind) = (context.now(), format!("{} {}", call.method, call.path.chars().take(200).collect::<String>()));
+    let at = context.now();
+    let kind = format!("{} {}", call.method, call.path.chars().take(200).collect::<String>());
     let doing = TraceContext { trace: Some(trace), by: Some("api".into()) };
     let answer = timeout(REQUEST_TIMEOUT, in_context(doing, route::route(core, call))).await.unwrap_or_else(|_| late());
     context.trace_spans.note(TraceSpan {
@@ -109,7 +111,8 @@ async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
 /// Answers a call, from the socket or from another node.
 async fn answer(core: &ApiState, call: ApiRequest) -> (StatusCode, Vec<u8>) {
     // Old names would double the pages that have to fit into a message between nodes. The node that was asked adds them.
-    let (path, needs_old_names) = (call.path.clone(), !call.forwarded || call.is_old);
+    let path = call.path.clone();
+    let needs_old_names = !call.forwarded || call.is_old;
     match followed(core, call).await {
         Ok(mut output) => {
             if needs_old_names {

@@ -30,7 +30,8 @@ pub(super) struct SshChange {
 impl SshChange {
     /// Nothing for a deploy key, whose line has a name that its user cannot choose.
     pub(super) fn of(core: &ApiState, call: &ApiRequest, headers: &HeaderMap) -> Option<Self> {
-        let (user, path) = (headers.get(USER_HEADER)?.to_str().ok()?, call.route_path()?);
+        let user = headers.get(USER_HEADER)?.to_str().ok()?;
+        let path = call.route_path()?;
         // Commands send these again and again.
         let steps = [endpoint::JOB_FOLLOW.pattern, endpoint::RELEASE_PART.pattern, endpoint::RELEASE_SPREAD.pattern];
         let is_step = steps.iter().any(|step| compat::parameter(step.path, path).is_some());

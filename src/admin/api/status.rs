@@ -170,7 +170,8 @@ impl ApiState {
 
     /// Also waits for `is_complete`, since a node sends its first report while it is still starting.
     pub(super) async fn facts_when(&self, is_complete: impl Fn(&LeaderFacts) -> bool) -> Option<LeaderFacts> {
-        let (consensus, began) = (self.consensus().ok()?, Instant::now());
+        let consensus = self.consensus().ok()?;
+        let began = Instant::now();
         let is_settled = |facts: &LeaderFacts| {
             let state = consensus.state();
             began.elapsed().max(self.context().wall().since(facts.control.leads_since)) > REPORT_STALE

@@ -115,7 +115,9 @@ impl ApiState {
         let context = self.context();
         let secret = JoinSecret::generate(&*context.entropy);
         let expires = context.clock.wall().after(Duration::from_secs(wanted.valid_seconds));
-        let (token, verifier, roles) = (secret.id(), VerifierBytes(secret.hash()), BTreeSet::from([wanted.role]));
+        let token = secret.id();
+        let verifier = VerifierBytes(secret.hash());
+        let roles = BTreeSet::from([wanted.role]);
         let action = match &wanted.name {
             Some(name) => Action::TokenCreateFor { token, verifier, roles, expires, name: name.clone() },
             None => Action::TokenCreate { token, verifier, roles, expires },

@@ -100,7 +100,8 @@ impl ApiState {
 
     /// Why the log would refuse an action now.
     fn update_refusal(&self, state: &ClusterState, action: UpdateAction) -> Option<Refusal> {
-        let (at, proposer) = (self.context().wall(), self.context().me);
+        let at = self.context().wall();
+        let proposer = self.context().me;
         let command = Command { at, proposer, expected: None, action: Action::Capability(action.into()) };
         match state.clone().apply(state.version.0 + 1, command) {
             Outcome::Refused(refusal) => Some(refusal),

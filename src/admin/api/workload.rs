@@ -106,7 +106,8 @@ impl ApiState {
         let (state, warnings) = self.state().await?;
         let (name, record) = find(&state, text)?;
         let status = self.workload_status(name).await;
-        let (history, spec) = (record.history(), described(&state, &record.spec));
+        let history = record.history();
+        let spec = described(&state, &record.spec);
         let revisions = history.revisions.iter().map(|revision| WorkloadRevision {
             number: revision.number,
             made: revision.made,
@@ -267,7 +268,8 @@ impl ApiState {
     async fn node_drain(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
         let (node, record) = node_of(&state, &call.parameter)?;
-        let (now, mut workloads) = (self.context().wall(), self.status().await.into_inner().workloads);
+        let now = self.context().wall();
+        let mut workloads = self.status().await.into_inner().workloads;
         workloads.retain(|status| status.replicas.iter().any(|replica| replica.node == record.name.as_str()));
         // Whoever asks a second time waits for replicas that are on their way.
         let is_new = !state.workloads.drained.contains(&node);
@@ -365,7 +367,8 @@ pub(super) fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::Wor
 }
 
 fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpec, Failure> {
-    let (template, request_buffer_bytes) = (spec.template(), spec.request_buffer_bytes);
+    let template = spec.template();
+    let request_buffer_bytes = spec.request_buffer_bytes;
     let types::WorkloadSpec { on, failover, from, policy, prove_after_seconds, links, protocol, reserved, .. } = spec;
     let id = |node: &String| node_of(state, node).map(|(node, _)| node);
     let on = on.iter().map(id).collect::<Result<_, _>>()?;

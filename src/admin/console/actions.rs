@@ -189,7 +189,8 @@ impl ActionFiles {
         let by = self.authenticate(form.get("token"), Role::Act)?;
         let reason = form.get("reason").trim();
         if !REASON_BYTES.contains(&reason.len()) || reason.chars().any(char::is_control) {
-            let (min, max) = (REASON_BYTES.start(), REASON_BYTES.end());
+            let min = REASON_BYTES.start();
+            let max = REASON_BYTES.end();
             let message = format!("the reason has {} bytes; it must be one line of {min} to {max} bytes", reason.len());
             return Err(Failure::usage(message).hint("The reason is shown in the audit"));
         }

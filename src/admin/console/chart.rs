@@ -18,7 +18,8 @@ const SPARK_HEIGHT: usize = 18;
 pub fn sparkline(stats: &[u32], what: &str) -> Markup {
     let max = stats.iter().copied().max().unwrap_or(0);
     let last = stats.len().saturating_sub(1).max(1);
-    let (width, height) = (SPARK_WIDTH as f64, SPARK_HEIGHT as f64);
+    let width = SPARK_WIDTH as f64;
+    let height = SPARK_HEIGHT as f64;
     let mut line = String::new();
     for (at, figure) in stats.iter().enumerate() {
         let x = at as f64 * width / last as f64;

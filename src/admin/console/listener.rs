@@ -188,7 +188,9 @@ fn token_in(authorization: &str) -> Option<String> {
 /// Decodes base 64; none if it is invalid.
 fn base64(text: &str) -> Option<Vec<u8>> {
     const SIGNS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let (mut bits, mut count, mut bytes) = (0_u32, 0, Vec::new());
+    let mut bits = 0_u32;
+    let mut count = 0;
+    let mut bytes = Vec::new();
     for byte in text.trim_end_matches('=').bytes() {
         let value = SIGNS.iter().position(|sign| *sign == byte)?;
         bits = bits << 6 | value as u32;

@@ -11,7 +11,9 @@ pub fn wrap(mark: &str, text: &str) -> Vec<String> {
         if at == 0 { part } else { part.split_once('m').map_or("", |it| it.1) }.chars().count()
     };
     let indent: usize = mark.split('\x1b').enumerate().map(shown).sum();
-    let (mut lines, mut line, mut width) = (Vec::new(), mark.to_owned(), indent);
+    let mut lines = Vec::new();
+    let mut line = mark.to_owned();
+    let mut width = indent;
     for piece in pieces(&plain_words(text)) {
         let length = piece.chars().count();
         if width > indent && width + 1 + length > COLUMNS_MAX {
@@ -31,7 +33,8 @@ pub fn wrap(mark: &str, text: &str) -> Vec<String> {
 
 /// The words of a text. A command follows a colon and ends with its clause, and is one piece.
 fn pieces(text: &str) -> Vec<String> {
-    let (mut pieces, mut is_command) = (Vec::<String>::new(), false);
+    let mut pieces = Vec::<String>::new();
+    let mut is_command = false;
     for word in text.split_whitespace() {
         match pieces.last_mut() {
             Some(last) if is_command => last.extend([" ", word]),

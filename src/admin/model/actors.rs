@@ -76,7 +76,9 @@ fn order(sort: &str, one: &ActorRow, other: &ActorRow) -> Ordering {
 pub fn actors(node: &str, all: &[ActorRow], query: &Query, seconds: impl Fn(&str) -> Vec<u32>) -> Actors {
     let total = all.len();
     let kinds: BTreeSet<&str> = all.iter().map(|row| &*row.kind).collect();
-    let (words, kind, status) = (query.get("q").to_lowercase(), query.get("kind"), query.get("status"));
+    let words = query.get("q").to_lowercase();
+    let kind = query.get("kind");
+    let status = query.get("status");
     let is_wanted = |row: &&ActorRow| {
         words.split_whitespace().all(|word| row.path.to_lowercase().contains(word) || row.kind.contains(word))
             && (kind.is_empty() || row.kind == kind)

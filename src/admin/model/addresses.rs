@@ -85,7 +85,8 @@ impl Findings<'_> {
     }
 
     fn report(&self, of: &Definition<'_>) -> Option<&AddressReport> {
-        let (url, reports) = (of.address.url(), self.answers.report(of.node)?.addresses.as_ref()?);
+        let url = of.address.url();
+        let reports = self.answers.report(of.node)?.addresses.as_ref()?;
         reports.iter().find(|it| it.address == url && it.name == of.name && it.is_link == of.is_link)
     }
 
@@ -102,7 +103,8 @@ impl Findings<'_> {
     }
 
     fn row(&self, of: &Definition<'_>) -> Address {
-        let (node, host) = (self.answers.name(of.node), of.address.host.as_deref().unwrap_or("*"));
+        let node = self.answers.name(of.node);
+        let host = of.address.host.as_deref().unwrap_or("*");
         let status = self.certificates.into_iter().flatten().find(|it| of.address.is_secure && it.name == host);
         let certificate = status.and_then(|status| status.nodes.iter().find(|it| it.node == node));
         let (state, why) = match (self.answers.gap(of.node), self.answers.report(of.node)) {

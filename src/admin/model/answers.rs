@@ -120,11 +120,13 @@ impl Excerpt {
         state: impl Fn(&T) -> Condition,
         has_text: impl Fn(&T, &str) -> bool,
     ) -> Self {
-        let (total, mut by_state) = (items.len(), BTreeMap::new());
+        let total = items.len();
+        let mut by_state = BTreeMap::new();
         for item in &*items {
             *by_state.entry(state(item)).or_default() += 1;
         }
-        let (text, wanted) = (query.get("q").trim().to_lowercase(), query.get("state"));
+        let text = query.get("q").trim().to_lowercase();
+        let wanted = query.get("state");
         items.retain(|item| {
             (wanted.is_empty() || state(item).as_str() == wanted) && (text.is_empty() || has_text(item, &text))
         });

@@ -210,7 +210,8 @@ fn balancer(node: NodeId, definition: Definition<'_>, answers: &Answers<NodeBala
 
 impl Balancer {
     fn set(&mut self, state: Condition, why: Option<String>) {
-        (self.state, self.why) = (state, why);
+        self.state = state;
+        self.why = why;
     }
 
     /// Degraded while some backends fail; otherwise ok.
@@ -251,7 +252,8 @@ impl Balancer {
         let relays = media::relays(&report, Some(table));
         let up = relays.iter().filter(|relay| relay.state == Some(RelayState::Up));
         self.reads_to = up.map(|relay| relay.name.to_string()).collect();
-        (self.table, self.connections) = (report.version, Some(report.totals.clients));
+        self.table = report.version;
+        self.connections = Some(report.totals.clients);
         let backends = relays.into_iter().map(|relay| Backend {
             role: Some("media relay".to_owned()),
             state: match relay.state {

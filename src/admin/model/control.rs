@@ -126,7 +126,8 @@ const BEHIND: [&str; 3] = ["NODE_SNAPSHOT_BEHIND", "NODE_LEVEL_BEHIND", "NODE_SI
 
 fn policy(card: &NodeCard, newest: Option<u64>, overview: &Overview) -> Option<NodePolicyAge> {
     let stats = card.heard.stats.as_ref()?;
-    let (watch, subject) = (&stats.watch, format!("node {}", card.name));
+    let watch = &stats.watch;
+    let subject = format!("node {}", card.name);
     let mut problems = overview.problems.iter().filter(|problem| problem.subject == subject);
     let is_behind = card.silent() || problems.any(|problem| BEHIND.contains(&problem.code.as_str()));
     Some(NodePolicyAge {

@@ -69,7 +69,10 @@ pub fn describe_relay(relay: &Relay) -> String {
     let reason = current_reason(relay).map(|reason| format!(" ({reason})")).unwrap_or_default();
     let missed: Vec<String> =
         by_cause(&relay.unreachable_from).iter().map(|cause| format!("; unreachable from {cause}")).collect();
-    let (name, address, state, count) = (&relay.name, &relay.address, relay.state.as_str(), relay.reachable_from.len());
+    let name = &relay.name;
+    let address = &relay.address;
+    let state = relay.state.as_str();
+    let count = relay.reachable_from.len();
     format!(
         "{name} at {address} is {state}{reason}; reachable from {}{}",
         plural(count as u64, "node"),

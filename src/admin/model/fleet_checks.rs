@@ -32,7 +32,8 @@ struct Finder<'a> {
 impl Finder<'_> {
     fn add(&mut self, severity: Severity, code: &str, subject: String, message: String, next: &str) {
         let since = (self.since)(&format!("{code} {subject}"));
-        let (code, hint) = (code.to_owned(), next.to_owned());
+        let code = code.to_owned();
+        let hint = next.to_owned();
         self.found.push(Problem { severity, code, subject, since, message, hint, local: false });
     }
 }

@@ -216,7 +216,8 @@ impl<'a> Seen<'a> {
     }
 
     fn consumer_fault(self, (consumer, address): (NodeId, Option<&str>)) -> Option<String> {
-        let (target, name) = (self.link.target.0, |node| self.answers.name(node));
+        let target = self.link.target.0;
+        let name = |node| self.answers.name(node);
         if let Some(reason) = self.end(consumer).and_then(|end| end.failure.as_ref()) {
             return Some(format!("{} cannot listen on {}: {reason}", name(consumer), address.unwrap_or("its address")));
         }
@@ -244,7 +245,8 @@ impl<'a> Seen<'a> {
         self.counting()?.into_iter().try_fold(Rate::default(), |sum, (node, end)| {
             let (to, from) =
                 if node == self.link.target.0 { (end.receives, end.sends) } else { (end.sends, end.receives) };
-            let (to_target, from_target) = (sum.to_target.saturating_add(to), sum.from_target.saturating_add(from));
+            let to_target = sum.to_target.saturating_add(to);
+            let from_target = sum.from_target.saturating_add(from);
             self.answers.report(node)?.has_rates.then_some(Rate { to_target, from_target })
         })
     }

@@ -73,7 +73,8 @@ pub fn overview(
     let mut cards: Vec<NodeCard> = members
         .into_iter()
         .map(|(id, name, roles)| {
-            let (heard, leads) = (heard(id), Some(id) == leader);
+            let heard = heard(id);
+            let leads = Some(id) == leader;
             let severity = alerts::own_severity(heard.stats.as_ref(), &status.problems);
             let workloads = running.remove(name.as_str()).unwrap_or_default();
             NodeCard { id, name, roles, leads, heard, severity, workloads }

@@ -157,12 +157,14 @@ type Part<'a> = (String, Option<&'a Value>, Option<&'a Value>);
 fn parts<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -> Vec<Part<'a>> {
     if let Some(Value::Array(_)) = after.or(before) {
         let items = |value: Option<&'a Value>| value.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-        let (before, after) = (items(before), items(after));
+        let before = items(before);
+        let after = items(after);
         let count = before.len().max(after.len());
         return (0..count).map(|at| (at.to_string(), before.get(at), after.get(at))).collect();
     }
     let fields = |value: Option<&'a Value>| value.and_then(Value::as_object);
-    let (before, after) = (fields(before), fields(after));
+    let before = fields(before);
+    let after = fields(after);
     let mut keys: Vec<&String> = after.into_iter().chain(before).flat_map(|fields| fields.keys()).collect();
     keys.stable_sort_by(|one, other| natural(one).cmp(&natural(other)));
     keys.dedup();

@@ -119,7 +119,8 @@ pub fn topology(overview: &Overview) -> Topology {
     let mut known: BTreeMap<(NodeId, NodeId, u64), usize> = BTreeMap::new();
     for from in stats() {
         for circuit in &from.circuits {
-            let (one, other) = (from.id.min(circuit.peer), from.id.max(circuit.peer));
+            let one = from.id.min(circuit.peer);
+            let other = from.id.max(circuit.peer);
             let flows = circuit.flows;
             match known.entry((one, other, circuit.circuit)) {
                 // Both ends report it; the one that opens flows knows their number.

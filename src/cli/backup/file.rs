@@ -45,7 +45,8 @@ pub(super) enum Lock {
 impl Lock {
     /// Reads public keys of `age-keygen`, which makes X25519 or post-quantum ones by its release.
     pub(super) fn recipients(keys: &[String]) -> Result<Self, Failure> {
-        let (mut classic, mut hybrid) = (Vec::<Box<dyn age::Recipient>>::new(), Vec::<Box<dyn age::Recipient>>::new());
+        let mut classic = Vec::<Box<dyn age::Recipient>>::new();
+        let mut hybrid = Vec::<Box<dyn age::Recipient>>::new();
         for key in keys.iter().map(|key| input::trim_pasted(key)) {
             if let Ok(key) = key.parse::<x25519::Recipient>() {
                 classic.push(Box::new(key));

@@ -29,7 +29,8 @@ use postroad_trust::certificate_ends;
 /// # Errors
 /// The first failure, with the others in its message.
 pub(in crate::cli) fn check(loaded: &Loaded) -> Result<Vec<String>, Failure> {
-    let (config, mut warnings) = (&loaded.config, relative_paths(loaded));
+    let config = &loaded.config;
+    let mut warnings = relative_paths(loaded);
     let mut balancer_ports = Vec::new();
     let results = [
         SystemAlertSender::new(&config.alert).map(drop),
@@ -199,7 +200,8 @@ fn expired_certificates(config: &Config) -> impl Iterator<Item = String> {
     let files = [("console", &console.certificate), ("http", &http.certificate), ("media", &media.certificate)];
     files.into_iter().filter_map(|(section, file)| {
         let chain = pem::read_certificates(file.as_deref().filter(|file| file.is_file())?).ok()?;
-        let (ends, now) = (certificate_ends(chain.first()?)?, format::now());
+        let ends = certificate_ends(chain.first()?)?;
+        let now = format::now();
         let when = format::relative_time(ends, now);
         (ends < now).then(|| format!("{section}.certificate expired {when}, so clients refuse it"))
     })

@@ -57,7 +57,8 @@ pub(super) fn open(context: &Context) -> Result<Output, Failure> {
         loop {
             let place = Arc::clone(&places).acquire_owned().await;
             let (mut browser, _) = listener.accept().await.map_err(failed)?;
-            let (remote, style) = (Arc::clone(&remote), context.style);
+            let remote = Arc::clone(&remote);
+            let style = context.style;
             tokio::spawn(async move {
                 let _place = place;
                 match remote.connect().await {

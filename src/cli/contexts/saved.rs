@@ -55,7 +55,8 @@ impl Saved {
         let mut hosts = Vec::new();
         for table in document.get("hosts").and_then(Item::as_array_of_tables).into_iter().flatten() {
             let text = |key: &str| table.get(key).and_then(Item::as_str).ok_or_else(|| format!("a host has no {key}"));
-            let (target, node) = (text("target")?, text("node")?);
+            let target = text("target")?;
+            let node = text("node")?;
             hosts.push(Host {
                 target: target.parse().map_err(|failure: Failure| failure.message)?,
                 node: node.parse().map_err(|_| format!("{node:?} is not a node's name"))?,

@@ -66,7 +66,8 @@ impl Command {
         progress.line(&output.human);
         confirm(self.yes, &question(&plan))?;
         // A person may have taken long, and so may a pull.
-        let (before, now) = (&plan.cluster.configuration, Configuration::read(&context.client()?)?);
+        let before = &plan.cluster.configuration;
+        let now = Configuration::read(&context.client()?)?;
         let declared = plan.files.resources().map(|(kind, name, _)| (kind, name.as_str()));
         let mut all = declared.chain(plan.changes.iter().map(|change| (change.kind, change.name.as_str())));
         if let Some((kind, name)) = all.find(|(kind, name)| before.stamp(*kind, name) != now.stamp(*kind, name)) {
@@ -106,7 +107,8 @@ impl Command {
     }
 
     fn carry_out(&self, context: &Context, plan: &Plan, place: usize) -> Result<Output, Failure> {
-        let (change, client) = (&plan.changes[place], context.client()?);
+        let change = &plan.changes[place];
+        let client = context.client()?;
         // An earlier rollout may have taken minutes. The second half of a change finds what the first has made.
         if place > 0 && !matches!(change.work, Work::Links(..)) {
             let mut now = Configuration::default();

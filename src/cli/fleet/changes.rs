@@ -94,7 +94,8 @@ impl Change {
 
 /// The changes that make the cluster what the files say, without any removal. Their order is not final.
 pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: bool) -> Result<Vec<Change>, Failure> {
-    let (mut changes, mut errors) = (Vec::new(), missing(files, cluster));
+    let mut changes = Vec::new();
+    let mut errors = missing(files, cluster);
     if let Some(source) = &files.cluster {
         changes.extend(settings(source, cluster, &mut errors));
         changes.extend(acme(source, cluster).unwrap_or_else(|error| {
@@ -141,7 +142,8 @@ fn of_workload(source: &Source, failure: &Failure) -> ConfigError {
 
 /// An error for each node, secret and file that the files name in vain.
 fn missing(files: &Files, cluster: &Cluster) -> Vec<ConfigError> {
-    let (mut errors, present) = (Vec::new(), &cluster.configuration);
+    let mut errors = Vec::new();
+    let present = &cluster.configuration;
     let nodes = || cluster.nodes.nodes.iter().map(|node| node.name.as_str());
     for source in files.sources() {
         for said in &source.said {
@@ -175,7 +177,9 @@ fn missing(files: &Files, cluster: &Cluster) -> Vec<ConfigError> {
 }
 
 fn settings(source: &Source, cluster: &Cluster, errors: &mut Vec<ConfigError>) -> Vec<Change> {
-    let (all, mut changes, mut seen) = (&cluster.configuration.settings, Vec::new(), Vec::new());
+    let all = &cluster.configuration.settings;
+    let mut changes = Vec::new();
+    let mut seen = Vec::new();
     for said in source.all("settings") {
         let (name, text) = said.value.split_once('=').unwrap_or_default();
         let name = shown_name(name);
@@ -216,7 +220,8 @@ fn acme(source: &Source, cluster: &Cluster) -> Result<Option<Change>, ConfigErro
         })?;
         roots_base64.extend(roots.iter().map(|root| BASE64.encode(root)));
     }
-    let (before, directory) = (cluster.configuration.acme.as_ref(), said.value.clone());
+    let before = cluster.configuration.acme.as_ref();
+    let directory = said.value.clone();
     if before == Some(&directory) {
         return Ok(None);
     }
@@ -259,7 +264,8 @@ fn given(arguments: impl IntoIterator<Item = Argument>) -> Given {
 
 /// The changes of links, balancers and servers.
 fn resources(files: &Files, cluster: &Cluster) -> Result<Vec<Change>, Failure> {
-    let (present, mut changes) = (&cluster.configuration, Vec::new());
+    let present = &cluster.configuration;
+    let mut changes = Vec::new();
     let mut note = |kind, name: &Name, old: Option<Vec<Entry>>, new: Vec<Entry>, steps| {
         let lines = differing_entries(kind, old.as_deref().unwrap_or_default(), &new);
         if old.is_none() || !lines.is_empty() {
@@ -290,7 +296,8 @@ fn resources(files: &Files, cluster: &Cluster) -> Result<Vec<Change>, Failure> {
         note(Kind::Balancer, name, before.map(forms::of_balancer), forms::of_balancer(wanted), all);
     }
     for (name, (_, wanted)) in &files.servers {
-        let (before, spec) = (present.servers.get(name), wanted.clone());
+        let before = present.servers.get(name);
+        let spec = wanted.clone();
         let step = match before {
             Some(before) => Step::ReplaceServer { name: name.clone(), version: before.changed, spec: Box::new(spec) },
             None => Step::AddServer(Box::new(ServerAdd { name: name.to_string(), spec })),
@@ -309,7 +316,8 @@ fn media(context: &Context, path: &Path, wanted: &Table, before: Option<&Table>)
     let at_file = |failure: Failure| Failure { message: format!("{}: {}", path.display(), failure.message), ..failure };
     context.send(endpoint::MEDIA_PUBLISH.with(&request)).map_err(at_file)?;
     let lines = |table: &Table| {
-        let (mut section, mut lines) = (String::new(), Vec::new());
+        let mut section = String::new();
+        let mut lines = Vec::new();
         for line in table::write(table).lines().filter(|line| !line.is_empty()) {
             match line.strip_prefix('[') {
                 Some(heading) => section = heading.replace(']', "."),
@@ -347,13 +355,16 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     let files =
         files.map(|bytes| HEXLOWER.encode(&sha256(&[String::from_utf8_lossy(&bytes).replace('\r', "").as_bytes()])));
     let images = draft.spec.containers.iter().flat_map(|it| it.images.values().map(|image| image.digest.clone()));
-    let (unshown, name, exists) = (files.chain(images).collect(), draft.name.to_string(), before.is_some());
+    let unshown = files.chain(images).collect();
+    let name = draft.name.to_string();
+    let exists = before.is_some();
     Change { unshown, ..Change::new(Kind::Workload, &name, exists, lines, Work::Workload(Box::new(prepared))) }
 }
 
 /// The removal of all that the cluster has and the files lack. Secrets and data are never among that.
 pub(super) fn surplus(files: &Files, cluster: &Cluster) -> Vec<Change> {
-    let (present, mut changes) = (&cluster.configuration, Vec::new());
+    let present = &cluster.configuration;
+    let mut changes = Vec::new();
     let declared = files.resources().map(|(kind, name, _)| (kind, name)).collect_set();
     for (kind, name) in present.resources().filter(|key| !declared.contains(key)) {
         let mut lines = Vec::new();

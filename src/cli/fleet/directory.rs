@@ -93,7 +93,8 @@ impl Files {
     }
 
     pub(super) fn read(directory: &Path) -> Result<Self, Failure> {
-        let (mut files, mut errors) = (Self::default(), Vec::new());
+        let mut files = Self::default();
+        let mut errors = Vec::new();
         let mut media = None;
         let folders = Kind::WITH_FOLDER.map(Kind::folder);
         for (name, path) in listed(directory)? {

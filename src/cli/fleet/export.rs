@@ -77,13 +77,16 @@ impl Command {
         let files = if directory.exists() { Files::read(directory)? } else { Files::default() };
         let cluster = Cluster::read(&context.client()?)?;
         let warnings = cluster.doubt.iter().chain(&files.warnings).cloned().collect();
-        let (new, changed, nodes) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let new = Vec::new();
+        let changed = Vec::new();
+        let nodes = BTreeSet::new();
         let mut export = Export { directory, files: &files, new, changed, unchanged: 0, nodes, warnings };
         let needs = export.gather(context, &cluster)?;
         let paths = |all: &[(PathBuf, String)]| -> Vec<String> {
             all.iter().map(|(path, _)| printable(&path.to_string_lossy()).into_owned()).collect()
         };
-        let (new, changed) = (paths(&export.new), paths(&export.changed));
+        let new = paths(&export.new);
+        let changed = paths(&export.changed);
         if !changed.is_empty() {
             let what = format!("the cluster's values overwrite those that differ in {}", some(&changed));
             let path = quoted_path(directory);
@@ -121,7 +124,8 @@ fn store(path: &Path, text: &str) -> io::Result<()> {
 
 impl Export<'_> {
     fn gather(&mut self, context: &Context, cluster: &Cluster) -> Result<Needs, Failure> {
-        let (present, files) = (&cluster.configuration, self.files);
+        let present = &cluster.configuration;
+        let files = self.files;
         self.settings(present)?;
         for (name, link) in &present.links {
             let old = files.links.get(name).map(|(_, link)| forms::of_link(link));
@@ -148,13 +152,15 @@ impl Export<'_> {
         for (kind, name, source) in
             files.resources().filter(|it| present.resources().all(|known| known != (it.0, it.1)))
         {
-            let (title, path) = (kind.title(name.as_str()), source.path.display());
+            let title = kind.title(name.as_str());
+            let path = source.path.display();
             self.warnings.push(
                 printable(&format!("the cluster has no {title}; apply would add it, unless you delete {path}")).into(),
             );
         }
         let needs = Needs::of(cluster, std::mem::take(&mut self.nodes), &projects);
-        let (path, text) = (self.directory.join(needs::FILE), format!("{}\n{}", needs::FIRST_LINE, needs.text()));
+        let path = self.directory.join(needs::FILE);
+        let text = format!("{}\n{}", needs::FIRST_LINE, needs.text());
         match fs::read(&path).map(|old| String::from_utf8_lossy(&old).replace(['\r', '\u{feff}'], "")) {
             Ok(old) if old == text => self.unchanged += 1,
             Ok(old) if !old.starts_with(needs::FIRST_LINE) => self.changed.push((path, text)),
@@ -187,7 +193,8 @@ impl Export<'_> {
                 new.push(Argument::new("settings", &format!("{}={}", written.unwrap_or(name), setting.value)));
             }
         }
-        let (old, new) = (forms::entries(&CLUSTER, &old), forms::entries(&CLUSTER, &new));
+        let old = forms::entries(&CLUSTER, &old);
+        let new = forms::entries(&CLUSTER, &new);
         if let Some(source) = source {
             return self.edit(source, CLUSTER.schema, &old, &new).map(drop);
         }
@@ -223,7 +230,8 @@ impl Export<'_> {
             new.extend(files.iter().map(|file| Argument::new("compose", file)));
             project = Some(Project { files, origin });
         }
-        let (old, new) = (old.map(|old| forms::entries(&FORM, &old)), forms::entries(&FORM, &new));
+        let old = old.map(|old| forms::entries(&FORM, &old));
+        let new = forms::entries(&FORM, &new);
         self.resource(Kind::Workload, name, FORM.schema, old, &new)?;
         Ok(project)
     }

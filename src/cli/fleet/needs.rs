@@ -56,7 +56,8 @@ pub(super) fn is_adopted_container(spec: &WorkloadSpec) -> bool {
 impl Needs {
     /// `nodes` are those that the files name.
     pub(super) fn of(cluster: &Cluster, nodes: BTreeSet<String>, projects: &BTreeMap<&Name, Project>) -> Self {
-        let (mut needs, present) = (Self { nodes, ..Self::default() }, &cluster.configuration);
+        let mut needs = Self { nodes, ..Self::default() };
+        let present = &cluster.configuration;
         for (name, workload) in &present.workloads {
             needs.workload(name, &workload.spec);
             if let Some(Project { files, origin }) = projects.get(name) {

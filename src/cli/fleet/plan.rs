@@ -100,8 +100,8 @@ impl Plan {
             return Err(Failure::unreachable(format!("a plan needs the cluster's present state, and {doubt}"))
                 .hint("See what is wrong with the control nodes: postroad status"));
         }
-        let (mut changes, mut kept) =
-            (changes::find(context, &files, &cluster, scope.build)?, changes::surplus(&files, &cluster));
+        let mut changes = changes::find(context, &files, &cluster, scope.build)?;
+        let mut kept = changes::surplus(&files, &cluster);
         if scope.prune {
             changes.append(&mut kept);
         }

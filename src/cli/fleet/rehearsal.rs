@@ -49,7 +49,8 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
     if waiting.is_empty() {
         return Ok(waiting);
     }
-    let (mut model, mut ordered) = (Model::of(cluster), Vec::new());
+    let mut model = Model::of(cluster);
+    let mut ordered = Vec::new();
     while !waiting.is_empty() {
         if let Some(place) = waiting.iter().position(|change| model.rehearse(change, files).is_ok()) {
             ordered.push(waiting.remove(place));
@@ -70,7 +71,8 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
 /// A workload's change without its links to what is `coming`, and the change that adds those.
 fn split(change: &Change, coming: &BTreeSet<String>) -> Option<(Change, Change)> {
     let Work::Workload(prepared) = &change.work else { return None };
-    let (name, whole) = (&prepared.draft.name, &prepared.draft.spec);
+    let name = &prepared.draft.name;
+    let whole = &prepared.draft.spec;
     let is_late = |link: &Name| link != name && coming.contains(link.as_str());
     let lines: Vec<String> =
         whole.links.keys().filter(|it| is_late(it)).map(|it| format!("+ its link to {it}")).collect();
@@ -143,7 +145,8 @@ impl Model {
             }
         }
         state.nodes.insert(OPERATOR, record(cluster.name.clone(), [Role::Operator].into(), FailureDomain::default()));
-        let (mut model, present) = (Self { state, unknown: BTreeSet::new() }, &cluster.configuration);
+        let mut model = Self { state, unknown: BTreeSet::new() };
+        let present = &cluster.configuration;
         for (kind, name) in present.resources() {
             let added = match kind {
                 Kind::Link => model.link(name, &present.links[name]),
@@ -247,7 +250,8 @@ impl Model {
 
     fn balancer(&mut self, name: &Name, options: &BalancerSet) -> Result<(), Refusal> {
         let on = options.on.iter().map(|node| self.node(node)).collect_set();
-        let (name, spec) = (name.clone(), BalancerSpec { databases: options.to.clone(), on });
+        let name = name.clone();
+        let spec = BalancerSpec { databases: options.to.clone(), on };
         self.apply(match self.state.balancers.get(&name) {
             Some(record) => command::Action::BalancerSet { changed: record.changed, name, spec },
             None => command::Action::BalancerAdd { name, spec },
@@ -257,8 +261,8 @@ impl Model {
     fn server(&mut self, name: &Name, spec: &types::ServerSpec) -> Result<(), Refusal> {
         let types::ServerSpec { address, probe, node, local, domain, routes, checker } = spec.clone();
         let node = node.map(|node| self.node(&node));
-        let (name, spec) =
-            (name.clone(), Box::new(ServerSpec { node, address, probe, local, domain, routes, checker }));
+        let name = name.clone();
+        let spec = Box::new(ServerSpec { node, address, probe, local, domain, routes, checker });
         let action = match self.state.health.servers.get(&name) {
             Some(record) => HealthAction::Set { changed: record.changed, name, spec },
             None => HealthAction::Add { name, spec },
@@ -270,7 +274,8 @@ impl Model {
     fn workload(&mut self, name: &Name, mut spec: types::WorkloadSpec, is_defined: bool) -> Result<(), Refusal> {
         check_uses(name, &std::mem::take(&mut spec.secrets), &spec.program.environment)?;
         let known = self.state.workloads.workloads.get(name);
-        let (changed, was_defined) = (known.map(|it| it.changed), known.and_then(|it| it.spec.program.definition()));
+        let changed = known.map(|it| it.changed);
+        let was_defined = known.and_then(|it| it.spec.program.definition());
         if let Some(containers) = &mut spec.containers
             && (is_defined || containers.definition.or(was_defined).is_some())
         {

@@ -144,7 +144,8 @@ impl Watch {
                 Ok(()) if self.once => return Ok(Output::new(json!(newest), said(&newest))),
                 Err(failure) if self.once => return Err(failure),
                 Ok(()) => {
-                    (progress.done, progress.again) = (Some(text), None);
+                    progress.done = Some(text);
+                    progress.again = None;
                     // Without a file or a command the lines are all that it does, and nobody reads them any more.
                     if say(&newest, context.global.json).is_err() && self.file.is_none() && self.exec.is_none() {
                         return Ok(Output::default());
@@ -182,7 +183,8 @@ impl Watch {
             return Err(Failure::failed("ROUTE_EMPTY", format!("the node knows no server of route {}", self.route)));
         }
         if progress.newest.as_ref() != Some(&newest) {
-            (progress.newest, progress.again) = (Some(newest), None);
+            progress.newest = Some(newest);
+            progress.again = None;
         }
         Ok(())
     }

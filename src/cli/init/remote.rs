@@ -67,7 +67,8 @@ pub(crate) fn open_or_create(
 
 /// The arguments of `postroad` on the host.
 pub(crate) fn arguments(authority: &Authority, name: &Name, advertise: &str) -> Vec<String> {
-    let (cluster, fingerprint) = (authority.cluster().as_str(), authority.fingerprint().to_string());
+    let cluster = authority.cluster().as_str();
+    let fingerprint = authority.fingerprint().to_string();
     let flags = ["--name", name.as_str(), "--advertise", advertise, "--fingerprint", &fingerprint, "--json"];
     ["control", "found", cluster].into_iter().chain(flags).map(str::to_owned).collect()
 }

@@ -47,7 +47,8 @@ impl Trial {
             confirm(self.yes, what)?;
         }
         let progress = ProgressOutput::new(context.style, context.global.json);
-        let (mut data, mut warnings) = (Map::new(), Vec::new());
+        let mut data = Map::new();
+        let mut warnings = Vec::new();
         let mut lines = vec![format!("{} from this node, {} s each", context.style.heading(name), self.seconds)];
         let mut part = |kind: &str, words: &str, seconds: u32| {
             let answer = self.part(context, &progress, kind, words, seconds)?;
@@ -84,7 +85,8 @@ impl Trial {
         context.block_on(async {
             let asking = client.fetch(&request);
             tokio::pin!(asking);
-            let (began, whole) = (Instant::now(), f64::from(seconds));
+            let began = Instant::now();
+            let whole = f64::from(seconds);
             loop {
                 tokio::select! {
                     biased;

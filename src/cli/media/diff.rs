@@ -29,7 +29,8 @@ pub(super) fn table_changes(old: &Table, new: &Table) -> Vec<String> {
 /// The same, and then for each in the findings.
 pub(super) fn changes(before: &MediaVersion, after: &MediaVersion) -> Vec<String> {
     let mut lines = table_changes(&before.table, &after.table);
-    let (old, new) = (&before.findings, &after.findings);
+    let old = &before.findings;
+    let new = &after.findings;
     for name in after.table.relays.keys() {
         lines.extend(changed(&format!("media relay {name}"), &health(old, name), &health(new, name)));
     }
@@ -102,7 +103,8 @@ pub(super) fn moves(before: &MediaVersion, after: &MediaVersion, in_use: &[Names
         let [old, new] = [before, after].map(|it| it.findings.place(&it.table, &load.namespace));
         let reason = new.as_ref().map_or_else(|| "all media relays are down".to_owned(), ToString::to_string);
         let [old, to] = [old, new].map(|placement| placement.map(|it| it.relay));
-        let (namespace, from) = (load.namespace.clone(), load.relay.clone());
+        let namespace = load.namespace.clone();
+        let from = load.relay.clone();
         (to != old && to.as_ref() != Some(&from)).then_some(Move { namespace, from, to, viewers: load.viewers, reason })
     });
     moved.collect()

@@ -35,7 +35,8 @@ pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, F
     // Afterwards they have moved already.
     let in_use = of_leader(context).map(|status| status.namespaces);
     let (MediaChange { before, after }, mut output) = context.call(endpoint::MEDIA_PUBLISH.with(request))?;
-    let (previous, before) = (before.as_ref().map(|it| it.version), before.unwrap_or_default());
+    let previous = before.as_ref().map(|it| it.version);
+    let before = before.unwrap_or_default();
     let Some(after) = after else {
         let human = format!("Nothing changes: {} has this table already", before.version);
         return Ok(Output { data: json!({ "changed": false, "version": previous }), human, ..output });
@@ -74,7 +75,8 @@ pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, F
 
 /// What is allowed, and seldom meant.
 fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> impl Iterator<Item = String> {
-    let (old, new) = (&before.table, &after.table);
+    let old = &before.table;
+    let new = &after.table;
     let dropped = some(old.balancers.difference(&new.balancers).map(Name::as_str));
     let untried = some(new.relays.keys().filter(|relay| !new.shares_relay(old, relay)).map(Name::as_str));
     let starred =

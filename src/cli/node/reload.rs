@@ -36,7 +36,9 @@ pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
     let client = context.client()?;
     let asked = context.block_on(client.fetch(&endpoint::PROCESS_RELOAD.with(&ReloadRequest { force })));
     let asked = asked.map_err(|failure| if client.target().is_some() { failure } else { doubt_the_place(failure) })?;
-    let (tag, began, mut failures) = (asked.data["tag"].as_str().unwrap_or_default(), Instant::now(), 0);
+    let tag = asked.data["tag"].as_str().unwrap_or_default();
+    let began = Instant::now();
+    let mut failures = 0;
     while began.elapsed() < TIMEOUT {
         sleep(POLL_INTERVAL);
         match client.send(endpoint::PROCESS_SHOW.request()) {

@@ -79,7 +79,8 @@ pub(in crate::cli) fn change(
     tell: &dyn Fn(&str),
 ) -> Result<Output, Failure> {
     let again = "Run the same command again to go on";
-    let (mut step, mut answered) = (None::<(String, Instant)>, Instant::now());
+    let mut step = None::<(String, Instant)>;
+    let mut answered = Instant::now();
     loop {
         let mut output = match client.send(endpoint::NODE_ROLE.with(segment(name)?, &wanted)) {
             Ok(output) => output,

@@ -169,7 +169,8 @@ impl Source {
         values: Result<Vec<String>, String>,
     ) {
         let span = self.spans.get(&(section, name.to_owned())).cloned().unwrap_or(0..0);
-        let (key, is_path) = (format!("{section}.{name}"), field.kind == Kind::Paths);
+        let key = format!("{section}.{name}");
+        let is_path = field.kind == Kind::Paths;
         let values: Result<Vec<String>, String> =
             values.and_then(|values| values.into_iter().map(|value| checked(field, value)).collect());
         match values {
@@ -239,7 +240,8 @@ impl Source {
             let words = text.split_whitespace().map(|word| word.trim_matches([',', ';', ':', '.', '"', '(', ')']));
             words.map(str::to_owned).collect()
         };
-        let (message, hint) = (words(message), words(hint));
+        let message = words(message);
+        let hint = words(hint);
         let by_flag = |words: &[String]| {
             let mut flags = words.iter().filter_map(|word| word.strip_prefix("--"));
             flags.find_map(|flag| self.said.iter().find(|said| said.flag == flag))

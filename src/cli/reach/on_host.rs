@@ -51,7 +51,8 @@ pub(super) fn become_root(line: &[OsString]) -> Result<(), Failure> {
 
 /// The command line without the program and [`LOCAL_FLAGS`].
 pub(super) fn own_words(line: &[OsString]) -> Vec<String> {
-    let (mut words, mut kept) = (line.iter().skip(1).map(|word| word.to_string_lossy().into_owned()), Vec::new());
+    let mut words = line.iter().skip(1).map(|word| word.to_string_lossy().into_owned());
+    let mut kept = Vec::new();
     while let Some(word) = words.next() {
         if LOCAL_FLAGS.contains(&word.as_str()) {
             words.next();
@@ -74,8 +75,8 @@ pub(in crate::cli) fn run(target: &Target, words: &[impl AsRef<str>], input: &st
             child.wait_with_output()
         });
     let ended = ended.map_err(|error| target.not_started(&error))?;
-    let (stdout, stderr) =
-        (after_mark(&ended.stdout), after_mark(&ended.stderr).unwrap_or_else(|| ended.stderr.clone()));
+    let stdout = after_mark(&ended.stdout);
+    let stderr = after_mark(&ended.stderr).unwrap_or_else(|| ended.stderr.clone());
     match (target.lost(ended.status, &stderr), stdout) {
         (Some(lost), None) => Err(lost),
         (Some(lost), Some(_)) => Err(lost.hint("The command may have succeeded: check before you try again")),
@@ -105,7 +106,8 @@ pub(super) fn forward(
     leaf: &ArgMatches,
     line: &[OsString],
 ) -> Result<Output, Failure> {
-    let (mut words, token) = (own_words(line), token(leaf)?);
+    let mut words = own_words(line);
+    let token = token(leaf)?;
     if token.is_some() {
         words.extend(["--token-file".to_owned(), "/dev/stdin".to_owned()]);
     }

@@ -44,7 +44,8 @@ impl From<Status> for Membership {
 
 pub(super) fn run(context: &Context) -> Result<Output, Failure> {
     let config = context.locate_node()?;
-    let (client, began) = (Client::new(config.api.socket.clone(), String::new()), Instant::now());
+    let client = Client::new(config.api.socket.clone(), String::new());
+    let began = Instant::now();
     let member = loop {
         if let Ok((status, _)) = client.call(endpoint::STATUS_SHOW.request()) {
             break Some(status.into());

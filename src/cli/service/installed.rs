@@ -123,7 +123,8 @@ pub(super) fn unit_of_balancer(units: &Path, config: &Path) -> String {
     let stem: String =
         stem.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' }).take(STEM_MAX).collect();
     let stem = Some(stem.trim_matches('-')).filter(|stem| stem.parse::<Name>().is_ok()).unwrap_or("other");
-    let (mut name, mut number) = (FIRST_BALANCER.to_owned(), 0);
+    let mut name = FIRST_BALANCER.to_owned();
+    let mut number = 0;
     while units.join(&name).exists() {
         number += 1;
         name = if number == 1 { balancer_unit(stem) } else { balancer_unit(&format!("{stem}-{number}")) };

@@ -125,7 +125,8 @@ impl Plan {
     fn follow(&mut self, loaded: &Loaded) -> Result<(), Failure> {
         for setting in loaded.settings.iter().filter(|setting| is_set(setting)) {
             let Some(mut value) = setting.value.as_ref().map(ToString::to_string) else { continue };
-            let (key, variable) = (setting.key.path(), setting.key.environment_variable());
+            let key = setting.key.path();
+            let variable = setting.key.environment_variable();
             // A program without a directory is looked for in PATH.
             let is_path = matches!(setting.key.kind, Kind::Path) && (key != "alert.command" || value.contains('/'));
             let is_relative = is_path && Path::new(&value).is_relative();
@@ -255,7 +256,8 @@ impl Plan {
         let configuration = configuration.or_else(|| unit.reads.get(Path::new(CONFIG)).map(PathBuf::as_path));
         for path in [unit.program.as_path()].into_iter().chain(configuration) {
             if let Some(open) = path.ancestors().find(is_open) {
-                let (path, open) = (path.display(), open.display());
+                let path = path.display();
+                let open = open.display();
                 warnings.push(format!("whoever may write to {open} could replace {path} and act as {user}: move it"));
             }
         }
@@ -269,7 +271,8 @@ impl Plan {
         let writes = unit.writes.iter().filter(|path| Some(*path) != foreign).map(|path| ("write in", path, WRITE));
         for (what, path, wanted) in [("run", &unit.program, EXECUTE)].into_iter().chain(reads).chain(writes) {
             if let Some(obstacle) = account.obstacle(path, wanted) {
-                let (path, obstacle) = (path.display(), obstacle.display());
+                let path = path.display();
+                let obstacle = obstacle.display();
                 warnings.push(format!("{user} may not {what} {path}: change the owner or the mode of {obstacle}"));
             }
         }

@@ -53,7 +53,9 @@ fn quote(text: &str, escaped: String) -> String {
 
 /// The words of a value that was written here. `doubled` are the characters that it has twice for once.
 pub(super) fn words(value: &str, doubled: &[char]) -> Vec<String> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
     let mut letters = value.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {

@@ -249,7 +249,8 @@ TriggerLimitIntervalSec=0
     }
 
     fn keeper_service(&self) -> String {
-        let (program, user) = (listed(&self.program), &self.user);
+        let program = listed(&self.program);
+        let user = &self.user;
         // The node is not ordered after the engine, since an engine that hangs must not keep it from starting.
         let engine = if self.runs_containers { " docker.service" } else { "" };
         format!(

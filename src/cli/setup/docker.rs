@@ -38,7 +38,8 @@ pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
         ..Docker::default()
     };
     let (engine, own_compose) = packages(facts);
-    let (is_running, mut install) = (facts.has("docker-socket"), Vec::<&str>::new());
+    let is_running = facts.has("docker-socket");
+    let mut install = Vec::<&str>::new();
     if facts.version("dockerd").is_some_and(|version| version < DOCKER_OLDEST) {
         return without("its Docker is too old".to_owned());
     }

@@ -213,7 +213,8 @@ fn place(
     plan: &Plan,
     controls: &mut usize,
 ) -> Result<Host, Failure> {
-    let (target, facts) = (&seen.target, &seen.facts);
+    let target = &seen.target;
+    let facts = &seen.facts;
     let wipe = "systemctl disable --now postroad && mv /var/lib/postroad /var/lib/postroad.old";
     let member = facts.membership().map_err(|why| {
         let hint = format!("If its data is of no use any more, run there: {wipe}");
@@ -332,9 +333,11 @@ impl Edits<'_> {
 /// The host's program, engine, configuration and service.
 fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_ipv6: bool) -> Result<(), Failure> {
     let seen = host.seen.clone();
-    let (facts, is_new) = (&seen.facts, host.is_new());
+    let facts = &seen.facts;
+    let is_new = host.is_new();
     let is_running = seen.member_of(&wanted.cluster).is_some_and(|member| member.is_running);
-    let (mut steps, mut edits) = (Vec::new(), Edits { configuration, list: Vec::new() });
+    let mut steps = Vec::new();
+    let mut edits = Edits { configuration, list: Vec::new() };
     // A member keeps its program: an update changes it in turn, and takes it back if it fails.
     let has_program = facts.text("digest").starts_with(&wanted.program.digest);
     if is_new && !has_program {

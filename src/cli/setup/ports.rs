@@ -59,7 +59,8 @@ fn probers(plan: &Plan) -> impl Iterator<Item = &Host> {
 fn ports(plan: &Plan) -> Vec<Port<'_>> {
     let mut ports = Vec::new();
     for host in plan.hosts.iter().filter(|host| host.is_new()) {
-        let (node, others) = (host.name.as_str(), || probers(plan).filter(|other| other.name != host.name));
+        let node = host.name.as_str();
+        let others = || probers(plan).filter(|other| other.name != host.name);
         let mut opens = host.opens.iter();
         if let Some(address) = host.address.clone() {
             opens.next();
@@ -149,13 +150,16 @@ impl Port<'_> {
 }
 
 fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<String>, Failure> {
-    let (mut warnings, mut closed, mut hints) = (Vec::new(), Vec::new(), Vec::new());
+    let mut warnings = Vec::new();
+    let mut closed = Vec::new();
+    let mut hints = Vec::new();
     for (index, Port { node, host, probe, .. }) in ports.iter().enumerate() {
         let those = |is_meant: fn(Reached) -> bool| {
             let names: Vec<_> = answers.iter().filter(|it| it.0 == index && is_meant(it.2)).map(|it| it.1).collect();
             (!names.is_empty()).then(|| some(names))
         };
-        let (address, (name, port)) = (&probe.address, split(&probe.address).unwrap_or_default());
+        let address = &probe.address;
+        let (name, port) = split(&probe.address).unwrap_or_default();
         let open = |protocols: &[&str]| {
             opening(*host, &protocols.iter().map(|protocol| format!("{port}/{protocol}")).collect::<Vec<_>>())
         };
@@ -184,7 +188,8 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
                 (those(|it| !it.tcp), "tcp", "large transfers cost more CPU time"),
             ] {
                 warnings.extend(from.map(|from| {
-                    let (shown, open) = (protocol.to_uppercase(), open(&[protocol]));
+                    let shown = protocol.to_uppercase();
+                    let open = open(&[protocol]);
                     format!("{shown} port {port} of {node} is closed to {from}, so {effect}. On {node}, run: {open}")
                 }));
             }

@@ -27,7 +27,8 @@ fn settle(
     take: impl Fn(&str, &mut Wanted) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     loop {
-        let (text, mut tried) = (answer(question)?, wanted.clone());
+        let text = answer(question)?;
+        let mut tried = wanted.clone();
         match take(&text, &mut tried).and_then(|()| replan(&tried)) {
             Ok(_) => {
                 *wanted = tried;

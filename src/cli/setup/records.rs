@@ -101,7 +101,8 @@ impl Records {
 
     /// The lines of the plan.
     pub(super) fn describe(&self) -> Vec<String> {
-        let (mut lines, authority) = (Vec::new(), self.authority.display());
+        let mut lines = Vec::new();
+        let authority = self.authority.display();
         if let Some(aside) = &self.aside {
             lines.push(format!("keep the authority of the earlier cluster of this name as {}", aside.display()));
         }

@@ -101,7 +101,9 @@ impl Work<'_> {
     }
 
     fn take(&self, host: &Host, step: &Step) -> Result<(), Failure> {
-        let (target, name, program) = (host.target(), &host.name, host.program.as_str());
+        let target = host.target();
+        let name = &host.name;
+        let program = host.program.as_str();
         let begin = |doing: &str| say(&format!("{name}: {doing}"));
         let authority = || self.authority.ok_or_else(|| Failure::usage("this step needs --authority"));
         match step {
@@ -142,7 +144,8 @@ impl Work<'_> {
             }
             Step::Vote => {
                 begin("giving it a vote");
-                let (client, authority) = (Client::over_ssh(vec![target.clone()]), authority()?);
+                let client = Client::over_ssh(vec![target.clone()]);
+                let authority = authority()?;
                 patiently(|| control::promote_with(&client, name.as_str(), authority))?;
             }
         }
@@ -173,7 +176,8 @@ impl Work<'_> {
         let (status, _) = self.client.call(endpoint::STATUS_SHOW.request())?;
         let (engines, _) = self.client.call(endpoint::ENGINE_LIST.request())?;
         for host in self.plan.hosts.iter().filter(|host| host.seen.is_named || !host.steps.is_empty()) {
-            let (name, node) = (host.name.as_str(), roster.node(&host.name));
+            let name = host.name.as_str();
+            let node = roster.node(&host.name);
             let relay = status.relays.list.iter().find(|relay| relay.name == name);
             let engine = engines.hosts.iter().find(|engine| engine.node == name).map(|it| &it.engine.problem);
             let is_ready = |state| matches!(state, RelayState::Ready | RelayState::Draining);
@@ -199,7 +203,8 @@ impl Work<'_> {
 
 /// The file is read again, since a package or its operator may have written it after the plan was made.
 fn configure(host: &Host, edits: &[Edit]) -> Result<(), Failure> {
-    let (target, what) = (host.target(), "write the configuration");
+    let target = host.target();
+    let what = "write the configuration";
     let present = shell::run(target, what, &["read"], &[])?;
     let present = present.bytes("configuration").ok_or_else(|| "the present file did not arrive".to_owned());
     let present = present.and_then(|bytes| Configuration::parse(&bytes));
@@ -211,7 +216,8 @@ fn configure(host: &Host, edits: &[Edit]) -> Result<(), Failure> {
 fn patiently<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     /// After this the operator is told what the command waits for.
     const QUIET: Duration = Duration::from_secs(15);
-    let (began, mut has_told) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut has_told = false;
     loop {
         match attempt() {
             Err(failure) if began.elapsed() < PATIENCE => {

@@ -73,7 +73,8 @@ impl Follow {
 
     /// The last answer.
     async fn watch(&self, client: &Client, mut output: Output, shown: &mut Shown) -> Result<Output, Failure> {
-        let (mut run, began) = (run_of(&output)?, Instant::now());
+        let mut run = run_of(&output)?;
+        let began = Instant::now();
         let mut answered = began;
         loop {
             shown.show(&run);
@@ -89,7 +90,11 @@ impl Follow {
                 }
                 // A control node that has just started may not have applied the newest entries yet.
                 Ok((next, _)) if next.changed < run.changed => answered = Instant::now(),
-                Ok((next, answer)) => (run, output, answered) = (next, answer, Instant::now()),
+                Ok((next, answer)) => {
+                    run = next;
+                    output = answer;
+                    answered = Instant::now();
+                }
                 Err(_) if answered.elapsed() < SILENCE_MAX => {}
                 Err(failure) => {
                     let hint = "The update continues. On another control node, run: postroad update status --follow";

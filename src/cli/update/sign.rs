@@ -126,7 +126,8 @@ fn keygen(secret: &Path, passphrase_file: Option<&Path>, is_plain: bool) -> Resu
         quoted_path(&public),
         key.public,
     );
-    let (secret, public) = (secret.to_string_lossy(), public.to_string_lossy());
+    let secret = secret.to_string_lossy();
+    let public = public.to_string_lossy();
     let data = json!({ "key": key.id, "public_key": key.public, "secret_key_file": secret, "public_key_file": public });
     Ok(Output::new(data, human))
 }
@@ -147,7 +148,8 @@ fn sign(path: &Path, key: &Path, passphrase_file: Option<&Path>) -> Result<Outpu
     }
     let release = release_of(&description);
     let signature = signer.sign(upload::open(path)?, &release).map_err(unusable)?;
-    let (id, beside) = (Signature::parse(&signature)?.key(), upload::signature_path(path));
+    let id = Signature::parse(&signature)?.key();
+    let beside = upload::signature_path(path);
     fs::write(&beside, signature).map_err(|error| unwritten(&beside, error))?;
     let human = format!("signed {release} with key {id}; the signature is {}", quoted_path(&beside));
     let data = json!({ "key": id, "signature_file": beside.to_string_lossy(), "description": description });

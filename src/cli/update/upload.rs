@@ -88,7 +88,8 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Vec<LocalArchive>, Failure> {
     for path in paths {
         let next = read_one(path)?;
         for earlier in &all {
-            let (one, other) = (&earlier.archive.description, &next.archive.description);
+            let one = &earlier.archive.description;
+            let other = &next.archive.description;
             let both = format!("{} and {}", earlier.path.display(), path.display());
             if (&one.version, one.level) != (&other.version, other.level) {
                 let message = format!("{both} hold different releases, {} and {}", one.version, other.version);
@@ -124,8 +125,11 @@ pub(super) fn send(
 }
 
 fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) -> Result<(), Failure> {
-    let (LocalArchive { path, archive }, client) = (local, context.client()?);
-    let (file, id, total) = (open(path)?, archive.id, archive.bytes);
+    let LocalArchive { path, archive } = local;
+    let client = context.client()?;
+    let file = open(path)?;
+    let id = archive.id;
+    let total = archive.bytes;
     context.block_on(async {
         let mut held: Held = context::read(&client.fetch(&endpoint::RELEASE_BEGIN.with(archive)).await?)?;
         while !held.is_whole {
@@ -144,12 +148,14 @@ fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
 /// the cluster does.
 fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) -> Result<Vec<String>, Failure> {
     let name = local.path.display();
-    let (mut furthest, mut progressed) = (0, Instant::now());
+    let mut furthest = 0;
+    let mut progressed = Instant::now();
     loop {
         let (ArchiveHolders { controls }, _) = context.call(endpoint::RELEASE_SPREAD.request(local.archive.id))?;
         let bytes = controls.iter().fold(0, |sum: u64, control| sum + control.bytes.min(local.archive.bytes));
         if bytes > furthest {
-            (furthest, progressed) = (bytes, Instant::now());
+            furthest = bytes;
+            progressed = Instant::now();
         }
         let lacking: Vec<&ArchiveHolder> = controls.iter().filter(|control| !control.is_whole).collect();
         let is_enough = 2 * lacking.len() < controls.len();

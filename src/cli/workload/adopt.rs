@@ -137,7 +137,8 @@ impl Found {
 
     /// What it would use of its host. The files of a `config` are not read yet.
     fn containers(&self, name: &Name, kinds: &BTreeMap<String, MountKind>) -> Result<ContainerSpec, Failure> {
-        let (mounted, image_volumes) = (&self.description.mounted, &BTreeMap::new());
+        let mounted = &self.description.mounted;
+        let image_volumes = &BTreeMap::new();
         let settled = settle(mounted, Known { workload: name, kinds, before: &[], image_volumes, directory: "" })?;
         let host_uses = self.description.definition.as_ref().map(host_uses).unwrap_or_default();
         Ok(ContainerSpec { mounts: settled.mounts, host_uses, ..ContainerSpec::default() })
@@ -201,7 +202,8 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
         "NO_ENGINE" | "LEVEL_TOO_LOW" | "NODE_TOO_OLD" => unknown,
         _ => failure,
     })?;
-    let (description, mut obstacles) = (&found.description, found.description.obstacles.clone());
+    let description = &found.description;
+    let mut obstacles = found.description.obstacles.clone();
     let containers = found.containers(name, &BTreeMap::new()).unwrap_or_else(|failure| {
         obstacles.push(finding(&failure.code, failure.message.clone(), failure.hint.clone().unwrap_or_default()));
         ContainerSpec::default()
@@ -272,7 +274,8 @@ pub(super) fn adopt(
     let node = found.host.node.clone();
     mounts::store_configs(context, &mut found.description, &draft, None, Some(&node))?;
     let kinds = draft.spec.containers.as_ref().map(|it| it.mount_kinds.clone()).unwrap_or_default();
-    let (description, containers) = (&found.description, found.containers(name, &kinds)?);
+    let description = &found.description;
+    let containers = found.containers(name, &kinds)?;
     mounts::check_anchor(&draft, &containers)
         .map_err(|failure| failure.hint(format!("Keep it on {node}, by leaving out --on, --replicas and --kind; or declare what holds no data, with --mount NAME=KIND")))?;
     if containers.anchor().is_some() {

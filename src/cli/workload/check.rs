@@ -89,7 +89,8 @@ fn order_of_services(workload: &Workload) -> Option<String> {
 
 /// Where a workload of containers gets less than its kind could give.
 fn notes(workload: &Workload) -> Vec<Obstacle> {
-    let (name, spec) = (&workload.name, &workload.spec);
+    let name = &workload.name;
+    let spec = &workload.spec;
     let Some(containers) = &spec.containers else { return Vec::new() };
     let kind = WorkloadKind::new(spec.kind());
     let could_overlap = match kind {

@@ -74,7 +74,8 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     let answer = present::settled_workload(&context.client()?, name)?;
     let workload: Workload = read(&answer)?;
     let Some(data) = data::status(&workload) else {
-        let ((message, hint), places) = (lack_of_standby(&workload), places(&workload.spec));
+        let (message, hint) = lack_of_standby(&workload);
+        let places = places(&workload.spec);
         let places = if places.is_empty() { places } else { format!(", in {places}") };
         let owner = data::owner(&workload).filter(|_| !places.is_empty());
         let data = json!({ "owner": owner, "standby": null, "copy": null });
@@ -84,7 +85,8 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     let mut line = |word: &str, said: String| text.push(format!("  {word:<9} {said}"));
     line("data in", places(&workload.spec));
     describe(name, data, context.style, &mut line);
-    let (every, pause) = (duration(Duration::from_secs(data.copy_every_seconds)), seconds(data.max_pause_ms));
+    let every = duration(Duration::from_secs(data.copy_every_seconds));
+    let pause = seconds(data.max_pause_ms);
     line("copies", format!("every {every}, with a pause of at most {pause} s; they are no backup"));
     let promotion = match data.promote_after_seconds.zip(data.max_loss_seconds) {
         Some((after, loss)) => {
@@ -113,7 +115,8 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     if let Some(copy) = &data.copy {
         let age = format!("{} old", copy.age());
         let age = if data.is_stale { style.bad(format!("{age} and stale")) } else { age };
-        let (taken, files) = (time_of_day(copy.taken), plural(copy.files, "file"));
+        let taken = time_of_day(copy.taken);
+        let files = plural(copy.files, "file");
         line(
             "copy",
             format!("{age}, taken at {taken}: {} in {files}, {} sent", bytes(copy.bytes), bytes(copy.sent_bytes)),
@@ -200,7 +203,8 @@ pub(super) fn remains(workload: &Workload) -> Vec<String> {
 pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> Result<Output, Failure> {
     let client = context.client()?;
     let before: Workload = read(&present::settled_workload(&client, name)?)?;
-    let (data, places) = (required(&before)?, places(&before.spec));
+    let data = required(&before)?;
+    let places = places(&before.spec);
     // The question must not call a mistyped name a standby.
     client.send(endpoint::NODE_SHOW.request(segment(node)?))?;
     let whose = match data.replaced.iter().find(|old| old.node == node) {

@@ -14,7 +14,8 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
     let (page, _) = context.call(endpoint::NODE_DRAIN.request(node))?;
     let progress = ProgressOutput::new(context.style, context.global.json);
     let undo = format!("To undo: postroad node resume {node}");
-    let (mut moved, mut warnings) = (Vec::new(), Vec::new());
+    let mut moved = Vec::new();
+    let mut warnings = Vec::new();
     for before in &page.workloads {
         let output = match before.data.as_ref().filter(|data| data.owner == node) {
             Some(data) => {

@@ -85,7 +85,8 @@ impl Exec {
 
     fn job(&self, client: &Client, node: &str, workload: &Workload) -> Result<ExecOutput, Failure> {
         let Wanted { workload: name, service, command, .. } = &self.wanted;
-        let (service, command) = (service.clone(), command.clone());
+        let service = service.clone();
+        let command = command.clone();
         let task = Task::Exec { workload: name.clone(), service, command, timeout_seconds: self.timeout };
         let result: ExecResult = jobs::run(client, node, task).map_err(|failure| {
             if workload.spec.containers.is_some() || !is_refusal_of_a_process_by_release_0_2(&failure) {
@@ -94,7 +95,8 @@ impl Exec {
             Failure::refused("NODE_TOO_OLD", format!("{node} runs an earlier release, with exec only in containers"))
                 .hint("Upgrade it. See its release: postroad node list")
         })?;
-        let (stdout, stderr) = (decoded(&result.stdout_base64)?, decoded(&result.stderr_base64)?);
+        let stdout = decoded(&result.stdout_base64)?;
+        let stderr = decoded(&result.stderr_base64)?;
         Ok(ExecOutput { exit_code: result.exit_code, stdout, stderr, is_cut: result.is_cut })
     }
 }

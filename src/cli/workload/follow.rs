@@ -48,7 +48,9 @@ pub(in crate::cli) fn follow_all(
     following: &Following,
 ) -> Result<Output, Failure> {
     let follower = Follower::new(context, following);
-    let (mut all, mut data, mut texts) = (Output::default(), Vec::new(), Vec::new());
+    let mut all = Output::default();
+    let mut data = Vec::new();
+    let mut texts = Vec::new();
     for name in workloads {
         let (workload, first) = present::workload(&context.client()?, name)?;
         let output = match follower.follow(first.clone(), Subject::change(entry))? {

@@ -21,7 +21,8 @@ pub(super) fn give_back(
     original: &OriginalStatus,
     yes: bool,
 ) -> Result<Output, Failure> {
-    let (name, place) = (&workload.name, format!("{} on {}", original.name, original.node));
+    let name = &workload.name;
+    let place = format!("{} on {}", original.name, original.node);
     let is_updated = workload.status.as_ref().and_then(|status| status.revision).is_some_and(|revision| revision > 1);
     let version = if is_updated { ", without the updates since its adoption" } else { "" };
     let images = if is_updated { other_images(&present::history(&context.client()?, name)?.0) } else { None };
@@ -79,7 +80,8 @@ fn other_images(history: &WorkloadHistory) -> Option<String> {
         let revision = history.revisions.iter().find(|revision| revision.number == number)?;
         Some(&revision.spec.containers.as_ref()?.images)
     };
-    let (now, adopted) = (images(history.current)?, images(1));
+    let now = images(history.current)?;
+    let adopted = images(1);
     let line = |(service, image): (&String, &PinnedImage)| match adopted.and_then(|adopted| adopted.get(service)) {
         Some(old) if old.digest == image.digest => None,
         Some(old) => Some(format!("{} in place of {}", pinned(service, image), pinned("", old))),

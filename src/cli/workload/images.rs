@@ -40,9 +40,12 @@ pub(super) fn resolve(
 ) -> Result<Update, Failure> {
     push::check(flags)?;
     urls::spread(context, draft, flags, before)?;
-    let (client, files) = (context.client()?, flags.compose());
+    let client = context.client()?;
+    let files = flags.compose();
     let choice = Choice::prepare(&client, draft, flags, before)?;
-    let (mut project, mut origin, mut built) = (None, None, BTreeSet::new());
+    let mut project = None;
+    let mut origin = None;
+    let mut built = BTreeSet::new();
     if flags.image().is_none() && !files.is_empty() {
         origin = before.map(|before| update::origin(&client, before)).transpose()?;
         let kept = origin.clone().unwrap_or_default();
@@ -77,7 +80,8 @@ pub(super) fn resolve(
     }
     mounts::settle(context, draft, before, choice.as_ref())?;
     draft.settle_failover(flags, before);
-    let (Some(containers), Some(origin)) = (containers, origin) else { return Ok(Update::default()) };
+    let Some(containers) = containers else { return Ok(Update::default()) };
+    let Some(origin) = origin else { return Ok(Update::default()) };
     let update = Update::of(&client, draft, containers, &origin, &files)?;
     draft.warnings.extend(update.warning.clone());
     let added = update.added_services();

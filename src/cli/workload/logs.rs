@@ -60,7 +60,8 @@ impl Logs {
             }
             Err(failure) => return Err(failure),
         };
-        let (mut parts, mut warnings) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut warnings = Vec::new();
         for node in &nodes {
             match self.ask(context, node, "after", "") {
                 Ok((mut part, old)) => {
@@ -78,7 +79,8 @@ impl Logs {
         {
             check_service(&workload, service)?;
         }
-        let (mut lines, is_named) = (Vec::new(), nodes.len() > 1);
+        let mut lines = Vec::new();
+        let is_named = nodes.len() > 1;
         merge(&mut lines, &parts, is_named);
         if !self.follow {
             return Ok(Output::new(json!({ "logs": parts }), text(&lines).trim_end()).warn(warnings));
@@ -135,7 +137,8 @@ impl Logs {
         mut waiting: Vec<Line>,
         out: &mut impl io::Write,
     ) -> io::Result<()> {
-        let (filter, is_one) = (self.filter(), parts.len() == 1);
+        let filter = self.filter();
+        let is_one = parts.len() == 1;
         loop {
             let known = waiting.last().map(|line| line.at);
             for part in &mut parts {
@@ -158,7 +161,8 @@ impl Logs {
     }
 
     fn on_this_host(&self, context: &Context) -> Result<Output, Failure> {
-        let (name, path) = (&self.workload, output_file(&context.locate_node()?.node.data, &self.workload));
+        let name = &self.workload;
+        let path = output_file(&context.locate_node()?.node.data, &self.workload);
         let unreadable = |error: io::Error| {
             if error.kind() == io::ErrorKind::NotFound {
                 return Failure::not_found(
@@ -172,7 +176,9 @@ impl Logs {
         };
         let read = |place: OutputPlace| -> Result<WorkloadOutput, Failure> {
             let timed = output_log::read_timed(&path, &place).map_err(unreadable)?;
-            let (node, position, lines) = ("this host".to_owned(), timed.part.position, timed.part.lines);
+            let node = "this host".to_owned();
+            let position = timed.part.position;
+            let lines = timed.part.lines;
             Ok(WorkloadOutput { node, position, lines, times: timed.times, earlier: timed.earlier })
         };
         let mut part = read(OutputPlace::Newest)?;

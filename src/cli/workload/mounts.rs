@@ -74,11 +74,14 @@ pub(super) fn store_configs(
     before: Option<&Workload>,
     host: Option<&str>,
 ) -> Result<(), Failure> {
-    let (Some(spec), Some(definition)) = (&draft.spec.containers, &mut description.definition) else { return Ok(()) };
-    let (all, before) = (description.mounted.mounts.clone(), containers(before).map_or(&[][..], |it| &it.mounts));
+    let Some(spec) = &draft.spec.containers else { return Ok(()) };
+    let Some(definition) = &mut description.definition else { return Ok(()) };
+    let all = description.mounted.mounts.clone();
+    let before = containers(before).map_or(&[][..], |it| &it.mounts);
     for wanted in &mut description.mounted.mounts {
         let Some(is_required) = mounts::is_config(wanted, &all, before, &spec.mount_kinds) else { continue };
-        let (mount, path) = (&wanted.mount, Path::new(&wanted.mount.source));
+        let mount = &wanted.mount;
+        let path = Path::new(&wanted.mount.source);
         // An empty directory is there for somebody to put something into.
         if !is_required && path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
             continue;
@@ -94,7 +97,8 @@ pub(super) fn store_configs(
         match packed.and_then(|packed| with_files(definition, &packed).ok_or_else(too_large)) {
             Ok((larger, digest)) => {
                 *definition = larger;
-                (wanted.mount.kind, wanted.mount.source) = (MountKind::Config, digest);
+                wanted.mount.kind = MountKind::Config;
+                wanted.mount.source = digest;
             }
             Err(why) if is_required => {
                 let message = format!("{} cannot be stored as config: {why}", mount.name);
@@ -116,8 +120,10 @@ pub(super) fn settle(
     choice: Option<&Choice>,
 ) -> Result<(), Failure> {
     let Some(mut spec) = draft.spec.containers.clone() else { return Ok(()) };
-    let (earlier, client) = (containers(before).cloned().unwrap_or_default(), context.client()?);
-    let (name, described) = (draft.name.clone(), draft.described.take());
+    let earlier = containers(before).cloned().unwrap_or_default();
+    let client = context.client()?;
+    let name = draft.name.clone();
+    let described = draft.described.take();
     let mut mounted = described.as_ref().map_or_else(|| mounts::recorded(&earlier.mounts), |it| it.mounted.clone());
     spec.host_uses = match described.as_ref().and_then(|it| it.definition.as_ref()) {
         Some(definition) => host_uses(definition),
@@ -129,7 +135,8 @@ pub(super) fn settle(
     } else {
         Default::default()
     };
-    let (kinds, image_volumes) = (&spec.mount_kinds.clone(), &image_volumes);
+    let kinds = &spec.mount_kinds.clone();
+    let image_volumes = &image_volumes;
     let known = Known { workload: &name, kinds, before: &earlier.mounts, image_volumes, directory: "" };
     let trial = mounts::settle(&mounted, known)?;
     let has_data = trial.mounts.iter().any(|mount| mount.kind == MountKind::Data);
@@ -200,7 +207,8 @@ pub(super) fn settle(
         progress.line(printable(&format!("  mount {}", describe(mount))));
     }
     draft.warnings.extend(settled.warnings.iter().map(|warning| printable(warning).into_owned()));
-    (draft.spec.containers, draft.mounts) = (Some(spec), settled);
+    draft.spec.containers = Some(spec);
+    draft.mounts = settled;
     Ok(())
 }
 
@@ -259,7 +267,8 @@ fn port_of_ingress(client: &Client, node: &str, definition: &Definition) -> Resu
 
 /// Refuses containers that cannot run where the draft says. The cluster would, but only after their sources were made.
 pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<(), Failure> {
-    let (Some(anchor), spec) = (containers.anchor(), &draft.spec) else { return Ok(()) };
+    let Some(anchor) = containers.anchor() else { return Ok(()) };
+    let spec = &draft.spec;
     let has_slots = WorkloadKind::new(spec.kind()).updates_in_second_slot() && spec.policy.mode().allows_overlap();
     Ok(anchor.check(&draft.name, spec.on.len(), spec.policy.replicas, has_slots)?)
 }
@@ -295,8 +304,10 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
         confirm(yes, &printable(&what))?;
     }
     // Without such a node the sources are all of the kind `host`, and each node's preparation looks for them.
-    let (Some(node), Some(spec)) = (&settled.node, &draft.spec.containers) else { return Ok(()) };
-    let (client, images) = (context.client()?, spec.images.values().cloned().collect());
+    let Some(node) = &settled.node else { return Ok(()) };
+    let Some(spec) = &draft.spec.containers else { return Ok(()) };
+    let client = context.client()?;
+    let images = spec.images.values().cloned().collect();
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mut provider = Provider { client: &client, node, workload: &draft.name, images, made: Vec::new(), progress };
     let unused = || settled.new.iter().map(|new| &new.wanted).filter(|it| it.state != SourceState::Present);
@@ -370,8 +381,11 @@ impl Provider<'_> {
 
     /// Returns what the operator should know.
     fn provide(&mut self, new: &NewSource) -> Result<Option<String>, Failure> {
-        let (mount, creation, node) = (&new.wanted.mount, &new.wanted.creation, self.node);
-        let (path, workload) = (mount.source.clone(), self.workload.clone());
+        let mount = &new.wanted.mount;
+        let creation = &new.wanted.creation;
+        let node = self.node;
+        let path = mount.source.clone();
+        let workload = self.workload.clone();
         let is_in_directory = is_kept_by_node(new)
             && Path::new(&path).starts_with(self.ask::<String>(StorageTask::Directory { workload: workload.clone() })?);
         let was_there: bool = if mount.origin != MountOrigin::Bind {
@@ -406,7 +420,8 @@ impl Provider<'_> {
                 self.progress.line(printable(&format!("copying {} to {node}", new.local)));
                 self.upload(Path::new(&new.local))?;
             }
-            let (workload, path) = (self.workload.clone(), mount.source.clone());
+            let workload = self.workload.clone();
+            let path = mount.source.clone();
             self.ask::<()>(StorageTask::Place { workload, path, is_filled })?;
             self.made.push(mount.source.clone());
             if is_filled && !afar::is_empty(Path::new(&new.local)) && is_afar(self.client) {
@@ -454,7 +469,8 @@ struct Parts<'a> {
 
 impl Write for Parts<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (part, workload) = (&bytes[..bytes.len().min(PART_BYTES)], self.provider.workload.clone());
+        let part = &bytes[..bytes.len().min(PART_BYTES)];
+        let workload = self.provider.workload.clone();
         let task = StorageTask::Upload { workload, offset: self.offset, base64: BASE64.encode(part) };
         self.provider.ask::<()>(task).map_err(|failure| io::Error::other(failure.message))?;
         self.offset += part.len() as u64;

@@ -83,7 +83,8 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     let data: String = data::remains(&workload).iter().flat_map(|line| ["\n", line]).collect();
     let rest = match workload.status.and_then(|status| status.original) {
         Some(original) => {
-            let (name, node) = (original.name, original.node);
+            let name = original.name;
+            let node = original.node;
             format!(
                 "\nIts original {name} stays stopped on {node}, without a restart policy; docker update --restart sets one"
             )

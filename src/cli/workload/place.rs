@@ -75,7 +75,8 @@ impl Choice {
         sources: &[NewSource],
     ) -> Result<(), Failure> {
         let Some(need) = containers.anchor().map(|anchor| anchor.reason) else { return Ok(()) };
-        let (mut candidates, mut holders): (Vec<&Host>, _) = (hosts::by_room(&self.0), Vec::new());
+        let mut candidates: Vec<&Host> = hosts::by_room(&self.0);
+        let mut holders = Vec::new();
         let client = context.client()?;
         let engines = Hosts::choose(&jobs::engines(&client)?, None, &[])?;
         let fits = |host: &EngineHost| containers.images.values().all(|image| image.fits(&host.engine.platform));
@@ -97,7 +98,9 @@ impl Choice {
         if draft.spec.data.directories.is_empty() {
             return Ok(());
         }
-        let (client, candidates, mut holders) = (context.client()?, hosts::by_room(&self.0), Vec::new());
+        let client = context.client()?;
+        let candidates = hosts::by_room(&self.0);
+        let mut holders = Vec::new();
         let roots = draft.spec.data.directories.iter().cloned().map(DataRoot::Path).collect();
         let measure = Measure { workload: draft.name.clone(), roots, original: Vec::new() };
         for host in &candidates {
@@ -123,7 +126,8 @@ fn place(context: &Context, draft: &mut Draft, need: &str, hosts: &[&Host], hold
 fn has_data(client: &Client, node: &str, workload: &Name, sources: &[NewSource]) -> Result<bool, Failure> {
     let has = |task: StorageTask| jobs::run::<bool>(client, node, Task::Storage(task));
     for NewSource { wanted, local } in sources.iter().filter(|new| new.wanted.mount.kind == MountKind::Data) {
-        let (mount, workload) = (&wanted.mount, workload.clone());
+        let mount = &wanted.mount;
+        let workload = workload.clone();
         let task = StorageTask::Writers { target: mount.target.clone() };
         let writers: Vec<Writer> = jobs::run(client, node, Task::Storage(task))?;
         let is_there = if writers.iter().any(|writer| writer.project == workload.as_str()) {

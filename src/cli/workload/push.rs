@@ -78,7 +78,8 @@ impl<'a> Push<'a> {
         }
         let hosts = Hosts::choose(&jobs::engines(&context.client()?)?, flags.host(), &draft.spec.on)?;
         let platforms: Vec<&str> = hosts.usable.iter().map(|host| host.engine.platform.as_str()).collect();
-        let (mut all, mut own) = (flags.image().into_iter().collect_set(), flags.image().into_iter().collect_set());
+        let mut all = flags.image().into_iter().collect_set();
+        let mut own = flags.image().into_iter().collect_set();
         for (service, image) in project.iter().flat_map(|project| &project.images) {
             let is_pulled = project.is_some_and(|project| project.pulls.get(service) == Some(&true));
             all.extend((!is_pulled).then_some(image.reference.as_str()));
@@ -112,11 +113,14 @@ impl<'a> Push<'a> {
     /// Says whether the host can give the image to others.
     pub(super) fn send(&mut self, host: &EngineHost, image: &PinnedImage) -> Result<bool, Failure> {
         let exported = self.exported.iter().find(|it| it.image == *image).expect("only these images are offered");
-        let (node, reference, client) = (&host.node, &image.reference, self.context.client()?);
+        let node = &host.node;
+        let reference = &image.reference;
+        let client = self.context.client()?;
         self.say(&format!("pushing {reference} to {node}"));
         let request =
             endpoint::WORKLOAD_PUSH.with(&self.workload, &ImagePush { node: node.clone(), image: image.clone() });
-        let (progress, mut sent) = (self.progress(), 0);
+        let progress = self.progress();
+        let mut sent = 0;
         let mut count = |more: u64| {
             sent += more;
             if progress.is_terminal() {

@@ -47,7 +47,8 @@ pub(super) fn shortage(status: &WorkloadStatus) -> Option<Obstacle> {
     let full = |it: &CandidateStatus| {
         it.capacity.filter(|host| !host.holds(status.need)).map(|host| format!("on {} {}", it.node, free(host)))
     };
-    let (need, hosts) = (need(status)?, some(status.candidates.iter().filter(runs).filter_map(full)));
+    let need = need(status)?;
+    let hosts = some(status.candidates.iter().filter(runs).filter_map(full));
     (!hosts.is_empty()).then(|| note(status, "AVAILABILITY_NO_ROOM", format!("{need}, but {hosts}")))
 }
 

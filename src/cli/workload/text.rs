@@ -43,7 +43,8 @@ pub(super) fn next_step(name: &Name, status: &WorkloadStatus) -> Option<String> 
 /// The warning and the hint for a health check that is answered with a redirect.
 pub(super) fn redirected_check(workload: &Workload) -> Option<(String, String)> {
     let mut replicas = workload.status.iter().flat_map(|status| &status.replicas);
-    let (name, node) = (&workload.name, &replicas.find(|replica| replica.is_check_redirected)?.node);
+    let name = &workload.name;
+    let node = &replicas.find(|replica| replica.is_check_redirected)?.node;
     Some((
         format!("on {node} the health check passes only by a redirect, so a broken version may pass it too"),
         format!("Name the URL that answers itself: postroad workload set {name} --health https://HOST/PATH"),
@@ -69,7 +70,8 @@ const fn keeps_data(spec: &WorkloadSpec) -> bool {
 /// What a rollback, by hand or automatic, leaves as it is.
 pub(super) fn data_after_rollback(spec: &WorkloadSpec, rollout: &RolloutStatus) -> Option<String> {
     (rollout.rollback_began.is_some() && keeps_data(spec)).then(|| {
-        let (failed, target) = (rollout.revision, rollout.target());
+        let failed = rollout.revision;
+        let target = rollout.target();
         format!("data is not rolled back: revision {target} finds whatever revision {failed} has written or migrated")
     })
 }

@@ -47,7 +47,8 @@ pub(super) fn spread(
     let earlier = before.map(|before| before.spec.from.clone()).unwrap_or_default();
     draft.warnings.extend(hosts::spread(&page, &urls, &named, &earlier, &mut draft.spec.from)?);
     let urls_of = |spec: &WorkloadSpec| addresses(spec).map(|(_, address)| address.url()).collect_set();
-    let (old, new) = (before.map(|before| urls_of(&before.spec)).unwrap_or_default(), urls_of(&draft.spec));
+    let old = before.map(|before| urls_of(&before.spec)).unwrap_or_default();
+    let new = urls_of(&draft.spec);
     if !urls.is_empty() && !draft.is_declared && !old.is_subset(&new) {
         let lost = some(old.difference(&new));
         draft.warnings.push(format!("{lost} is no longer served: repeat --url for each address that is to stay"));
@@ -78,7 +79,8 @@ pub(in crate::cli) fn publish(
     let page = hosts::with_ingresses(&context.client()?)?;
     let names = new.iter().filter_map(|(node, address)| Some((address.host.as_deref()?, *node)));
     let names = names.filter(|(name, _)| name.parse::<IpAddr>().is_err()).collect_set();
-    let (mut lines, mut records) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut records = Vec::new();
     for (name, node) in names {
         let ips = page.hosts.iter().find(|host| host.node == *node).map(ips).unwrap_or_default();
         if ips.is_empty() {

@@ -75,7 +75,9 @@ pub fn follow(
 ) -> Result<Followed, Failure> {
     let mut watch = Watch::new(client, first, Until::End)?;
     let (Aim::To(entry, _) | Aim::Off(entry, _)) = aim;
-    let (mut seen, mut served, mut ended) = (Instant::now(), None, None);
+    let mut seen = Instant::now();
+    let mut served = None;
+    let mut ended = None;
     let outcome = loop {
         let workload = &watch.view.workload;
         if let Some((status, data)) = workload.status.as_ref().zip(status(workload)) {
@@ -114,7 +116,8 @@ pub fn follow(
 
 /// Whether the owner's replica has come to serve.
 fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> Result<bool, Failure> {
-    let (began, failed) = (Instant::now(), watch.view.workload.status.as_ref().and_then(WorkloadStatus::last_failure));
+    let began = Instant::now();
+    let failed = watch.view.workload.status.as_ref().and_then(WorkloadStatus::last_failure);
     while began.elapsed() < START_MAX {
         let workload = &watch.view.workload;
         if let Some((status, data)) = workload.status.as_ref().zip(status(workload)) {
@@ -134,7 +137,8 @@ fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> R
 /// Waits until a node has deleted its data, or cannot do that now. `first` is the answer to the order.
 pub fn await_discard(client: &Client, first: Output, node: &str) -> Result<(Outcome, View), Failure> {
     let mut watch = Watch::new(client, first, Until::End)?;
-    let (began, entry) = (Instant::now(), watch.view.workload.entry.unwrap_or_default());
+    let began = Instant::now();
+    let entry = watch.view.workload.entry.unwrap_or_default();
     let outcome = loop {
         let data = status(&watch.view.workload).filter(|_| watch.view.workload.as_of >= entry);
         if data.is_some_and(|data| data.discarding.iter().all(|other| other != node)) {

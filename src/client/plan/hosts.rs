@@ -70,7 +70,9 @@ pub fn spread(
 ) -> Result<Vec<String>, Failure> {
     let is_http = |addresses: &String| HttpAddresses::new(addresses).is_some();
     from.retain(|node, addresses| !is_http(addresses) || named.contains(&node.as_str()));
-    let (mut warnings, mut silent, mut is_served) = (Vec::new(), Vec::new(), false);
+    let mut warnings = Vec::new();
+    let mut silent = Vec::new();
+    let mut is_served = false;
     for Host { node, ingress, .. } in page.hosts.iter().filter(|_| !urls.is_empty()) {
         match (ingress, from.get(node)) {
             (Some(ingress), _) if ingress.listeners.is_empty() => {}

@@ -120,7 +120,8 @@ impl Draft {
             pinned.insert(service.clone(), known[&image.reference].clone());
         }
         let containers = self.spec.containers.get_or_insert_default();
-        (containers.images, containers.pinned_on) = (pinned, Some(host.id));
+        containers.images = pinned;
+        containers.pinned_on = Some(host.id);
         for image in self.spec.containers.iter().flat_map(|containers| containers.images.values()).collect_set() {
             confirm(image, &host, &hosts.usable, &mut |other| {
                 report(Progress::Pinning { reference: &image.reference, node: &other.node });
@@ -253,7 +254,8 @@ fn leave_out_unfit(hosts: &mut Hosts, pushed: &[PinnedImage]) -> Result<(), Fail
         let (fit, unfit): (Vec<_>, Vec<_>) = hosts.usable.drain(..).partition(|host| image.fits(&host.engine.platform));
         hosts.usable = fit;
         let Some(other) = unfit.first().map(|host| &host.engine.platform) else { continue };
-        let (reference, nodes) = (&image.reference, some(unfit.iter().map(|host| &host.node)));
+        let reference = &image.reference;
+        let nodes = some(unfit.iter().map(|host| &host.node));
         let message = format!("{reference} is an image for {}, and cannot run on {nodes} ({other})", image.platform);
         if hosts.usable.is_empty() {
             return Err(Failure::refused("IMAGE_PLATFORM", printable(&message)).hint(printable(&format!(
@@ -316,7 +318,8 @@ fn follow_pull_policy(
     reference: &str,
     is_pulled: bool,
 ) -> Result<Option<String>, Failure> {
-    let (node, name) = (&host.node, reference.to_owned());
+    let node = &host.node;
+    let name = reference.to_owned();
     if is_pulled {
         return match jobs::run(client, node, Task::Storage(StorageTask::Pull { reference: name })) {
             Err(failure) if jobs::is_too_old(&failure) => {

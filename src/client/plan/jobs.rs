@@ -118,7 +118,10 @@ async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failu
         let may_pass =
             |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|it| failure.code == it.as_str());
         match client.fetch(&again).await {
-            Ok(answer) => (job, heard) = (read(&answer)?, Instant::now()),
+            Ok(answer) => {
+                job = read(&answer)?;
+                heard = Instant::now();
+            }
             Err(failure) if may_pass(&failure) && heard.elapsed() < SILENCE_MAX => {}
             Err(failure) => return Err(at_node(failure)),
         }

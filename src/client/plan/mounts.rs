@@ -104,7 +104,8 @@ pub fn is_config(
     let mounts: Vec<&Mount> = all.iter().map(|other| &other.mount).chain(before).collect();
     let earlier = before.iter().find(|other| other.identity() == mount.identity());
     let overlaps = |other: &Mount| {
-        let (one, other) = (Path::new(&mount.source), Path::new(&other.source));
+        let one = Path::new(&mount.source);
+        let other = Path::new(&other.source);
         one.starts_with(other) || other.starts_with(one)
     };
     let is_written = all
@@ -181,7 +182,9 @@ fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) ->
             }
         }
         for target in image_volumes.get(service).into_iter().flatten() {
-            let (origin, name, target) = (MountOrigin::Anonymous, service.clone(), target.clone());
+            let origin = MountOrigin::Anonymous;
+            let name = service.clone();
+            let target = target.clone();
             let mount = Mount { service: service.clone(), target, origin, name, ..Mount::default() };
             add(&mut all, WantedMount { mount, state: SourceState::Open, creation: Some(json!({})) });
         }
@@ -218,7 +221,8 @@ fn kind(mount: &Mount, declared: Option<MountKind>) -> Result<MountKind, Failure
 }
 
 fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
-    let (mount, workload) = (&wanted.mount, known.workload);
+    let mount = &wanted.mount;
+    let workload = known.workload;
     if wanted.state != SourceState::Open || kind == MountKind::Config {
         return mount.source.clone();
     }

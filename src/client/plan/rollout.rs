@@ -160,7 +160,8 @@ fn confirmed(
     workload: &Workload,
     is_overdue: bool,
 ) -> Option<Outcome> {
-    let (Some(rollout), Some(status)) = (rollout, &workload.status) else { return Some(verdict) };
+    let Some(rollout) = rollout else { return Some(verdict) };
+    let Some(status) = &workload.status else { return Some(verdict) };
     if status.rollout.as_ref().is_none_or(|latest| latest.id != rollout.id) || !status.is_wanted() {
         return Some(verdict);
     }

@@ -69,7 +69,8 @@ impl Update {
                 [Some(_), None] => KeyChange::Removed,
                 [None, _] => KeyChange::Added,
             };
-            let (service, key) = (mount.service.clone(), format!("volumes.{}", mount.target));
+            let service = mount.service.clone();
+            let key = format!("volumes.{}", mount.target);
             differences.insert(Difference { service, key, change });
         }
         let differences: Vec<Difference> = differences.into_iter().collect();

@@ -38,7 +38,9 @@ fn draw(frame: u64) -> Picture {
         picture.rectangle((place * bar, 0), (bar, 148), colour);
         picture.rectangle((place * bar, 148), (bar, 14), 0x1e_1e_1e * (place as u32 + 1));
     }
-    let (centre, second, part) = ((WIDTH / 2, 74), frame / FRAMES_PER_SECOND, frame % FRAMES_PER_SECOND);
+    let centre = (WIDTH / 2, 74);
+    let second = frame / FRAMES_PER_SECOND;
+    let part = frame % FRAMES_PER_SECOND;
     picture.disc(centre, 67, DARK);
     for dot in 0..FRAMES_PER_SECOND {
         let (right, up) = (TAU * dot as f64 / FRAMES_PER_SECOND as f64).sin_cos();

@@ -15,7 +15,8 @@ const UNUSABLE: &str = "DEMO_CERTIFICATE";
 
 /// Its files in a directory.
 pub fn files(directory: &Path) -> CertificateFiles {
-    let (certificate, key) = (directory.join("certificate.pem"), directory.join("key.pem"));
+    let certificate = directory.join("certificate.pem");
+    let key = directory.join("key.pem");
     CertificateFiles { section: "media", unusable: UNUSABLE, exposed: UNUSABLE, certificate, key }
 }
 

@@ -88,7 +88,8 @@ async fn run(
     own: &Track,
     on_object: impl Fn(Location, Bytes),
 ) -> String {
-    let (setup, known_address) = (&Setup::default(), relay.address.parse().ok());
+    let setup = &Setup::default();
+    let known_address = relay.address.parse().ok();
     let dial = Dial { relay, known_address, draft: DRAFT, setup, ping_interval: PING_INTERVAL };
     let peer = match Box::pin(dialer.dial(dial)).await {
         Ok(session) => Peer::new(session),

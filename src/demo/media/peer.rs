@@ -41,8 +41,10 @@ impl Peer {
         answer: impl Fn(Request, RequestStream) -> F,
         on_object: impl Fn(Location, Bytes),
     ) {
-        let (answer, on_object) = (&answer, &on_object);
-        let (mut requests, mut streams) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let answer = &answer;
+        let on_object = &on_object;
+        let mut requests = FuturesUnordered::new();
+        let mut streams = FuturesUnordered::new();
         loop {
             tokio::select! {
                 biased;

@@ -129,8 +129,8 @@ impl fmt::Display for ConfigError {
             Location::File { line, column, source, width, .. } if !source.is_empty() => {
                 let columns =
                     |skip: usize, take: usize| source.chars().skip(skip).take(take).collect::<String>().width();
-                let (indent, carets) =
-                    (" ".repeat(columns(0, column - 1)), "^".repeat(columns(column - 1, *width).max(1)));
+                let indent = " ".repeat(columns(0, column - 1));
+                let carets = "^".repeat(columns(column - 1, *width).max(1));
                 write!(f, "\n{line:>5} | {source}\n      | {indent}{carets} {}", self.reason)
             }
             _ if self.reason.is_empty() => Ok(()),

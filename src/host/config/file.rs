@@ -107,7 +107,8 @@ pub(super) fn parse<'a>(
         }
         Err(_) => (None, "this is not valid TOML, and the parser cannot say where".to_owned()),
     };
-    let (lines, span) = (Lines::new(path, text), span.unwrap_or(0..0));
+    let lines = Lines::new(path, text);
+    let span = span.unwrap_or(0..0);
     let (_, line) = lines.line_at(span.start);
     let shown = if only_key(line).is_some_and(is_harmless) { Shown::Line } else { Shown::Nothing };
     let cause = pasted_cause(line).map(|cause| format!("; {cause}")).unwrap_or_default();

@@ -40,7 +40,9 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     }
     let start = Instant::now();
     let is_silent = found.file_type().is_fifo() && !is_readable_by(&file, start + WRITER_TIMEOUT)?;
-    let (mut bytes, mut limited, mut has_writer) = (Vec::new(), (&file).take(bytes_max.saturating_add(1)), false);
+    let mut bytes = Vec::new();
+    let mut limited = (&file).take(bytes_max.saturating_add(1));
+    let mut has_writer = false;
     loop {
         match limited.read_to_end(&mut bytes) {
             Ok(_) if bytes.len() as u64 > bytes_max => return Err(too_large()),

@@ -8,14 +8,16 @@ use super::metrics::Text;
 pub fn mark_drained(report: &mut BalancerReport, table: Option<&Table>) {
     for (name, _) in table.iter().flat_map(|table| &table.relays).filter(|(_, relay)| relay.drain) {
         if let Some(health) = report.relays.get_mut(name).filter(|health| health.state < RelayState::Draining) {
-            (health.state, health.reason) = (RelayState::Draining, "the table drains it".to_owned());
+            health.state = RelayState::Draining;
+            health.reason = String::from("the table drains it");
         }
     }
 }
 
 /// The metrics of a balancer. Namespaces are no label: clients choose them.
 pub fn metrics(report: &BalancerReport) -> String {
-    let (mut text, totals) = (Text::default(), report.totals);
+    let mut text = Text::default();
+    let totals = report.totals;
     let help = "Whether the media balancer takes new requests.";
     text.gauge("postroad_media_available", help, u8::from(report.unavailable.is_none()));
     if let Some(version) = report.version {

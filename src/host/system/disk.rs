@@ -131,7 +131,8 @@ impl std::error::Error for DiskError {}
 
 impl From<DiskError> for Failure {
     fn from(error: DiskError) -> Self {
-        let (code, message) = (error.code(), error.to_string());
+        let code = error.code();
+        let message = error.to_string();
         // Only errors of the system may be temporary; the others are our rules.
         let kind = if matches!(error, DiskError::System { .. }) { Kind::Failed } else { Kind::Refused };
         Self::new(kind, code, message).hint(error.hint())

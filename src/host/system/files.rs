@@ -200,7 +200,8 @@ impl Files for SystemFiles {
     fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>> {
         let directory = reopen(&self.find(place)?, OFlags::RDONLY | OFlags::DIRECTORY)?;
         let parent = stat(&directory, c"")?;
-        let (mut buffer, mut listed) = (Vec::with_capacity(32 << 10), Vec::new());
+        let mut buffer = Vec::with_capacity(32 << 10);
+        let mut listed = Vec::new();
         let mut entries = RawDir::new(&directory, buffer.spare_capacity_mut());
         while let Some(entry) = entries.next() {
             let entry = entry?;
@@ -294,7 +295,8 @@ impl Files for SystemFiles {
     fn space(&self, root: Root) -> io::Result<Space> {
         // A root that is missing will be made on the disk of the nearest directory above it.
         let found = self.path(root)?.ancestors().find_map(|path| find(path).ok()).ok_or(Errno::NOENT)?;
-        let (system, about) = (unix::fstatvfs(&found)?, stat(&found, c"")?);
+        let system = unix::fstatvfs(&found)?;
+        let about = stat(&found, c"")?;
         Ok(Space {
             device: unix::makedev(about.stx_dev_major, about.stx_dev_minor),
             free: system.f_bavail.saturating_mul(system.f_frsize),

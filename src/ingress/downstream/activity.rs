@@ -136,15 +136,18 @@ impl Activity {
     /// Waits until the connection needs attention. A timeout is never early, and late by at most a quarter or 2 s.
     pub(crate) async fn quiet(&self, limits: &HttpLimits, reports_pause: impl Fn(&Self) -> bool) -> Quiet {
         let longest = (limits.idle_timeout.min(limits.client_timeout) / LOOKS_PER_TIMEOUT).max(LOOK_INTERVAL);
-        let (mut seen, mut since) = (self.steps(), Instant::now());
+        let mut seen = self.steps();
+        let mut since = Instant::now();
         loop {
             sleep(since.elapsed().clamp(LOOK_INTERVAL, longest)).await;
-            let (untaken, has_unsent) = (self.untaken.load(SeqCst), self.unsent.load(SeqCst) > 0);
+            let untaken = self.untaken.load(SeqCst);
+            let has_unsent = self.unsent.load(SeqCst) > 0;
             let is_idle = !self.is_answering() && !self.is_uploading() && !has_unsent;
             let is_stalled = (untaken > 0 || has_unsent) && untaken == self.requests.load(SeqCst);
             let steps = self.steps();
             if steps != seen {
-                (seen, since) = (steps, Instant::now());
+                seen = steps;
+                since = Instant::now();
                 continue;
             }
             if is_idle && since.elapsed() >= CATCH_UP {

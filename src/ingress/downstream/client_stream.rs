@@ -138,7 +138,8 @@ impl AsyncRead for ClientStream {
             return Poll::Ready(Ok(()));
         }
         if this.half_closed.is_none() {
-            let (room, had) = (buffer.remaining(), buffer.filled().len());
+            let room = buffer.remaining();
+            let had = buffer.filled().len();
             ready!(this.socket.as_mut().poll_read(waker, buffer))?;
             lock(&this.client.heads).scan(&mut buffer.filled_mut()[had..]);
             if buffer.remaining() < room || room == 0 {

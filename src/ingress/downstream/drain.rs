@@ -60,7 +60,8 @@ impl Member {
 
     /// Completes once the cohort is at this stage or a later one.
     pub(crate) fn reaches(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
-        let (member, mut cohort) = (self.clone(), self.0.clone());
+        let member = self.clone();
+        let mut cohort = self.0.clone();
         async move {
             // A task that is out of budget would not be registered by the first poll.
             let mut waiting = pin!(unconstrained(cohort.wait_for(|now| *now >= stage)));

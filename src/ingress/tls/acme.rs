@@ -93,7 +93,8 @@ impl AcmeOrder for SystemOrder {
 
     fn place(&mut self) -> Pending<'_, ()> {
         Box::pin(async move {
-            let (account, names) = (self.account.as_ref().expect(IN_SEQUENCE), [Identifier::Dns(self.host.clone())]);
+            let account = self.account.as_ref().expect(IN_SEQUENCE);
+            let names = [Identifier::Dns(self.host.clone())];
             self.order = Some(account.new_order(&NewOrder::new(&names)).await.map_err(setback)?);
             Ok(())
         })

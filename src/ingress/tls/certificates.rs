@@ -92,12 +92,15 @@ impl Follower {
 
     /// Gives clients the certificates of the last reading and of the present snapshot, and reports them.
     pub(crate) fn serve(&self) -> Served {
-        let (snapshot, empty) = (self.node.context().snapshot(), CertificateView::default());
+        let snapshot = self.node.context().snapshot();
+        let empty = CertificateView::default();
         let view = snapshot.as_ref().map_or(&empty, |held| &held.content.certificates);
         let is_complete = self.without_tls.is_some() || self.open(view);
-        let (files, ordered) = (lock(&self.files), lock(&self.ordered));
+        let files = lock(&self.files);
+        let ordered = lock(&self.ordered);
         let ordered = ordered.values().map(|(_, held)| held);
-        let (table, now) = (Table::new(files.fallback(), files.held().chain(ordered)), now());
+        let table = Table::new(files.fallback(), files.held().chain(ordered));
+        let now = now();
         let shown = |host: &String| {
             let held = table.for_address(host, now).filter(|_| files.obstacle().is_none());
             let source = self.without_tls.or(held.map(|held| held.source)).unwrap_or(Source::Missing);

@@ -98,8 +98,10 @@ impl Forwarder {
         interims: &Interims,
         is_http2: bool,
     ) -> Result<(u16, Response<Content>), Unanswered> {
-        let (http1, http2) = (self.replicas.http1.as_ref(), self.replicas.http2.as_ref());
-        let (state, interims) = (upload.state(), interims.of_try());
+        let http1 = self.replicas.http1.as_ref();
+        let http2 = self.replicas.http2.as_ref();
+        let state = upload.state();
+        let interims = interims.of_try();
         // A slow answer is no failure, so the replica keeps the request. While it is silent, others get new ones.
         let response = tokio::select! {
             biased;

@@ -194,7 +194,9 @@ fn request(head: &Parts, upload: &Upload) -> Option<Request<()>> {
     let uri = Uri::builder().scheme(Scheme::HTTP).authority(head.headers.get(header::HOST)?.as_bytes());
     let uri = uri.path_and_query(head.uri.path_and_query()?.clone()).build().ok()?;
     let mut request = Request::new(());
-    (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (head.method.clone(), uri, Version::HTTP_2);
+    *request.method_mut() = head.method.clone();
+    *request.uri_mut() = uri;
+    *request.version_mut() = Version::HTTP_2;
     let headers = request.headers_mut();
     headers.clone_from(&head.headers);
     headers.remove(header::HOST);

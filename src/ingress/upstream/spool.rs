@@ -73,7 +73,9 @@ impl Spool {
 
     /// After an error, what was written before can still be read.
     pub(super) async fn write(&mut self, piece: Bytes) -> io::Result<()> {
-        let (file, at, length) = (Arc::clone(&self.file), self.written, piece.len() as u64);
+        let file = Arc::clone(&self.file);
+        let at = self.written;
+        let length = piece.len() as u64;
         let held = self.room.bytes.load(Ordering::Relaxed) + length;
         let writing = spawn_blocking(move || {
             let space = fstatvfs(&*file)?;
@@ -95,13 +97,16 @@ impl Spool {
     }
 
     pub(super) fn poll_piece(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
-        let (at, length) = (self.read, self.unread().min(PIECE_BYTES as u64) as usize);
+        let at = self.read;
+        let length = self.unread().min(PIECE_BYTES as u64) as usize;
         let reading = self.reading.get_or_insert_with(|| {
-            let (file, mut piece) = (Arc::clone(&self.file), vec![0; length]);
+            let file = Arc::clone(&self.file);
+            let mut piece = vec![0; length];
             spawn_blocking(move || file.read_exact_at(&mut piece, at).map(|()| piece))
         });
         let piece = ready!(Pin::new(reading).poll(waker));
-        (self.reading, self.read) = (None, at + length as u64);
+        self.reading = None;
+        self.read = at + length as u64;
         Poll::Ready(Ok(piece??.into()))
     }
 }

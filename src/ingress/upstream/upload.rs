@@ -116,8 +116,12 @@ impl Upload {
         rule: Collection,
         room: &Arc<SpoolRoom>,
     ) -> Result<Self, BodyError> {
-        let (mut data, mut tail, mut spool, mut trailers) = (Vec::new(), Vec::new(), None, None);
-        let (began, mut count) = (Instant::now(), 0);
+        let mut data = Vec::new();
+        let mut tail = Vec::new();
+        let mut spool = None;
+        let mut trailers = None;
+        let began = Instant::now();
+        let mut count = 0;
         while !body.is_end_stream() && count + body.size_hint().lower() <= rule.bytes_max {
             let Some(frame) = next_frame(&mut body, rule.patience, began).await? else { break };
             let more = frame.into_data().unwrap_or_else(|frame| {

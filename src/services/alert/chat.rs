@@ -92,7 +92,8 @@ pub(super) fn ntfy(outgoing: &OutgoingAlert) -> Payload {
 
 /// The escaped text within `bytes_max`. It is cut between two letters, so that no escape is broken.
 fn fitted(text: &str, bytes_max: usize, escape: impl Fn(char) -> String) -> String {
-    let (mut escaped, mut fitting) = (String::new(), 0);
+    let mut escaped = String::new();
+    let mut fitting = 0;
     for letter in text.chars() {
         escaped.push_str(&escape(letter));
         if escaped.len() + CUT.len() <= bytes_max {

@@ -17,11 +17,13 @@ pub(super) fn timestamp(time: WallTime) -> String {
 
 /// The alert message in one line.
 pub(super) fn title(outgoing: &OutgoingAlert) -> String {
-    let (cluster, message) = (&outgoing.cluster, &outgoing.message);
+    let cluster = &outgoing.cluster;
+    let message = &outgoing.message;
     let Some(AlertItem { problem: worst, .. }) = message.items.first() else {
         return format!("{cluster}: this is a test of {}, nothing is wrong", outgoing.node);
     };
-    let (severity, more) = (worst.severity.as_str(), message.count.saturating_sub(1));
+    let severity = worst.severity.as_str();
+    let more = message.count.saturating_sub(1);
     let more = if more == 0 { String::new() } else { format!(", and {more} more") };
     match message.kind {
         AlertKind::End => format!("{cluster}: over: {}{more}", worst.message),
@@ -52,7 +54,8 @@ pub(super) fn details(outgoing: &OutgoingAlert) -> String {
     for AlertItem { problem, was } in &message.items {
         let was = was.filter(|_| message.kind == AlertKind::Begin);
         let was = was.map_or_else(String::new, |was| format!(", was {}", was.as_str()));
-        let (severity, since) = (problem.severity.as_str(), timestamp(problem.since));
+        let severity = problem.severity.as_str();
+        let since = timestamp(problem.since);
         lines.push(format!("{} ({severity}{was}, since {since}, {})", problem.message, problem.code));
         if message.kind == AlertKind::Begin {
             lines.push(format!("  {}", problem.hint));

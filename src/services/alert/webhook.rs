@@ -148,7 +148,8 @@ fn alertmanager(outgoing: &OutgoingAlert, now: WallTime) -> Value {
     for item in &message.items {
         // After the start, or Alertmanager would take it for another alert.
         let ended = now.before(CLOCK_MARGIN).max(item.problem.since.after(Duration::from_secs(1))).min(now);
-        let (severity, was) = (item.problem.severity, item.was.filter(|was| *was != item.problem.severity));
+        let severity = item.problem.severity;
+        let was = item.was.filter(|was| *was != item.problem.severity);
         alerts.extend(was.map(|was| alert(item, was, ended)));
         let ends = if message.kind == AlertKind::End { ended } else { now.after(ALERTMANAGER_KEEPS) };
         alerts.push(alert(item, severity, ends));

@@ -98,7 +98,8 @@ pub struct Config {
 impl Config {
     /// The keys that `other` sets to something else, without those of lists.
     pub fn changed_keys(&self, other: &Self) -> Vec<String> {
-        let (ours, others) = (&self.set.0, &other.set.0);
+        let ours = &self.set.0;
+        let others = &other.set.0;
         let keys: BTreeSet<_> = ours.keys().chain(others.keys()).collect_set();
         let differing = keys.into_iter().filter(|key| ours.get(key) != others.get(key));
         differing.map(|(section, name)| format!("{section}.{name}")).collect()

@@ -94,7 +94,8 @@ impl BalancerConfigs {
         for (name, config) in &self.0 {
             match AdminListener::bind(config.admin, "proxy.admin").await {
                 Ok(listener) => {
-                    let (node, name) = (Arc::clone(node), name.clone());
+                    let node = Arc::clone(node);
+                    let name = name.clone();
                     let find = move || {
                         let context = node.context();
                         node.components().balancer.get(&name).ok_or_else(|| {

@@ -131,7 +131,8 @@ impl DatabaseProbe for PatientProbe {
             let standing = lock(&self.probe.refusal).as_ref().and_then(|it| it.standing(&login, Instant::now()));
             let may_log_in = standing.as_ref().is_none_or(|refused| refused.cause.affects_applications());
             let mut attempt = self.queued.take(address).unwrap_or_else(|| {
-                let (probe, login) = (Arc::clone(&self.probe), login.clone());
+                let probe = Arc::clone(&self.probe);
+                let login = login.clone();
                 Attempt::new(address, Box::pin(async move { probe.run(login, standing).await }))
             });
             tokio::select! {
@@ -160,7 +161,8 @@ impl DatabaseProbe for PatientProbe {
 impl SystemProbe {
     /// `standing` is the last refusal, while it is too early for another login.
     async fn run(&self, login: Login, standing: Option<ProbeError>) -> ProbeResult {
-        let (address, settings) = (login.address, Arc::clone(&login.settings));
+        let address = login.address;
+        let settings = Arc::clone(&login.settings);
         // Taken out, so that a cancelled probe drops its connection, and one beside it opens its own.
         let mut kept = lock(&self.kept).take_if(|kept| kept.address == address);
         let fresh = |kept: &Kept| kept.answered < PROBES_PER_CONNECTION && Arc::ptr_eq(&kept.settings, &settings);

@@ -113,7 +113,8 @@ impl DnsServer {
         routes: impl Fn() -> Routes + Send + 'static,
     ) -> io::Result<Self> {
         let zone = Zone::new(zone).ok_or_else(|| io::Error::other(format!("{zone} is not a DNS name")))?;
-        let (sockets, routes) = (Sockets::bind(listen).await?, Mutex::new(routes));
+        let sockets = Sockets::bind(listen).await?;
+        let routes = Mutex::new(routes);
         let routes: Source = Arc::new(move || lock(&routes)().into_iter().collect_map());
         let context = RuntimeContext::new(Arc::new(BootClock::start()?), Arc::new(SystemEntropy), "dns");
         let failed = |reason| tracing::error!(reason, "the DNS responder's supervisor gave up");

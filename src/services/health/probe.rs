@@ -92,7 +92,8 @@ impl Steps {
     /// Ends the present step and begins the next one.
     fn next(&mut self, step: ProbeStep) {
         self.took_us.insert(self.current, self.began.elapsed().as_micros() as u64);
-        (self.current, self.began) = (step, Instant::now());
+        self.current = step;
+        self.began = Instant::now();
     }
 
     fn end(mut self) -> BTreeMap<ProbeStep, u64> {
@@ -117,7 +118,9 @@ impl SystemServerProbes {
         routed.dedup();
         let mut probes = JoinSet::new();
         for address in routed.iter().copied() {
-            let (own, target, steps) = (self.clone(), target.clone(), steps.clone());
+            let own = self.clone();
+            let target = target.clone();
+            let steps = steps.clone();
             probes.spawn(async move { (address, own.probe_at(&target, &[address], steps, left).await) });
         }
         let outcomes = probes.join_all().await;
@@ -216,7 +219,8 @@ impl SystemServerProbes {
         within: Duration,
     ) -> Result<(), String> {
         let is_postgres = target.probe.protocol == Protocol::Postgres;
-        let (pause, began) = (self.pauses.take(place), Instant::now());
+        let pause = self.pauses.take(place);
+        let began = Instant::now();
         let stream = match pause {
             Some(pause) if !is_postgres => quiet::half_open(self.source, addresses, within, pause).await?,
             _ => Some(dial::tcp(self.source, addresses, within).await?),

@@ -183,7 +183,8 @@ impl Client {
     async fn backend(&self, relay: &Name, passed: &Passed) -> Result<Backend, String> {
         let announces = passed.request.kind == kind::PUBLISH_NAMESPACE;
         let slot = Arc::clone(lock(&self.backends).entry((relay.clone(), announces)).or_default());
-        let (mut open, routing) = (slot.open.lock().await, self.proxy.balancer.routing());
+        let mut open = slot.open.lock().await;
+        let routing = self.proxy.balancer.routing();
         if let Some(open) = open.as_ref().filter(|open| !open.is_ending(&routing)) {
             return Ok(open.clone());
         }
@@ -248,7 +249,8 @@ impl Client {
 
     /// Passes a new request on to the relay of its namespace, and to the next if that goes before it has answered.
     pub(super) async fn ask_placed(&self, passed: &Passed) -> Result<Answered, Unserved> {
-        let (namespace, mut failure) = (&passed.request.namespace, Unserved::timeout());
+        let namespace = &passed.request.namespace;
+        let mut failure = Unserved::timeout();
         for _ in 0..ATTEMPTS_MAX {
             let relay = self.proxy.ask(|routing, now| routing.place(now, namespace))?.relay;
             let replaced =

@@ -63,7 +63,8 @@ impl Dialer {
     pub async fn dial(&self, wanted: Dial<'_>) -> Result<Arc<Session>, String> {
         let Dial { relay, draft, .. } = wanted;
         let (host, port) = host_and_port("the address", &relay.address).map_err(|refusal| refusal.message)?;
-        let (name, protocol) = (relay.server_name.as_ref().unwrap_or(&host), wire::protocol(draft));
+        let name = relay.server_name.as_ref().unwrap_or(&host);
+        let protocol = wire::protocol(draft);
         let tls = match &relay.fingerprint {
             Some(fingerprint) => TlsClient::pinned(name, Some(&protocol), fingerprint)?,
             None => self.authorities.client(name, Some(&protocol)).await?,
@@ -77,7 +78,8 @@ impl Dialer {
             Some(address) => vec![address],
             None => dial::resolve(&relay.address).await?,
         };
-        let (config, tls) = (&config, &tls);
+        let config = &config;
+        let tls = &tls;
         let connect = |address| async move {
             let endpoint = self.endpoint_for(address).map_err(|error| dial::plain(&error))?;
             let connecting = endpoint.connect_with(config.clone(), address, name).map_err(|error| error.to_string())?;

@@ -96,7 +96,9 @@ impl Exchange {
     }
 
     fn route(&self, to: &Peer, number: u64, bytes: Option<Arc<AtomicU64>>) -> Arc<Route> {
-        let (to, track, generation) = (Arc::clone(&to.session), Arc::clone(&self.passed.track), self.passed.generation);
+        let to = Arc::clone(&to.session);
+        let track = Arc::clone(&self.passed.track);
+        let generation = self.passed.generation;
         Arc::new(Route {
             to,
             number,
@@ -170,7 +172,8 @@ impl Exchange {
         }
         origin.sender.send(&answer).await?;
         // Whoever sends the objects has the last word.
-        let (origin_publishes, mut target_has_ended) = (self.passed.request.kind == kind::PUBLISH, false);
+        let origin_publishes = self.passed.request.kind == kind::PUBLISH;
+        let mut target_has_ended = false;
         loop {
             tokio::select! {
                 biased;

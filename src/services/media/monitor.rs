@@ -98,8 +98,9 @@ impl Monitor {
 
     /// A relay that is new or was away has to speak every draft that clients are offered.
     async fn dial(&mut self) -> Result<Arc<Session>, String> {
-        let (proxy, relay, setup) =
-            (Arc::clone(&self.proxy), &self.server.clone(), &Setup { solicits: true, ..Setup::default() });
+        let proxy = Arc::clone(&self.proxy);
+        let relay = &self.server.clone();
+        let setup = &Setup { solicits: true, ..Setup::default() };
         let known_address = self.address.as_ref().map(|address| address.value.address);
         let drafts = self.drafts.iter().take(if known_address.is_some() { 1 } else { usize::MAX });
         let dial =
@@ -122,8 +123,8 @@ impl Monitor {
             handshakes: Semaphore::new(HANDSHAKES_MAX),
         });
         self.address = Some(self.proxy.addresses.insert(self.server.address.clone(), address));
-        let (peer, traffic) =
-            (Arc::clone(self.peer.insert(Peer::new(session))), Arc::clone(&self.proxy.balancer.traffic));
+        let peer = Arc::clone(self.peer.insert(Peer::new(session)));
+        let traffic = Arc::clone(&self.proxy.balancer.traffic);
         let expired = async {
             sleep(peer.go_away.wait().await.timeout.clamp(GOAWAY_LASTS.0, GOAWAY_LASTS.1)).await;
         };
@@ -137,11 +138,14 @@ impl Monitor {
 
     /// The silence is counted in turns of this loop, so that a balancer that stood still itself blames no relay.
     async fn listen(&mut self, peer: &Peer) {
-        let (began, mut acknowledged, mut silence) = (Instant::now(), 0, Duration::ZERO);
+        let began = Instant::now();
+        let mut acknowledged = 0;
+        let mut silence = Duration::ZERO;
         loop {
             let stats = peer.session.connection.stats();
             silence = if stats.frame_rx.acks == acknowledged { silence + PING_INTERVAL } else { Duration::ZERO };
-            (acknowledged, self.round_trip) = (stats.frame_rx.acks, stats.path.rtt);
+            acknowledged = stats.frame_rx.acks;
+            self.round_trip = stats.path.rtt;
             if silence >= self.silence_max() {
                 self.observe(Observation::Lost(NO_ANSWER.to_owned()));
             } else if let Some(go_away) = peer.go_away.get() {

@@ -231,7 +231,9 @@ impl Shared {
 
     /// Keeps it at a relay that has accepted it. Returns how that ended, and how long to wait before the next try.
     async fn hold(&self, Answered { backend, mut exchange, answer }: Answered) -> (Event, Duration) {
-        let (relay, request, proxy) = (&backend.relay, &self.passed.request, &self.client.proxy);
+        let relay = &backend.relay;
+        let request = &self.passed.request;
+        let proxy = &self.client.proxy;
         let publisher = (request.kind == kind::PUBLISH_NAMESPACE).then(|| Participant::Publisher(self.client.number()));
         let _counted = publisher.map(|publisher| proxy.balancer.traffic.count(&request.namespace, relay, publisher));
         self.tell(relay, Event::Accepted(answer)).await;

@@ -78,7 +78,8 @@ impl Peer {
             let mut open = JoinSet::new();
             for _ in 0..REQUESTS_EVER_MAX {
                 let Ok(mut stream) = self.session.accept_request().await else { break };
-                let (peer, answer) = (Arc::clone(self), answer.clone());
+                let peer = Arc::clone(self);
+                let answer = answer.clone();
                 open.spawn(async move {
                     if let Some(request) = peer.read_request(&mut stream).await {
                         answer(request, stream).await;
@@ -111,7 +112,8 @@ impl Peer {
         while let Ok(stream) = self.session.accept_uni().await
             && let Ok(permit) = Arc::clone(&room).acquire_owned().await
         {
-            let (peer, traffic) = (Arc::clone(self), Arc::clone(traffic));
+            let peer = Arc::clone(self);
+            let traffic = Arc::clone(traffic);
             tokio::spawn(async move {
                 peer.receive(stream, &traffic).await;
                 drop(permit);

@@ -70,10 +70,12 @@ impl MediaPort {
     pub fn start(config: &Media, data: &Path, node: &NodeHandle) -> Self {
         let balancer = Arc::clone(&node.components().media.balancer);
         let wanted = configured(config).inspect_err(|failure| report(&balancer, failure)).ok().flatten();
-        let (node, sessions) = (node.context(), data.join(SESSIONS_FILE));
+        let node = node.context();
+        let sessions = data.join(SESSIONS_FILE);
         let server = Arc::new(Mutex::new(None));
         let opening = wanted.map(|(listen, files)| {
-            let (clock, server) = (node.clock.clone(), Arc::clone(&server));
+            let clock = node.clock.clone();
+            let server = Arc::clone(&server);
             let expects_table = node.snapshot().is_some_and(|stored| stored.content.media.balancer.is_some());
             node.io_runtime.spawn(async move {
                 // Clients that a reload has sent away are back at once, and would be refused without a table.

@@ -74,7 +74,8 @@ async fn pass(
 
 /// Many publishers allow one subscription to a track. Then the relay where it belongs takes it from the one before.
 async fn ask(client: &Client, backend: &Backend, passed: &Passed) -> Result<(Exchange, Message), StreamError> {
-    let (Request { kind, namespace, track, .. }, (mut retries, pause)) = (&*passed.request, DUPLICATE_RETRIES);
+    let Request { kind, namespace, track, .. } = &*passed.request;
+    let (mut retries, pause) = DUPLICATE_RETRIES;
     let holder = client.subscribed.get(&(namespace.clone(), track.clone()));
     loop {
         let (exchange, answer) = Exchange::ask(passed, &client.peer, None).await?;

@@ -86,7 +86,8 @@ impl Left {
                 // The bits of a short header.
                 random[0] = 0x40 | random[0] >> 2;
                 token.copy_from_slice(&client.token);
-                let (destination, src_ip) = (client.address, client.dialled);
+                let destination = client.address;
+                let src_ip = client.dialled;
                 let transmit = Transmit { destination, ecn: None, contents: &packet, segment_size: None, src_ip };
                 if poll_fn(|context| poller.as_mut().poll_writable(context)).await.is_ok() {
                     // It is lost like any other packet.
@@ -101,7 +102,8 @@ impl Left {
 fn read_own(path: &Path) -> io::Result<Vec<u8>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    let (found, mut bytes) = (file.metadata()?, Vec::new());
+    let found = file.metadata()?;
+    let mut bytes = Vec::new();
     if found.is_file() && found.uid() == geteuid().as_raw() {
         file.take(((CLIENTS_MAX + 1) * LINE_BYTES) as u64).read_to_end(&mut bytes)?;
     }

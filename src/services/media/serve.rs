@@ -74,7 +74,8 @@ pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
 
 /// Tells a client to open a new session at the same address once this worker leaves, and closes its session.
 async fn send_away_at_reload(client: &Client) {
-    let (session, mut is_leaving) = (&client.peer.session, client.proxy.is_leaving.subscribe());
+    let session = &client.peer.session;
+    let mut is_leaving = client.proxy.is_leaving.subscribe();
     // The client holds the sender, so this cannot fail.
     let _ = is_leaving.wait_for(|is_leaving| *is_leaving).await;
     let told = async {
@@ -101,7 +102,9 @@ impl Drop for Closing<'_> {
 
 /// Serves a session with a relay until it is unused, or the relay has left the table and has had its time to hand over.
 async fn serve_backend(client: Arc<Client>, backend: Backend) {
-    let (peer, proxy, of) = (&backend.peer, Arc::clone(&client.proxy), backend.clone());
+    let peer = &backend.peer;
+    let proxy = Arc::clone(&client.proxy);
+    let of = backend.clone();
     let _closing = Closing(&peer.session);
     let used = async {
         sleep(UNUSED_AFTER).await;
@@ -139,7 +142,8 @@ fn is_proxy(routing: &Routing) -> bool {
 }
 
 async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) -> Result<(), Unserved> {
-    let (request, routing) = (&passed.request, client.proxy.balancer.routing());
+    let request = &passed.request;
+    let routing = client.proxy.balancer.routing();
     let placed = routing.place(client.proxy.balancer.now(), &request.namespace);
     let is_split = routing.table().is_some_and(|table| table.splits(&request.namespace));
     let goes_everywhere = is_split && matches!(request.kind, kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE);
@@ -205,7 +209,8 @@ async fn offer_prefix(client: &Client, request: &Request, stream: &mut RequestSt
 
 /// Sends the client to a relay (CA-12). Some clients follow a GOAWAY, others the answer to their request, so they get both.
 async fn redirect(client: &Client, request: &Request, address: &str, stream: &mut RequestStream) {
-    let (session, path) = (&client.peer.session, &client.peer.setup.wait().await.path);
+    let session = &client.peer.session;
+    let path = &client.peer.setup.wait().await.path;
     let scheme = if session.web_path().is_some() { "https" } else { "moqt" };
     let path = path.strip_prefix(b"/").unwrap_or(path);
     let url = [format!("{scheme}://{address}/").as_bytes(), path].concat();

@@ -79,7 +79,9 @@ impl MediaServer {
         let socket = TokioRuntime.wrap_udp_socket(socket).map_err(failed)?;
         // Only now is it certain that the last process has ended.
         let left = Left::read(sessions);
-        let (resets, server, runtime) = (left.resets(), Some(config.clone()), Arc::new(TokioRuntime));
+        let resets = left.resets();
+        let server = Some(config.clone());
+        let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new_with_abstract_socket(resets.config(clock), server, Arc::clone(&socket), runtime);
         let endpoint = endpoint.map_err(failed)?;
         let file = SessionFile::create(sessions, &left).inspect_err(|error| {
@@ -88,7 +90,8 @@ impl MediaServer {
                                            timeouts");
         });
         balancer.set_listening(Ok(()));
-        let (proxy, mut tasks) = (Proxy::new(balancer), JoinSet::new());
+        let proxy = Proxy::new(balancer);
+        let mut tasks = JoinSet::new();
         let listener = Arc::new(Listener { proxy: Arc::clone(&proxy), certificate, config, resets, file: file.ok() });
         tasks.spawn(Arc::clone(&listener).run(endpoint.clone()));
         tasks.spawn(monitor::run(proxy));
@@ -104,7 +107,8 @@ impl MediaServer {
     /// Sends GOAWAY to all clients, and closes their sessions. New clients get no answer, so they repeat their first packet
     /// until the next worker has the port.
     pub fn pause(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (endpoint, proxy) = (self.endpoint.clone(), Arc::clone(&self.listener.proxy));
+        let endpoint = self.endpoint.clone();
+        let proxy = Arc::clone(&self.listener.proxy);
         async move {
             proxy.is_leaving.send_replace(true);
             let _ = timeout(RELOAD_GOAWAY_TIMEOUT + STOP_TIMEOUT, endpoint.wait_idle()).await;
@@ -159,12 +163,14 @@ impl Listener {
     }
 
     async fn serve(self: Arc<Self>, incoming: Incoming, _counted: Permit, unproven: Option<OwnedSemaphorePermit>) {
-        let (client, clients) = (incoming.remote_address(), &self.proxy.balancer.traffic.clients);
+        let client = incoming.remote_address();
+        let clients = &self.proxy.balancer.traffic.clients;
         let session = timeout(SETUP_TIMEOUT, Box::pin(self.handshake(incoming))).await;
         drop(unproven);
         match session.unwrap_or_else(|late| Err(late.to_string())) {
             Ok((session, token)) => {
-                let (address, dialled) = (session.connection.remote_address(), session.connection.local_ip());
+                let address = session.connection.remote_address();
+                let dialled = session.connection.local_ip();
                 let _noted = token.and_then(|token| self.file.as_ref()?.note(&Client { address, dialled, token }));
                 clients.fetch_add(1, Relaxed);
                 serve(Arc::clone(&self.proxy), session).await;

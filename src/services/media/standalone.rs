@@ -60,7 +60,8 @@ pub fn run(options: Options) -> Result<(), Failure> {
 async fn serve(Options { table: file, listen, certificate, admin }: Options) -> Result<(), Failure> {
     let signals = BalancerSignals::new()?;
     let sessions = sessions_file(&file, listen);
-    let (table, certificate) = (table::load(&file)?, follow(certificate)?);
+    let table = table::load(&file)?;
+    let certificate = follow(certificate)?;
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
     let started = MediaHandle::start_alone(Arc::clone(&clock), Arc::new(SystemEntropy)).await;
     let (handle, mut actors) = started

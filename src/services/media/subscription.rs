@@ -131,7 +131,9 @@ impl Subscription<'_> {
 
     async fn move_to(&mut self, next: Answered) -> Result<(), StreamError> {
         let Search { client, passed, current, .. } = &self.search;
-        let (proxy, track, from) = (Arc::clone(&client.proxy), Arc::clone(&passed.track), current.relay.clone());
+        let proxy = Arc::clone(&client.proxy);
+        let track = Arc::clone(&passed.track);
+        let from = current.relay.clone();
         let generation = passed.generation - 1;
         proxy.balancer.traffic.moves.fetch_add(1, Relaxed);
         tracing::debug!(namespace = %passed.request.namespace, %from, to = %next.backend.relay, "subscription moved");
@@ -202,7 +204,10 @@ impl<'a> Search<'a> {
         let mut standby = JoinSet::new();
         standby.spawn(Arc::clone(self.client).stand_by(self.passed.clone(), backend.relay.clone()));
         self.passed.generation += 1;
-        (self.current, self.must_leave, self.began, self.failure) = (backend, false, None, None);
+        self.current = backend;
+        self.must_leave = false;
+        self.began = None;
+        self.failure = None;
         Ok((Source { exchange, _counted: counted, _standby: standby, unanswered: 0, ended: None }, answer))
     }
 
@@ -240,7 +245,8 @@ impl<'a> Search<'a> {
         let proxy = &self.client.proxy;
         loop {
             let Some(relay) = proxy.ask(|routing, now| self.destination(routing, now)) else {
-                (self.began, *attempt) = (None, None);
+                self.began = None;
+                *attempt = None;
                 tokio::select! {
                     biased;
                     _ = proxy.wait_for(|routing, now| self.destination(routing, now)) => {}
@@ -282,7 +288,10 @@ impl<'a> Search<'a> {
     }
 
     fn attempt(&self, relay: Name) -> Attempt<'a> {
-        let (client, passed, retry_at, to) = (self.client, self.passed.clone(), self.retry_at, relay.clone());
+        let client = self.client;
+        let passed = self.passed.clone();
+        let retry_at = self.retry_at;
+        let to = relay.clone();
         let answer = Box::pin(async move {
             sleep_until(retry_at).await;
             client.wait_to_move().await;

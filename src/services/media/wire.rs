@@ -114,7 +114,8 @@ impl<'a> Reader<'a> {
 
     /// Keys and values up to the end. An even key has an integer, which is returned as it is encoded.
     fn pairs(mut self) -> Option<Vec<(u64, &'a [u8])>> {
-        let (mut pairs, mut key) = (Vec::new(), 0u64);
+        let mut pairs = Vec::new();
+        let mut key = 0u64;
         while !self.0.is_empty() {
             key = key.checked_add(self.integer()?)?;
             pairs.push((key, if key.is_multiple_of(2) { self.spanned(Self::integer) } else { self.bytes() }?));
@@ -293,9 +294,11 @@ impl Setup {
         let tokens = self.tokens.iter().map(|token| (Self::TOKEN, &token[..]));
         let own = [(Self::AUTHORITY, authority.as_bytes()), (Self::IMPLEMENTATION, b"postroad")];
         let options = [(Self::PATH, &self.path[..])].into_iter().chain(tokens).chain(own);
-        let (mut body, mut last) = (Writer::default(), 0);
+        let mut body = Writer::default();
+        let mut last = 0;
         for (key, value) in options.filter(|(_, value)| !value.is_empty()) {
-            (body, last) = (body.integer(key - last).bytes(value), key);
+            body = body.integer(key - last).bytes(value);
+            last = key;
         }
         if self.solicits { body.integer(Self::SOLICIT - last).integer(1) } else { body }.message(kind::SETUP)
     }
@@ -342,7 +345,8 @@ impl StreamHeader {
             flags @ ..0x80 if flags & Self::SUBGROUP != 0 => flags,
             _ => return Some(Self::Other),
         };
-        let (alias, group) = (reader.integer()?, reader.integer()?);
+        let alias = reader.integer()?;
+        let group = reader.integer()?;
         let id = if flags & Self::HAS_ID == 0 { 0 } else { reader.integer()? };
         let priority = if flags & Self::NO_PRIORITY == 0 { Some(reader.take(1)?[0]) } else { None };
         let id = if flags & Self::ID_OF_FIRST_OBJECT == 0 { id } else { reader.integer()? };
@@ -360,6 +364,8 @@ pub fn datagram_header(datagram: &[u8]) -> Option<(Owner, u64)> {
 /// The beginning of a stream with objects, or a datagram, with another number for its [`Owner`].
 pub fn with_owner(bytes: &[u8], number: u64) -> Option<Vec<u8>> {
     let mut reader = Reader(bytes);
-    let (flags, _) = (reader.integer()?, reader.integer()?);
+    let flags = reader.integer()?;
+    // The second number is the one to replace.
+    reader.integer()?;
     Some(Writer::default().integer(flags).integer(number).raw(reader.0).0)
 }

@@ -63,7 +63,8 @@ pub fn digest(input: impl Read) -> io::Result<(Digest, u64)> {
 /// When its file cannot be read.
 pub fn describe_own_program(version: &str) -> io::Result<Description> {
     let (program_sha256, program_bytes) = digest(File::open("/proc/self/exe")?)?;
-    let (version, architecture) = (version.to_owned(), std::env::consts::ARCH.to_owned());
+    let version = version.to_owned();
+    let architecture = std::env::consts::ARCH.to_owned();
     Ok(Description { version, level: Level::NEWEST, architecture, program_bytes, program_sha256 })
 }
 
@@ -85,7 +86,8 @@ pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) ->
     let content = Gunzip(Some(GzDecoder::new(BufReader::with_capacity(BUFFER_BYTES, file)))).take(CONTENT_BYTES_MAX);
     let allowed = Cell::new(HEADER_BYTES_MAX);
     let mut members = tar::Archive::new(Rationed { input: content, allowed: &allowed });
-    let (mut program, mut text) = (None, None);
+    let mut program = None;
+    let mut text = None;
     for member in members.entries()? {
         let member = member?;
         // Of the two sizes that a member can state, the smaller one leaves no room for a longer header.
@@ -127,7 +129,8 @@ fn is_member(path: &Path, name: &str) -> bool {
 
 /// Unlike `io::copy`, this tells a damaged archive from a full disk.
 fn copy(input: impl Read, output: &mut dyn Write) -> Result<(Digest, u64), UnpackError> {
-    let (mut hashing, mut buffer) = (Hashing::new(input), vec![0; BUFFER_BYTES]);
+    let mut hashing = Hashing::new(input);
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         match hashing.read(&mut buffer)? {
             0 => return Ok(hashing.finish()),

@@ -52,12 +52,14 @@ impl Directory {
     /// Checks that `bytes` can be written without taking the space that the node needs to run.
     pub(super) fn check_space(&self, bytes: u64) -> Result<(), Refusal> {
         let found = rustix::fs::statvfs(&self.0).map_err(|error| self.failed(&error.into()))?;
-        let (free, needed) = (found.f_bavail.saturating_mul(found.f_frsize), bytes + RELEASE_FREE_BYTES_MIN);
+        let free = found.f_bavail.saturating_mul(found.f_frsize);
+        let needed = bytes + RELEASE_FREE_BYTES_MIN;
         // A file system without a size, such as ramfs, reports no blocks at all.
         if free >= needed || found.f_blocks == 0 {
             return Ok(());
         }
-        let (free, needed) = (format::bytes(free), format::bytes(needed));
+        let free = format::bytes(free);
+        let needed = format::bytes(needed);
         Err(no_space(format!("the disk of {} has {free} free, and the release needs {needed}", self.0.display())))
     }
 

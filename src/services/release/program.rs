@@ -55,7 +55,8 @@ pub(super) fn remove(directory: &Directory, id: Digest) -> io::Result<()> {
 
 /// Unpacks the program from `file`, whose signature the caller has verified.
 pub(super) fn unpack(directory: &Directory, archive: &Archive, file: &File) -> Result<(), Refusal> {
-    let (failed, claimed) = (|error: io::Error| directory.failed(&error), &archive.description);
+    let failed = |error: io::Error| directory.failed(&error);
+    let claimed = &archive.description;
     remove(directory, archive.id).map_err(failed)?;
     directory.check_space(claimed.program_bytes)?;
     directory::create(&directory.path(archive.id, UNPACKED)).map_err(failed)?;
@@ -114,7 +115,8 @@ async fn ask_version(program: &Path) -> io::Result<Output> {
 pub(super) fn version_of(program: &Path) -> Option<String> {
     let mut command = std::process::Command::new(program);
     command.arg("--version").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let (mut child, deadline) = (command.spawn().ok()?, Instant::now() + VERSION_TIMEOUT);
+    let mut child = command.spawn().ok()?;
+    let deadline = Instant::now() + VERSION_TIMEOUT;
     while matches!(child.try_wait(), Ok(None)) {
         if Instant::now() >= deadline {
             let _ = child.kill();
@@ -122,7 +124,8 @@ pub(super) fn version_of(program: &Path) -> Option<String> {
         thread::sleep(VERSION_TIMEOUT / 1_000);
     }
     // A process that the program has left behind may keep the pipe open.
-    let (mut output, mut line) = (child.stdout.take()?, [0; OUTPUT_CHARS_MAX]);
+    let mut output = child.stdout.take()?;
+    let mut line = [0; OUTPUT_CHARS_MAX];
     rustix::io::ioctl_fionbio(&output, true).ok()?;
     let length = output.read(&mut line).ok()?;
     let version = str::from_utf8(&line[..length]).ok()?.trim().strip_prefix("postroad ")?;

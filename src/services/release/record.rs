@@ -84,7 +84,8 @@ impl Record {
     /// Changes the record under a lock. A damaged record counts as empty, as it does when the node starts.
     pub(super) fn change<T>(directory: &Directory, change: impl FnOnce(&mut Self) -> T) -> io::Result<T> {
         directory.create()?;
-        let (lock, deadline) = (File::open(&directory.0)?, Instant::now() + LOCK_TIMEOUT);
+        let lock = File::open(&directory.0)?;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         while let Err(error) = lock.try_lock() {
             if !matches!(error, TryLockError::WouldBlock) || Instant::now() > deadline {
                 return Err(error.into());

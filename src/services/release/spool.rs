@@ -34,7 +34,8 @@ pub(super) fn held(directory: &Directory, id: Digest) -> Held {
 }
 
 pub(super) fn read(directory: &Directory, id: Digest, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-    let (mut file, mut bytes) = (File::open(directory.path(id, WHOLE))?, Vec::new());
+    let mut file = File::open(directory.path(id, WHOLE))?;
+    let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(offset))?;
     file.take(length).read_to_end(&mut bytes)?;
     Ok(bytes)
@@ -70,7 +71,8 @@ pub(super) fn append(
 }
 
 fn write(directory: &Directory, id: Digest, total: u64, bytes: &[u8]) -> Result<Held, Refusal> {
-    let (path, failed) = (directory.path(id, PARTIAL), |error: io::Error| directory.failed(&error));
+    let path = directory.path(id, PARTIAL);
+    let failed = |error: io::Error| directory.failed(&error);
     let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path).map_err(failed)?;
     let size = file.write_all(bytes).and_then(|()| file.metadata()).map_err(failed)?.len();
     if size < total {

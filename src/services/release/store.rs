@@ -64,7 +64,9 @@ impl SystemReleases {
                 tracing::error!(%error, "cannot record that an update was interrupted");
             }
         }
-        let (version, spooling, installing) = (version.to_owned(), Mutex::default(), tokio::sync::Mutex::default());
+        let version = version.to_owned();
+        let spooling = Mutex::default();
+        let installing = tokio::sync::Mutex::default();
         Self(Arc::new(Shared { directory, keys, version, ask_reload, spooling, installing }))
     }
 
@@ -96,7 +98,8 @@ impl SystemReleases {
 
     async fn unpack_and_try(self, archive: Archive) -> Result<(), Refusal> {
         let archive = Arc::new(archive);
-        let (id, wanted) = (archive.id, Arc::clone(&archive));
+        let id = archive.id;
+        let wanted = Arc::clone(&archive);
         let is_prepared = self.blocking(move |shared| {
             shared.check_fit(&wanted)?;
             match program::prepared(&shared.directory, id) {
@@ -144,7 +147,8 @@ impl Shared {
     fn check_fit(&self, archive: &Archive) -> Result<(), Refusal> {
         archive.check()?;
         self.keys.check_id(&archive.key)?;
-        let (version, architecture) = (&archive.description.version, &archive.description.architecture);
+        let version = &archive.description.version;
+        let architecture = &archive.description.architecture;
         if architecture != ARCH {
             let message = format!("the archive is for {architecture}, and this node runs on {ARCH}");
             let hint = "Name an archive for each architecture of the fleet: postroad update start ARCHIVE...";
@@ -161,7 +165,8 @@ impl Shared {
 
     /// The archive's file, if a key of this node has signed it.
     fn open_signed(&self, archive: &Archive) -> Result<File, Refusal> {
-        let (signature, path) = (Signature::parse(&archive.signature)?, self.directory.path(archive.id, WHOLE));
+        let signature = Signature::parse(&archive.signature)?;
+        let path = self.directory.path(archive.id, WHOLE);
         if signature.key() != archive.key {
             return Err(signature::invalid("the signature is by another key than the update names"));
         }
@@ -198,7 +203,8 @@ impl Shared {
         attempt: Attempt,
         choose: impl FnOnce(&Record) -> Result<Option<(Program, Option<Program>)>, Refusal>,
     ) -> Result<(), Refusal> {
-        let (record, number) = (self.record(), attempt.number);
+        let record = self.record();
+        let number = attempt.number;
         match (&record.pending, &record.last) {
             (Some(pending), _) if pending.number == number => return Ok(()),
             (Some(_), _) => return Err(record::deferred("another change of the program is under way")),

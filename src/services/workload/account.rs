@@ -28,7 +28,8 @@ pub(super) struct Identity {
 impl Identity {
     /// Changes this process for good. The kernel takes all capabilities from a process that leaves root this way.
     pub(super) fn assume(&self) -> io::Result<()> {
-        let (user, group) = (Uid::from_raw(self.user), Gid::from_raw(self.group));
+        let user = Uid::from_raw(self.user);
+        let group = Gid::from_raw(self.group);
         setgroups(&self.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
         setresgid(group, group, group)?;
         Ok(setresuid(user, user, user)?)

@@ -44,7 +44,8 @@ pub(super) fn unified_path(groups: &str) -> Option<&str> {
 /// The groups that this process is in, the outermost first.
 fn surrounding() -> Vec<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let (Some(mut path), Some(own)) = (root(), unified_path(&groups)) else { return Vec::new() };
+    let Some(mut path) = root() else { return Vec::new() };
+    let Some(own) = unified_path(&groups) else { return Vec::new() };
     let mut found = vec![path.clone()];
     for part in own.split('/').filter(|part| !part.is_empty()) {
         path.push(part);

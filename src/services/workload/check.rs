@@ -54,7 +54,8 @@ impl Check {
     /// Starts the check's process, which sends its answer to the keeper. The caller reaps it.
     pub(super) fn spawn(&self, keeper: &UnixStream) -> io::Result<Pid> {
         let (stream, theirs) = UnixStream::pair()?;
-        let (stdin, stdout) = (OwnedFd::from(theirs), OwnedFd::from(keeper.try_clone()?));
+        let stdin = OwnedFd::from(theirs);
+        let stdout = OwnedFd::from(keeper.try_clone()?);
         let child = Command::new(OWN_PROGRAM).args([KEEPER, PART]).stdin(stdin).stdout(stdout).spawn()?;
         say(&stream, self)?;
         Ok(Pid::from_child(&child))

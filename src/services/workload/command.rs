@@ -70,7 +70,9 @@ pub(super) const fn window(size: TerminalSize) -> Winsize {
 /// The node's ends, and the command's standard streams. The node has one end of a terminal, or one of each pipe.
 fn streams(terminal: Option<TerminalSize>) -> io::Result<(Vec<OwnedFd>, [OwnedFd; 3])> {
     let Some(size) = terminal else {
-        let (input, output, errors) = (io::pipe()?, io::pipe()?, io::pipe()?);
+        let input = io::pipe()?;
+        let output = io::pipe()?;
+        let errors = io::pipe()?;
         let ends = vec![input.1.into(), output.0.into(), errors.0.into()];
         return Ok((ends, [input.0.into(), output.1.into(), errors.1.into()]));
     };
@@ -99,7 +101,9 @@ impl Command {
 
     /// Waits for the command's exit status. What a command leaves behind runs on, unless it was told to end.
     fn attend(&self, command: Pid, node: &UnixStream, signals: &BlockedSignals) -> io::Result<u8> {
-        let (mut orders, mut has_node, mut kill_at) = (BufReader::new(node), true, None::<Instant>);
+        let mut orders = BufReader::new(node);
+        let mut has_node = true;
+        let mut kill_at = None::<Instant>;
         let hang_up = |kill_at: &mut Option<Instant>| {
             // It leads a group, whose number is not used again before it is reaped.
             let _ = kill_process_group(command, Signal::HUP);

@@ -91,7 +91,8 @@ async fn attach(process: UnixStream, has_input: bool) -> io::Result<Result<Start
         [input, _, _] => (input, &ends[1..], None),
         _ => return Err(io::Error::other("the node has too many open files")),
     };
-    let (status, (sender, output)) = (Status::default(), mpsc::channel(1));
+    let status = Status::default();
+    let (sender, output) = mpsc::channel(1);
     for (end, is_error) in outputs.iter().zip([false, true]) {
         tokio::spawn(pass_output(Arc::clone(end), is_error, Arc::clone(&status), sender.clone()));
     }

@@ -130,7 +130,9 @@ impl<'a> Countdown<'a> {
 
     /// Lets the behavior decide, and does what it says.
     pub(super) fn on(&mut self, event: Event, subject: &mut impl Subject) {
-        let (before, now, mut effects) = (self.keeper.phase, self.clock.now(), Vec::new());
+        let before = self.keeper.phase;
+        let now = self.clock.now();
+        let mut effects = Vec::new();
         let end = match event {
             Event::Stop => ReplicaEnd::Stopped,
             Event::Kill => subject.own_end().unwrap_or(ReplicaEnd::Killed),

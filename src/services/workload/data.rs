@@ -162,7 +162,9 @@ impl SystemData {
             DataRoot::Volume(name) => self.engine()?.volume(name).await.map_err(engine_failed)?,
             DataRoot::Path(path) => Volume::Bound(path.into()),
         };
-        let (this, workload, root) = (self.clone(), workload.clone(), root.clone());
+        let this = self.clone();
+        let workload = workload.clone();
+        let root = root.clone();
         on_disk(move || {
             let (path, refusal) = match volume {
                 Volume::Missing => (this.own(NOWHERE), None),
@@ -191,7 +193,8 @@ impl SystemData {
             let is_real = !found.path.starts_with(self.node.join(DIRECTORY));
             let overlaps = |other: &&Found| other.path.starts_with(&found.path) || found.path.starts_with(&other.path);
             if let Some(other) = all.iter().find(overlaps).filter(|_| is_real && found.refusal.is_none()) {
-                let (one, other) = (name(root), name(&other.root));
+                let one = name(root);
+                let other = name(&other.root);
                 found.refusal = Some(format!("{one} and {other} share files on this host. Mount them by one name"));
             }
             all.push(found);
@@ -214,7 +217,8 @@ impl SystemData {
             Some(engine) => engine.users().await.unwrap_or_default(),
             None => return Ok(None),
         };
-        let (node, of) = (self.node.clone(), workload.clone());
+        let node = self.node.clone();
+        let of = workload.clone();
         let adopted = on_disk(move || original_groups(&node, &of).map_err(io::Error::other)).await?;
         let is_own = |user: &User| {
             user.workload.as_deref() == Some(workload.as_str())
@@ -238,7 +242,8 @@ impl SystemData {
         if program.workload_kind().needs_engine() {
             return Ok(format!("{ARCH} with {}", self.engine()?.user_mapping().await.map_err(engine_failed)?));
         }
-        let (settings, own) = (program.settings.clone(), (Uid::effective(), Gid::effective()));
+        let settings = program.settings.clone();
+        let own = (Uid::effective(), Gid::effective());
         let account = on_disk(move || Ok(Account::find(&settings, None, own))).await?;
         let identity = account.map_err(|error| Error::Unsound(format!("{error}. {}", error.hint())))?.identity;
         let (user, group) = identity.map_or((own.0.as_raw(), own.1.as_raw()), |it| (it.user, it.group));
@@ -270,7 +275,8 @@ impl SystemData {
     async fn open_now(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<OpenData, Error> {
         let refuse =
             |all: &[Found]| all.iter().find_map(|it| it.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err);
-        let (mut all, mut platform) = (self.find_all(&workload, &roots).await?, String::new());
+        let mut all = self.find_all(&workload, &roots).await?;
+        let mut platform = String::new();
         let user = if all.is_empty() { None } else { self.user_for(&program).await? };
         if purpose != DataPurpose::Look && !all.is_empty() {
             let needs_engine = program.workload_kind().needs_engine();
@@ -307,7 +313,8 @@ impl SystemData {
             let nowhere = self.own(NOWHERE);
             on_disk(move || Ok(all.into_iter().map(|it| (it.path != nowhere && it.path.exists(), it)).collect())).await
         };
-        let (all, mut fit): (Vec<(bool, Found)>, _) = (in_time(finding).await?, Vec::new());
+        let all: Vec<(bool, Found)> = in_time(finding).await?;
+        let mut fit = Vec::new();
         for (is_there, found) in all {
             measured.roots.push(MeasuredRoot { is_there, refusal: found.refusal.clone(), ..MeasuredRoot::default() });
             fit.extend((is_there && found.refusal.is_none()).then_some(found));
@@ -324,7 +331,8 @@ impl SystemData {
             Ok(found) => {
                 let fit = measured.roots.iter_mut().filter(|root| root.is_there && root.refusal.is_none());
                 fit.zip(found.roots).for_each(|(root, figures)| (root.files, root.bytes) = figures);
-                (measured.busy_bytes, measured.pause_ms) = (found.busy_bytes, found.pause.as_millis() as u64);
+                measured.busy_bytes = found.busy_bytes;
+                measured.pause_ms = found.pause.as_millis() as u64;
             }
             Err(Error::Unsound(why)) => measured.refusal = Some(why),
             Err(error) => return Err(error),

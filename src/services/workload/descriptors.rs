@@ -30,7 +30,8 @@ pub(super) fn send(to: impl AsFd, files: &[OwnedFd]) -> io::Result<()> {
 
 pub(super) fn receive(from: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(FILES_MAX))];
-    let (mut control, mut files) = (RecvAncillaryBuffer::new(&mut space), Vec::new());
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let mut files = Vec::new();
     recvmsg(from, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(sent) = message {

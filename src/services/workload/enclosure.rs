@@ -46,7 +46,8 @@ impl Enclosure {
                 (slice.clone(), root.join(PARENT_SLICE).join(slice))
             }
         };
-        let (directory, cgroup) = (format!("{GATES}/{name}/gate"), group.display().to_string());
+        let directory = format!("{GATES}/{name}/gate");
+        let cgroup = group.display().to_string();
         Self { gate: Some(Gate { directory, cgroup_parent, cgroup }), groups: vec![group] }
     }
 
@@ -72,7 +73,8 @@ impl Enclosure {
 
     /// Opens the gate, once `fill` has made its directory. It makes the cgroup too, unless systemd does.
     pub(super) fn open(&self, fill: impl FnOnce(&Path) -> io::Result<()>, limits: Limits) -> io::Result<()> {
-        let (Some(gate), Some(home)) = (&self.gate, self.home()) else { return Ok(()) };
+        let Some(gate) = &self.gate else { return Ok(()) };
+        let Some(home) = self.home() else { return Ok(()) };
         DirBuilder::new().recursive(true).mode(0o700).create(home)?;
         let open = home.join("open");
         fill(&open)?;

@@ -54,7 +54,8 @@ fn parse(text: &str) -> Result<Parsed, String> {
         return Err(format!("line {} has a zero byte", before.split('\n').count()));
     }
     let mut reader = Reader { rest: text.chars().peekable(), line: 1, is_after_blank: false, commented: Vec::new() };
-    let (mut variables, mut skipped) = (BTreeMap::new(), Vec::new());
+    let mut variables = BTreeMap::new();
+    let mut skipped = Vec::new();
     while reader.rest.peek().is_some() {
         let line = reader.line;
         reader.skip_blanks();

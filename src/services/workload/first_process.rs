@@ -166,7 +166,8 @@ fn enter(keeper: &UnixStream) -> io::Result<u8> {
 
 /// The same without root: in a user namespace, where the user stays who it is.
 fn enter_as_user() -> io::Result<()> {
-    let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+    let user = geteuid().as_raw();
+    let group = getegid().as_raw();
     unshare(UnshareFlags::NEWUSER).map_err(|error| {
         let settings = "under systemd, run postroad service install; else see user.max_user_namespaces or seccomp";
         io::Error::other(format!("a user namespace was refused: {error}; {settings}"))

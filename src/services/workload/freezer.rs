@@ -59,7 +59,8 @@ impl Freeze {
             let file = File::options().read(true).write(true).open(group.join("cgroup.freeze"))?;
             switches.push(Switch { is_ours: !is_on(&file)?, group, file });
         }
-        let (writes, thawer) = (inotify::init(CreateFlags::CLOEXEC)?, Thawer::start()?);
+        let writes = inotify::init(CreateFlags::CLOEXEC)?;
+        let thawer = Thawer::start()?;
         let since = clock.now();
         let until = since.saturating_add(at_most);
         thawer.guard(switches.iter().filter(|switch| switch.is_ours).map(|switch| &switch.file), until)?;
@@ -117,7 +118,8 @@ impl Freezer {
         self.interrupt(NOT_FROZEN);
         let failed = |error: io::Error| format!("this host could not freeze the replica's cgroup: {error}");
         let begin = |groups| Freeze::begin(groups, at_most, &self.clock).map_err(failed);
-        (self.freeze, self.waiting) = (groups.map_err(str::to_owned).and_then(begin), Some(request));
+        self.freeze = groups.map_err(str::to_owned).and_then(begin);
+        self.waiting = Some(request);
     }
 
     /// Thaws, and answers whether the freeze was complete and unbroken.

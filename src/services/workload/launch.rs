@@ -64,13 +64,15 @@ pub(super) struct Launch {
 impl Launch {
     /// Finds the replica's user, and makes its secret files. The caller must be in the replica's mount namespace.
     pub(super) fn prepare(replica: &ReplicaSpec) -> Result<Self, StartError> {
-        let (setup, settings) = (&replica.setup, &replica.setup.settings);
+        let setup = &replica.setup;
+        let settings = &replica.setup.settings;
         let own = (Uid::effective(), Gid::effective());
         let Account { identity, entry } = Account::find(settings, setup.allowed_users.as_deref(), own)?;
 
         let mut environment = Variables::new();
         if let Some(entry) = entry.as_ref().filter(|_| settings.user.is_some()) {
-            let (home, shell) = (entry.dir.to_string_lossy(), entry.shell.to_string_lossy());
+            let home = entry.dir.to_string_lossy();
+            let shell = entry.shell.to_string_lossy();
             let named = [("USER", &*entry.name), ("LOGNAME", &*entry.name), ("HOME", &*home), ("SHELL", &*shell)];
             environment.extend(named.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
@@ -83,7 +85,8 @@ impl Launch {
             path => path.unwrap_or("/").into(),
         };
 
-        let (mut fixed, mut files) = (Variables::new(), Vec::new());
+        let mut fixed = Variables::new();
+        let mut files = Vec::new();
         for secret in &setup.secrets {
             match &secret.place {
                 SecretPlace::File(name) => files.push((name.as_str(), secret.value.as_slice())),
@@ -105,7 +108,8 @@ impl Launch {
             fixed.insert(DIRECTORY_VARIABLE.to_owned(), place.to_string_lossy().into_owned());
         }
         fixed.insert(EPOCH_VARIABLE.to_owned(), setup.epoch.unwrap_or(replica.label.epoch).0.to_string());
-        let (program, arguments) = (replica.program.clone(), replica.arguments.clone());
+        let program = replica.program.clone();
+        let arguments = replica.arguments.clone();
         Ok(Self { program, arguments, identity, directory, environment, env_file: settings.env_file.clone(), fixed })
     }
 
@@ -174,7 +178,8 @@ impl Launch {
             let give = |stream: BorrowedFd<'_>| fchown(stream, Some(identity.user), None);
             let given = input.map_or(Ok(()), |input| give(input.as_fd()).and_then(|()| give(io::stderr().as_fd())));
             given.and_then(|()| give(io::stdout().as_fd())).and_then(|()| identity.assume()).map_err(|error| {
-                let (user, group) = (identity.user, identity.group);
+                let user = identity.user;
+                let group = identity.group;
                 let error = format!("could not change to the user {user} and the group {group}: {error}");
                 StartError::not_set_up(error, "The node needs the capabilities CAP_CHOWN, CAP_SETUID and CAP_SETGID")
             })?;

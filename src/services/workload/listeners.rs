@@ -106,7 +106,8 @@ fn is_own(members: &[i32], listener: Listener) -> bool {
 impl Owners {
     /// Fails if a connection to the port could reach another process than the replica's `members`. It blocks.
     pub(super) fn check(&self, port: u16, members: impl Fn() -> Vec<i32>) -> Result<(), String> {
-        let (present, mut known) = (listeners(port), lock(&self.0));
+        let present = listeners(port);
+        let mut known = lock(&self.0);
         known.retain(|inode, _| present.iter().any(|listener| listener.inode == *inode));
         for listener in present {
             // A stranger may have passed its socket to the replica meanwhile.

@@ -101,11 +101,13 @@ impl<A: FnMut(&[u8], WallTime) -> io::Result<usize>> Log<A> {
         let begun = mem::take(&mut self.mark);
         self.mark = self.put(&begun).to_vec();
         if self.mark.is_empty() && self.lost > 0 {
-            let (start, lost) = (if self.is_line_open { "\n" } else { "" }, self.lost);
+            let start = if self.is_line_open { "\n" } else { "" };
+            let lost = self.lost;
             let mark = format!("{start}postroad: {lost} bytes of output were lost here: the disk was full or failed\n");
             let rest = self.put(mark.as_bytes());
             if rest.len() < mark.len() {
-                (self.mark, self.lost) = (rest.to_vec(), 0);
+                self.mark = rest.to_vec();
+                self.lost = 0;
             }
         }
         self.mark.is_empty() && self.lost == 0
@@ -128,7 +130,8 @@ pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiv
     let path = path.to_owned();
     let (ended, end) = channel();
     thread::Builder::new().name("output".to_owned()).spawn(move || {
-        let (mut file, mut buffer) = (None, [0; 16 << 10]);
+        let mut file = None;
+        let mut buffer = [0; 16 << 10];
         let mut log = Log::new(|text: &[u8], time| append(text, time, &path, &mut file));
         while let Ok(length @ 1..) = output.read(&mut buffer) {
             log.write(&buffer[..length]);
@@ -178,7 +181,9 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     // The rest of a line goes with its beginning, into the earlier part, unless it fills this one.
     let line_end = bytes.iter().position(|byte| *byte == b'\n').filter(|at| may_be_within_line && at + 1 < end);
     let first = line_end.map_or(0, |at| at + 1);
-    let (mut lines, mut starts, mut position) = (Vec::new(), Vec::new(), start + first as u64);
+    let mut lines = Vec::new();
+    let mut starts = Vec::new();
+    let mut position = start + first as u64;
     let earlier = match position {
         0 if name == path => fs::metadata(older(path)).ok().map(|it| format!("{}-{}", identity(&it), it.len())),
         0 => None,
@@ -196,7 +201,8 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
 /// The file and the position that a part has named as its `earlier`. The file may have become the older one since.
 fn find(path: &Path, earlier: &str) -> Option<(PathBuf, File, u64)> {
     let (wanted, position) = earlier.split_once('-')?;
-    let (wanted, position): (u64, u64) = (wanted.parse().ok()?, position.parse().ok()?);
+    let wanted: u64 = wanted.parse().ok()?;
+    let position: u64 = position.parse().ok()?;
     [path.to_owned(), older(path)].into_iter().find_map(|name| {
         let file = File::open(&name).ok()?;
         (identity(&file.metadata().ok()?) == wanted).then_some((name, file, position))

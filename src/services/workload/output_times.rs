@@ -75,7 +75,8 @@ impl Times {
     /// The time at which each of these positions was written. They ascend.
     pub(super) fn of(&self, positions: &[u64]) -> Vec<Option<WallTime>> {
         let mut times = vec![None; positions.len()];
-        let (Some(first), Some(last)) = (positions.first(), positions.last()) else { return times };
+        let Some(first) = positions.first() else { return times };
+        let Some(last) = positions.last() else { return times };
         let count = self.bytes() / ENTRY_BYTES;
         let from = self.entries_up_to(*first, count).saturating_sub(DISORDER_MAX).max(1);
         let to = (self.entries_up_to(*last, count) + DISORDER_MAX).min(count);
@@ -93,7 +94,8 @@ impl Times {
 
     /// The index of the first entry that starts after a position.
     fn entries_up_to(&self, position: u64, count: u64) -> u64 {
-        let (mut low, mut high) = (1, count);
+        let mut low = 1;
+        let mut high = count;
         while low < high {
             let middle = low.midpoint(high);
             if self.entry(middle).is_some_and(|entry| entry >> 96 <= position.into()) {

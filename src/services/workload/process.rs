@@ -43,7 +43,8 @@ fn stat(pid: i32) -> Option<Stat> {
     // The second field is a name in parentheses, which may hold anything.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let is_dead = matches!(*fields.first()?, "Z" | "X");
-    let (parent, started) = (fields.get(1)?.parse().ok()?, fields.get(19)?.parse().ok()?);
+    let parent = fields.get(1)?.parse().ok()?;
+    let started = fields.get(19)?.parse().ok()?;
     Some(Stat { parent, is_dead, is_busy: matches!(fields[0], "R" | "D"), started })
 }
 

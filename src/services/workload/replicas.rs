@@ -201,7 +201,8 @@ impl Replicas {
         let (ended, end) = watch::channel(None);
         let (answered, answers) = broadcast::channel(ANSWERS_MAX);
         let (reported, containers) = watch::channel(record.containers.clone());
-        let (directory, kept) = (self.directory.clone(), record.clone());
+        let directory = self.directory.clone();
+        let kept = record.clone();
         tokio::spawn(async move {
             let end = loop {
                 match reports.next().await {

@@ -139,7 +139,8 @@ impl SystemReplica {
                     let replica = Arc::new(replica);
                     seen.send_modify(|state| {
                         state.running = Some(Arc::clone(&replica));
-                        (state.gap, state.group) = (gap(&replica, limits), replica.group().map(Arc::new));
+                        state.gap = gap(&replica, limits);
+                        state.group = replica.group().map(Arc::new);
                     });
                     loop {
                         tokio::select! {
@@ -153,7 +154,10 @@ impl SystemReplica {
                     }
                 }
             };
-            seen.send_modify(|state| (state.running, state.end) = (None, Some(end.into())));
+            seen.send_modify(|state| {
+                state.running = None;
+                state.end = Some(end.into());
+            });
         });
         Self { orders, state }
     }
@@ -248,14 +252,16 @@ impl ReplicaRunner for SystemReplicaRunner {
     }
 
     fn start(&self, start: ReplicaStart) -> Arc<dyn ReplicaHandle> {
-        let (replicas, spec) = (self.replicas.clone(), spec(start, self.allowed_users.clone()));
+        let replicas = self.replicas.clone();
+        let spec = spec(start, self.allowed_users.clone());
         let limits = spec.limits;
         Arc::new(SystemReplica::follow(async move { replicas.start(&spec).await }, limits))
     }
 
     fn open_one_off(&self, OneOffStart { mut own, epoch, request, .. }: OneOffStart) -> CommandFuture<OneOff> {
         own.program.command = IDLE.map(str::to_owned).into();
-        let (replicas, mut spec) = (self.replicas.clone(), spec(own, self.allowed_users.clone()));
+        let replicas = self.replicas.clone();
+        let mut spec = spec(own, self.allowed_users.clone());
         spec.setup.epoch = Some(epoch);
         Box::pin(async move {
             let limits = spec.limits;
@@ -267,7 +273,8 @@ impl ReplicaRunner for SystemReplicaRunner {
     fn write_output(&self, workload: &Name, lines: Vec<String>) -> WakeFuture {
         let path = self.replicas.output_file(workload);
         let write = move || {
-            let (text, mut file) = (lines.join("\n") + "\n", None);
+            let text = lines.join("\n") + "\n";
+            let mut file = None;
             output_log::Log::new(|text: &[u8], time| output_log::append(text, time, &path, &mut file))
                 .write(text.as_bytes());
         };

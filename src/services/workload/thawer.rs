@@ -59,7 +59,8 @@ impl Drop for Thawer {
 
 /// The process itself.
 pub(super) fn run(mut keeper: &UnixStream) -> io::Result<u8> {
-    let (mut switches, mut until) = (Vec::new(), [0; 8]);
+    let mut switches = Vec::new();
+    let mut until = [0; 8];
     while let Some(switch) = descriptors::receive(keeper)?.pop() {
         switches.push(File::from(switch));
     }

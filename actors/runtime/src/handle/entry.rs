@@ -209,7 +209,8 @@ impl ActorEntry {
     ) -> u64 {
         {
             let mut life = lock(&self.life);
-            (life.exit, life.restarting_at) = (None, None);
+            life.exit = None;
+            life.restarting_at = None;
         }
         let last = lock(&self.gate).mailbox.last_turn();
         lock(&self.journal).begin_incarnation(last, state);
@@ -236,7 +237,8 @@ impl ActorEntry {
                 return false;
             }
             gate.mailbox.keep_states();
-            (gate.stop_event, gate.ready) = (None, None);
+            gate.stop_event = None;
+            gate.ready = None;
             gate.report.take()
         };
         lock(&self.life).exit = Some(exit.clone());
@@ -306,7 +308,8 @@ impl ActorEntry {
     /// the turn before, if its end was not noted yet: the next one begins where it ended, which saves a reading of the
     /// clock. Otherwise the wall time of its beginning is given too.
     pub(crate) fn next(&self, incarnation: u64, finished: Option<FinishedTurn>) -> Result<Option<Next>, String> {
-        let (mut ended, mut wall) = (finished, None);
+        let mut ended = finished;
+        let mut wall = None;
         loop {
             let taken = {
                 let mut gate = lock(&self.gate);
@@ -392,7 +395,8 @@ impl ActorEntry {
         }
         // Never used twice, so that an answer that comes after a restart finds nobody.
         asks.0 += 1;
-        let (id, (sender, receiver)) = (asks.0, oneshot::channel());
+        let id = asks.0;
+        let (sender, receiver) = oneshot::channel();
         asks.1.insert(id, sender);
         Ok((ReplyId(id), receiver))
     }
@@ -417,7 +421,8 @@ impl ActorEntry {
         if work.tasks.len() >= ACTOR_TASKS_MAX {
             return Err(SendError::TooMany { path: self.path.clone(), what: "tasks", max: ACTOR_TASKS_MAX });
         }
-        let (number, entry) = (work.number(), Arc::downgrade(self));
+        let number = work.number();
+        let entry = Arc::downgrade(self);
         let task: Task = Box::pin(async move {
             task.await;
             if let Some(entry) = entry.upgrade() {

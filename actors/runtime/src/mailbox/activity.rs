@@ -35,7 +35,8 @@ impl Activity {
             // What lies between was quiet; after a minute of it, everything did.
             for gone in (self.newest + 1).max((now + 1).saturating_sub(SECONDS as u64))..=now {
                 let place = (gone % SECONDS as u64) as usize;
-                (self.turns[place], self.busy_us[place]) = (0, 0);
+                self.turns[place] = 0;
+                self.busy_us[place] = 0;
             }
             self.newest = now;
         }

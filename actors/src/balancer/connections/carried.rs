@@ -80,7 +80,8 @@ impl Connections {
             inner.count(port, &target);
             let generation = inner.routing.generation;
             if let Some(open) = inner.slots.get(guard.number) {
-                (open.bound, open.confirmed) = (Some(RoutedConnection { port, target, generation }), true);
+                open.bound = Some(RoutedConnection { port, target, generation });
+                open.confirmed = true;
             }
             drop(inner);
             let mut carried = Carried::new(guard, splice);

@@ -55,8 +55,9 @@ struct Watcher(Weak<Mutex<Way>>);
 
 impl Bridge {
     pub(super) fn new(context: &Arc<RelaysContext>, number: u64, stream: Stream, guard: StreamGuard) -> Self {
-        let (context, tether, position) =
-            (Arc::clone(context), guard.tether().cloned(), Position { sent: 0, received: 0 });
+        let context = Arc::clone(context);
+        let tether = guard.tether().cloned();
+        let position = Position { sent: 0, received: 0 };
         let direct = Direct {
             context,
             number,

@@ -23,7 +23,8 @@ pub(super) async fn carry(
     shares: bool,
 ) -> FlowEnd {
     let Some(held) = guard.as_ref() else { return FlowEnd::Finished };
-    let (Some((send, receive)), Some(tether)) = (stream.take(), held.tether()) else { return FlowEnd::Finished };
+    let Some((send, receive)) = stream.take() else { return FlowEnd::Finished };
+    let Some(tether) = held.tether() else { return FlowEnd::Finished };
     // As in `pump`, which would add its own arguments to the task of every flow.
     let lanes = FlowLanes::new(context, held.circuit(), &send, shares);
     let pumped = pump_tethered(LocalEnd::new(tcp), (send, receive), first, counters, Some(&lanes), tether).await;

@@ -76,8 +76,10 @@ impl KeptFlows {
         place: &FlowPlace,
         end: LocalEnd,
     ) -> Option<(Keeping, oneshot::Receiver<Attachment>)> {
-        let (FlowIdentity { peer, consumer, tunnel, .. }, number) = (place.identity, place.number);
-        let (key, (attach, attached)) = ((peer, consumer, tunnel?), oneshot::channel());
+        let FlowIdentity { peer, consumer, tunnel, .. } = place.identity;
+        let number = place.number;
+        let key = (peer, consumer, tunnel?);
+        let (attach, attached) = oneshot::channel();
         let mut tables = lock(&self.0);
         let Entry::Vacant(free) = tables.awaited.entry(key) else { return None };
         free.insert(Awaited { number, position: place.counters.position(), attach });

@@ -68,7 +68,8 @@ impl<'a> FlowLanes<'a> {
         stream: &Sender,
         shares: bool,
     ) -> Self {
-        let (flow, slot) = (stream.id().into(), LaneSlot::default());
+        let flow = stream.id().into();
+        let slot = LaneSlot::default();
         lock(&context.flows.lanes.slots).insert((circuit.key, flow), slot.clone());
         Self { context, circuit, flow, slot, shares }
     }
@@ -141,7 +142,8 @@ impl ListedLane {
     }
 
     fn avoid(&self, duration: Duration, reason: &str) {
-        let (peer, relay) = (self.circuit.key.peer, self.channel.relay);
+        let peer = self.circuit.key.peer;
+        let relay = self.channel.relay;
         if self.table().avoid(self.context.node.now(), LanePath { peer, relay }, duration, reason.to_owned()) {
             tracing::info!(%peer, %relay, reason, seconds = duration.as_secs(), "lanes avoid a relay");
         }
@@ -221,7 +223,8 @@ impl ListedLane {
     }
 
     fn into_lane(self, tcp: TcpStream, mut stream: Stream) -> Option<Box<Lane>> {
-        let (circuit, clock) = (Arc::clone(&self.circuit), self.context.node.clock.clone());
+        let circuit = Arc::clone(&self.circuit);
+        let clock = self.context.node.clock.clone();
         Some(Lane::new(tcp, circuit.connection.quinn(), stream.take()?, self.channel.round_trip, clock, Box::new(self)))
     }
 }
@@ -234,7 +237,8 @@ impl Drop for ListedLane {
 
 impl LaneOwner for ListedLane {
     fn relay_state(&self) -> RelayState {
-        let (context, relay) = (&self.context, self.channel.relay);
+        let context = &self.context;
+        let relay = self.channel.relay;
         let own = context.socket.usable_channels(self.circuit.key).into_iter().find(|it| it.relay == relay);
         let is_shared = own.is_some_and(|own| own.is_current)
             && choose(context, &self.circuit).is_some_and(|best| !best.is_current);
@@ -249,7 +253,10 @@ impl LaneOwner for ListedLane {
     /// The lane's rest waits for the circuit, which may be on the same relay. A new connection tells whether that has died
     /// sooner than a silence does.
     fn disconnected(&self) {
-        let (context, key, channel, dialled) = (Arc::clone(&self.context), self.circuit.key, self.channel, self.dial());
+        let context = Arc::clone(&self.context);
+        let key = self.circuit.key;
+        let channel = self.channel;
+        let dialled = self.dial();
         let refused = async move {
             // A process that is dying may still accept it.
             if let Ok(mut tcp) = dialled.await {

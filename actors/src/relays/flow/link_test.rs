@@ -141,7 +141,8 @@ fn micros(duration: Duration) -> u64 {
 /// Why it could not, for people.
 pub async fn latency(context: &Arc<RelaysContext>, link: LinkId, duration: Duration) -> Result<Latency, LinkTestError> {
     let mut test = open(context, link, LinkTestKind::Echo).await?;
-    let (began, duration) = (context.node.now(), duration.min(LINK_TEST_DURATION_MAX));
+    let began = context.node.now();
+    let duration = duration.min(LINK_TEST_DURATION_MAX);
     let mut round_trips = Vec::new();
     let mut message = [0x2e; LINK_TEST_MESSAGE_BYTES];
     while context.node.now().duration_since(began) < duration && round_trips.len() < LINK_TEST_MESSAGES_MAX {
@@ -167,7 +168,8 @@ pub async fn throughput(
 ) -> Result<Throughput, LinkTestError> {
     let mut test = open(context, link, LinkTestKind::Sink).await?;
     let block = vec![0x2e; BLOCK_BYTES];
-    let (began, duration) = (context.node.now(), duration.min(LINK_TEST_DURATION_MAX));
+    let began = context.node.now();
+    let duration = duration.min(LINK_TEST_DURATION_MAX);
     let mut sent = 0;
     while context.node.now().duration_since(began) < duration {
         test.write(&block).await?;
@@ -215,7 +217,9 @@ pub async fn relay_loss(context: &Arc<RelaysContext>, link: LinkId) -> Result<Re
         Ok::<_, LinkTestError>(())
     };
     let receiving = async {
-        let (mut round_trips, mut stall, mut last) = (Vec::with_capacity(messages), Duration::ZERO, context.node.now());
+        let mut round_trips = Vec::with_capacity(messages);
+        let mut stall = Duration::ZERO;
+        let mut last = context.node.now();
         for number in 0..messages {
             let mut message = [0; LINK_TEST_MESSAGE_BYTES];
             receive.read_exact(&mut message).await.map_err(ended)?;

@@ -69,7 +69,8 @@ impl From<io::Error> for LoadTestError {
 /// # Errors
 /// Why nothing was measured.
 pub async fn measure(context: &Arc<RelaysContext>, relay: NodeId) -> Result<u64, LoadTestError> {
-    let (node, arrived) = (&context.node, Arc::new(AtomicU64::new(0)));
+    let node = &context.node;
+    let arrived = Arc::new(AtomicU64::new(0));
     let half = || sleep(&*node.clock, LOAD_TEST_DURATION / 2);
     let mut first_half = half();
     let channel = tokio::select! {
@@ -77,7 +78,8 @@ pub async fn measure(context: &Arc<RelaysContext>, relay: NodeId) -> Result<u64,
         channel = channel_at(context, relay) => channel,
         () = &mut first_half => None,
     };
-    let (channel, mut lanes) = (channel.ok_or(LoadTestError::NoChannel)?, JoinSet::new());
+    let channel = channel.ok_or(LoadTestError::NoChannel)?;
+    let mut lanes = JoinSet::new();
     for _ in 0..LOAD_TEST_LANES {
         lanes.spawn(fill_lane(Arc::clone(context), channel, Arc::clone(&arrived)));
     }

@@ -136,7 +136,8 @@ impl OpenRequest<'_> {
     pub(super) async fn open(&self, mut client: Option<EarlyClient<'_>>) -> Result<OpenTunnel, OpenError> {
         let wait = self.context.flow_wait();
         let limit = self.context.node.now().saturating_add(wait);
-        let (mut tried, mut last) = (BTreeSet::new(), None);
+        let mut tried = BTreeSet::new();
+        let mut last = None;
         for _ in 0..OPEN_ATTEMPTS_MAX {
             let left = limit.duration_since(self.context.node.now());
             let Some((guard, relay, why)) = self.place_within(&tried, left, client.is_some()).await? else { break };
@@ -228,7 +229,8 @@ impl OpenRequest<'_> {
     }
 
     fn frame(&self, tunnel: TunnelId, circuit: &Connection) -> Vec<u8> {
-        let (link, generation) = (self.link, self.view.generation);
+        let link = self.link;
+        let generation = self.view.generation;
         let open = OpenFrame { tunnel, link, generation, grant: self.grant.clone() };
         let frame = match self.purpose.on(circuit) {
             Purpose::Connection => codec::encode(&open),
@@ -379,7 +381,9 @@ impl OpenRequest<'_> {
     /// A relay's answer, if it comes in time.
     async fn ask(&self, relay: NodeId, tunnel: TunnelId) -> Option<Result<(), Refusal>> {
         let session = self.context.session(relay)?;
-        let (link, generation, grant) = (self.link, self.view.generation, self.grant.clone());
+        let link = self.link;
+        let generation = self.view.generation;
+        let grant = self.grant.clone();
         let mut request = NodeRequest::Admit { tunnel, link, generation, grant };
         match grants::present(self.context, &session.connection, &mut request, ADMIT_REQUEST_TIMEOUT).await {
             Ok(NodeResponse::Admitted { .. }) => {

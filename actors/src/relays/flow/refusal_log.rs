@@ -15,7 +15,8 @@ pub(super) fn refused(context: &Arc<RelaysContext>, side: FlowSide, code: Code, 
         return;
     }
     tracing::warn!(%about, %code, reason, "the connection was reset");
-    let (clock, context) = (context.node.clock.clone(), Arc::downgrade(context));
+    let clock = context.node.clock.clone();
+    let context = Arc::downgrade(context);
     tokio::spawn(async move {
         sleep(&*clock, REFUSAL_LOG_INTERVAL).await;
         let more = context.upgrade().map_or(0, |context| context.flows.refusals.end_burst(side, code));

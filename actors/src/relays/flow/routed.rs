@@ -43,7 +43,8 @@ pub(super) async fn confirm(stream: &mut Stream) -> bool {
 
 /// Either end of a stream that the target's node has confirmed.
 pub(super) fn confirmed(flow: &FlowGuard, stream: Stream, guard: StreamGuard, purpose: Purpose) -> Box<dyn LinkStream> {
-    let (context, number) = (Arc::clone(&flow.context), flow.number);
+    let context = Arc::clone(&flow.context);
+    let number = flow.number;
     let purpose = purpose.on(&guard.circuit().connection);
     Box::new(RoutedStream { context, number, purpose, stream, guard: Some(guard), bridge: None })
 }
@@ -51,7 +52,8 @@ pub(super) fn confirmed(flow: &FlowGuard, stream: Stream, guard: StreamGuard, pu
 impl RoutedFlow for FlowGuard {
     fn open(&self, link: LinkId, for_requests: bool) -> BoxFuture<'_, Option<Box<dyn LinkStream>>> {
         Box::pin(async move {
-            let (context, view) = (&self.context, self.context.link(link)?);
+            let context = &self.context;
+            let view = self.context.link(link)?;
             let grant = view.grants.last().cloned()?;
             let purpose = if for_requests { Purpose::Requests } else { Purpose::Connection };
             let opened = OpenRequest { context, link, view: &view, grant, purpose }.open(None).await.ok()?;

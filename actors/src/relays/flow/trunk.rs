@@ -70,7 +70,8 @@ async fn send(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) -> Option<()
         () = timeout() => return None,
     }
     let lane = lanes::open(Arc::clone(context), Arc::clone(circuit), number).await?;
-    let (outbox, halves) = (Arc::new(Outbox::default()), stream.take()?);
+    let outbox = Arc::new(Outbox::default());
+    let halves = stream.take()?;
     lock(&circuit.trunk).outbox = Some(Arc::clone(&outbox));
     if !trunk::send(&outbox, (lane, context.node.settings.lane_after_bytes), halves, &**circuit).await {
         // The circuit repairs what a relay loses, so either it has ended or the other node is faulty.

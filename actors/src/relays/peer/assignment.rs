@@ -64,13 +64,16 @@ pub(super) async fn run_checks(
     me: Me,
 ) {
     let mut pair = Pair { context: Arc::clone(&context), peer, ranking };
-    let (pairs, clock) = (&context.circuits.pairs, &*context.node.clock);
+    let pairs = &context.circuits.pairs;
+    let clock = &*context.node.clock;
     let mut stored = setbacks::load(&context.node, peer);
     pairs.with(peer, |assignment| assignment.restore(context.node.now(), stored.clone()));
     let mut reported: Option<(Vec<NodeId>, CircuitSummaries)> = None;
     loop {
-        let (paths_changed, recheck_wanted) = (context.socket.paths_changed(), context.circuits.recheck_wanted());
-        let (mut is_refused, latest) = (false, context.node.now().saturating_add(LATE_ASSIGNMENT_PAUSE));
+        let paths_changed = context.socket.paths_changed();
+        let recheck_wanted = context.circuits.recheck_wanted();
+        let mut is_refused = false;
+        let latest = context.node.now().saturating_add(LATE_ASSIGNMENT_PAUSE);
         // One more than must agree, because the first may come before the answer to a probe.
         for _ in 0..=SPREAD_CHECKS_STABLE {
             loop {
@@ -157,7 +160,8 @@ impl Pair {
 
     fn observe(&self, established: &BTreeMap<CircuitId, EstablishedCircuit>) -> Observation {
         let Self { context, peer, ranking } = self;
-        let (links, snapshot) = (context.peer_links(), context.node.snapshot());
+        let links = context.peer_links();
+        let snapshot = context.node.snapshot();
         let channels = || established.values().flat_map(|circuit| &circuit.status.channels);
         // A circuit with flows stays where it is, so assigning other relays would cost the pair a further circuit.
         let is_in_use = |relay| established.values().any(|circuit| circuit.busy && circuit.status.relay == Some(relay));
@@ -202,8 +206,10 @@ impl Pair {
     /// Gives the assignment what a check has found, and makes the probes and moves that it asks for. Returns whether
     /// there were any.
     async fn rebalance(&self, seen: Observation) -> bool {
-        let (context, peer) = (&*self.context, self.peer);
-        let (pairs, now) = (&context.circuits.pairs, context.node.now());
+        let context = &*self.context;
+        let peer = self.peer;
+        let pairs = &context.circuits.pairs;
+        let now = context.node.now();
         let due = pairs.with(peer, |assignment| {
             let chosen = assignment.chosen().to_vec();
             assignment.check(now, seen, |relay| self.absence(relay, chosen.contains(&relay)));

@@ -31,7 +31,8 @@ fn failed_moves(status: &Status, input: &StatusInput<'_>, collector: &mut Proble
         }
     }
     for (relay, pairs) in pairs {
-        let (kind, name) = (at_once(Severity::Degraded, "REBALANCE_FAILED"), input.name(relay));
+        let kind = at_once(Severity::Degraded, "REBALANCE_FAILED");
+        let name = input.name(relay);
         let message = format!("flows could not move to relay {name}, which forwards nothing {}", some(pairs));
         let hint = "They stay where they work, and the move is retried after 5 min. Once the relay or its firewall is \
                     mended, retry it at once: postroad relay rebalance";
@@ -68,7 +69,8 @@ fn on_control_alone(status: &Status, input: &StatusInput<'_>, collector: &mut Pr
 fn protected_ends(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for (node, _) in input.reports.iter().filter(|(_, report)| report.is_protected) {
         let links = status.ends.iter().filter(|link| link.target == *node || link.consumers.contains(node));
-        let (name, links) = (input.name(*node), some(links.map(|link| &link.name)));
+        let name = input.name(*node);
+        let links = some(links.map(|link| &link.name));
         if !links.is_empty() {
             let message = format!("{name} is protected, so it refuses its ends of the links {links}");
             let hint = format!("Move those ends to another node, or have the owner of {name} unset relay.protected");

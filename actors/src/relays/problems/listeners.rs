@@ -15,7 +15,8 @@ const HTTP_HINT: &str = "A port that is in use is retried automatically. Otherwi
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for link in &status.links {
-        let (Some(reason), Some(listen)) = (&link.failure, &link.listen) else { continue };
+        let Some(reason) = &link.failure else { continue };
+        let Some(listen) = &link.listen else { continue };
         if input.knows_fleet() && !link.id.leads_to_replica() {
             add_to_fleet(collector, input, input.me, &link.name, listen, reason);
             continue;
@@ -47,7 +48,8 @@ fn add_to_fleet(
     listen: &str,
     reason: &str,
 ) {
-    let (node, reason) = (input.name(node), shortened(reason, REASON_BYTES_MAX));
+    let node = input.name(node);
+    let reason = shortened(reason, REASON_BYTES_MAX);
     let message = format!("{node} reports: link {link} does not listen on {listen}: {reason}");
     let hint = if listen_address(listen).is_ok() {
         format!(

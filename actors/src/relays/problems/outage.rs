@@ -103,7 +103,8 @@ fn report(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>, link: &
 }
 
 fn describe(input: &StatusInput<'_>, cause: &Cause, consumer: NodeId, target: NodeId) -> String {
-    let (from, to) = (input.name(consumer), input.name(target));
+    let from = input.name(consumer);
+    let to = input.name(target);
     match cause {
         Cause::Silent(node) => format!("{} does not report to the control nodes", input.name(*node)),
         Cause::NoPath(None) => format!("there is no circuit between {from} and {to}"),

@@ -23,8 +23,8 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
             "Check that the target runs and that {node} reaches it; if its address is wrong: postroad link retarget {link} --to HOST:PORT"
         );
         let began = input.now.before(Duration::from_secs(failure.seconds.min(input.now.0 / 1_000)));
-        let (kind, subject) =
-            (at_once(Severity::Failing, "LINK_TARGET_UNREACHABLE").since(began), format!("link {link}"));
+        let kind = at_once(Severity::Failing, "LINK_TARGET_UNREACHABLE").since(began);
+        let subject = format!("link {link}");
         if input.knows_fleet() {
             collector.add(kind, subject, message, hint);
         } else {

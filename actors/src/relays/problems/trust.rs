@@ -38,7 +38,8 @@ pub(super) fn find(relays: &[Relay], input: &StatusInput<'_>, collector: &mut Pr
 /// Two control nodes of which one has revoked the other, as after `control recover`. Each dials the other's relay.
 pub(super) fn revoked_control(session: &Session, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let Some((state, error)) = input.agreed.as_ref().zip(session.last_error.as_deref()) else { return };
-    let (name, subject) = (&session.name, format!("control {}", session.name));
+    let name = &session.name;
+    let subject = format!("control {}", session.name);
     if state.awaits_host(session.relay) && SessionFailure(error).is_about_revocation() {
         let message = format!(
             "the lost control node {name} runs again at {}, and is refused; with other lost ones it may go on as a \

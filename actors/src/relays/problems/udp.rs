@@ -17,7 +17,8 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     let relays = status.relays.list.iter().filter(|relay| is_closed(relay.id, input));
     let mut closed = BTreeSet::new();
     for relay in relays {
-        let (name, address) = (&relay.name, &relay.address);
+        let name = &relay.name;
+        let address = &relay.address;
         let message = format!("no other node reaches relay {name} by UDP, so their packets to it travel over TCP");
         let hint = format!("Allow incoming UDP to {address} in the firewall of {name} and of its provider: {COST}");
         collector.add(lasting(Severity::AtRisk, "UDP_BLOCKED"), format!("relay {name}"), message, hint);
@@ -37,7 +38,8 @@ fn is_closed(relay: NodeId, input: &StatusInput<'_>) -> bool {
     let reached = |from: NodeId, report: &FleetReport| -> BTreeSet<NodeId> {
         report.relays.iter().filter(|(to, it)| **to != from && it.is_ok()).map(|(to, _)| *to).collect_set()
     };
-    let (mut with_other_udp, mut with_no_other_relay) = (0, 0);
+    let mut with_other_udp = 0;
+    let mut with_no_other_relay = 0;
     for (from, report) in &input.reports {
         let reached = reached(*from, report);
         if !reached.contains(&relay) {

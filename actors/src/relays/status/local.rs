@@ -255,7 +255,8 @@ pub(super) fn relay_service(context: &RelaysContext) -> Option<RelayService> {
     let switch = context.switch.as_ref()?;
     let handle = addresses::relay_service(&context.node.registry);
     let state = handle.and_then(|handle| handle.published()).map(|(state, _)| state);
-    let (counters, tcp) = (switch.counters(), switch.tcp_status());
+    let counters = switch.counters();
+    let tcp = switch.tcp_status();
     Some(RelayService {
         lanes: counters.lanes,
         over_tcp: tcp.streams,

@@ -118,7 +118,8 @@ fn summed(list: Vec<Relay>) -> Relays {
         for other in &ready[at + 1..] {
             let between = one.domain.independence(&other.domain);
             if !between.is_independent() {
-                let (one, other) = (one.name.clone(), other.name.clone());
+                let one = one.name.clone();
+                let other = other.name.clone();
                 shared.push(SharedDomain { one, other, what: between.to_string() });
             }
         }

@@ -64,7 +64,8 @@ pub(super) fn register(
     network: Arc<dyn ReplicaNetwork>,
 ) -> (Arc<dyn ReplicaHandle>, impl Future<Output = ()> + Send + use<>) {
     lock(&host.one_offs).insert(id.clone());
-    let (host, ended) = (Arc::clone(host), keeper.ended());
+    let host = Arc::clone(host);
+    let ended = keeper.ended();
     let removal = async move {
         ended.await;
         network.close();
@@ -89,7 +90,8 @@ pub(super) async fn open(
     let (keeper, removal) = register(&host, id, Arc::clone(&fence), Arc::clone(&network));
     let plan = launch::plan(own.workload, own.program, &own.setup);
     let plan = Arc::new(ContainerPlan { secrets: own.secrets, ..plan });
-    let (links, name) = (own.setup.links, own.epoch);
+    let links = own.setup.links;
+    let name = own.epoch;
     let start = async move {
         let gate = fence.gate().ok_or("its keeper has no gate")?;
         network.set_links(links);
@@ -104,7 +106,8 @@ pub(super) async fn open(
 
 /// Has the keeper tie and signal the container, unless that has exited already.
 async fn hold(host: &Host, keeper: &dyn FenceHandle, network: &dyn ReplicaNetwork, id: String) -> Result<(), String> {
-    let (mut pauses, give_up) = (host.pauses(), host.clock.now().saturating_add(UNHELD_MAX));
+    let mut pauses = host.pauses();
+    let give_up = host.clock.now().saturating_add(UNHELD_MAX);
     loop {
         let containers = host.engine.inspect(Selection::Ids(vec![id.clone()])).await.map_err(|error| error.message)?;
         network.enter(&containers);

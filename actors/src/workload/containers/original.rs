@@ -112,7 +112,10 @@ async fn keep(
             host.known(workload, |known| known.stopped_again = Some(host.clock.now()));
         }
     }
-    host.known(workload, |known| (known.is_winding_down, known.unprotected) = (false, None));
+    host.known(workload, |known| {
+        known.is_winding_down = false;
+        known.unprotected = None;
+    });
     let unsealed = if containers.is_empty() { None } else { seal(host, workload).await.err() };
     let stopped_again = host.known(workload, |known| known.stopped_again);
     let restarted = stopped_again.filter(|at| host.clock.now().duration_since(*at) < CONFLICT_SHOWN_FOR).map(|_| {
@@ -205,7 +208,10 @@ async fn give_back(
     if starts {
         start_in_order(host, &view.original).await?;
     }
-    host.known(workload, |known| (known.given_back, known.unprotected) = (Some(view.added), None));
+    host.known(workload, |known| {
+        known.given_back = Some(view.added);
+        known.unprotected = None;
+    });
     Ok(OriginalState::GivenBack)
 }
 

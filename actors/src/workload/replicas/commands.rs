@@ -40,7 +40,8 @@ impl Replicas {
         let starting = self.start_command(workload, CommandRequest { service, words, ..CommandRequest::default() });
         let node = Arc::clone(&self.node);
         let running = async move {
-            let (StartedCommand { mut output, control, .. }, mut kept) = (starting.await?, KeptOutput::default());
+            let StartedCommand { mut output, control, .. } = starting.await?;
+            let mut kept = KeptOutput::default();
             let attending = async {
                 while let Some(part) = output.recv().await {
                     let part = part?;

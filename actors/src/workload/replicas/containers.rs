@@ -56,7 +56,8 @@ impl Replicas {
         workload: &Name,
         program: &ProgramSpec,
     ) -> Result<ContainerSetup, String> {
-        let (definition, original) = (secrets::definition(&self.node, program)?, view.originals.get(workload).cloned());
+        let definition = secrets::definition(&self.node, program)?;
+        let original = view.originals.get(workload).cloned();
         // Only a definition has networks.
         let programs = view.preparations.values().flat_map(|it| it.revisions.values()).filter(|_| definition.is_some());
         let neighbors = programs.filter_map(|program| secrets::definition(&self.node, program).ok()?).collect();
@@ -75,7 +76,8 @@ impl Replicas {
         program: &ProgramSpec,
         may_pull: bool,
     ) -> Result<Preparation, String> {
-        let (setup, peers) = (self.setup(view, workload, program)?, may_pull.then(|| self.peers.images(workload)));
+        let setup = self.setup(view, workload, program)?;
+        let peers = may_pull.then(|| self.peers.images(workload));
         Ok(Preparation { workload: workload.clone(), program: program.clone(), setup, peers })
     }
 
@@ -103,7 +105,8 @@ impl Replicas {
             }
             let Some(containers) = replica.handle.containers() else { continue };
             containers.set_links(self.peers.links(workload, wanted));
-            (replica.links, replica.aliases) = (Some(wanted.links.clone()), wanted.aliases.clone());
+            replica.links = Some(wanted.links.clone());
+            replica.aliases.clone_from(&wanted.aliases);
         }
     }
 
@@ -150,7 +153,8 @@ impl Replicas {
     pub(in crate::workload) async fn serve_images(&self, workload: &Name, peer: NodeId, stream: Box<dyn PeerStream>) {
         let allowed =
             self.node.snapshot().and_then(|it| images_for(&it.content.workloads.preparations, workload, peer));
-        let (Some(driver), Some(allowed)) = (self.driver(), allowed) else { return };
+        let Some(driver) = self.driver() else { return };
+        let Some(allowed) = allowed else { return };
         let serving = driver.engine().serve_images(stream, allowed);
         serving.await;
     }

@@ -35,7 +35,8 @@ impl Replicas {
         if replica.open.is_empty() {
             return replica.handle.order(Order::Stop);
         }
-        let (replica, timeout) = (replica.clone(), sleep(&*self.node.clock, replica.drain));
+        let timeout = sleep(&*self.node.clock, replica.drain);
+        let replica = replica.clone();
         // Beside no actor, because a replica that has lost its work must stop also if that actor restarts.
         tokio::spawn(async move {
             tokio::select! {

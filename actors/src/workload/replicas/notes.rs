@@ -79,9 +79,15 @@ impl ReplicaNotes {
             containers.set_last_seen(self.containers);
         }
         replica.project().inspect(|project| project.set_finished(self.finished));
-        (replica.program, replica.check, replica.port) = (self.program.into(), self.check, self.port);
-        (replica.serves, replica.is_found, replica.is_ending) = (self.serves, self.serves, self.is_ending);
-        (replica.remedy, replica.reloaded, replica.progress) = (self.remedy, self.reloaded, self.progress);
+        replica.program = self.program.into();
+        replica.check = self.check;
+        replica.port = self.port;
+        replica.serves = self.serves;
+        replica.is_found = self.serves;
+        replica.is_ending = self.is_ending;
+        replica.remedy = self.remedy;
+        replica.reloaded = self.reloaded;
+        replica.progress = self.progress;
     }
 }
 

@@ -127,8 +127,10 @@ impl Replicas {
         };
         let deadline = deadline.ok_or("no majority of the relays has renewed the replica's lease yet")?;
         let view = ReplicaView { program, links, ..ReplicaView::default() };
-        let (secrets, setup) = (secrets::open(&self.node, &view.program)?, self.start_setup(workload, &view)?);
-        let (beside, program) = (beside.map(|replica| replica.epoch), view.program);
+        let secrets = secrets::open(&self.node, &view.program)?;
+        let setup = self.start_setup(workload, &view)?;
+        let beside = beside.map(|replica| replica.epoch);
+        let program = view.program;
         let epoch = beside.or_else(|| Some(self.get(workload)?.epoch)).unwrap_or(own);
         let own = ReplicaStart { workload: workload.clone(), epoch: own, program, deadline, secrets, setup };
         let opened = runner.open_one_off(OneOffStart { own, epoch, neighbors, request }).await?;

@@ -31,7 +31,9 @@ impl RunningReplica {
     /// Has its checks begin again. It keeps its work meanwhile only if its main service is untouched.
     fn begin_run(&mut self, keeps_work: bool) {
         self.serves &= keeps_work;
-        (self.run, self.is_found, self.health) = (self.run.wrapping_add(1), self.serves, None);
+        self.run = self.run.wrapping_add(1);
+        self.is_found = self.serves;
+        self.health = None;
     }
 
     /// Whether it can become a replica of this view without ending.
@@ -76,14 +78,16 @@ impl Replicas {
         let Some(containers) = replica.handle.containers() else { return false };
         containers.set_timing(timing(wanted));
         let Some(project) = containers.project() else { return false };
-        let (epoch, placed) = (replica.epoch, view.placements.get(workload));
+        let epoch = replica.epoch;
+        let placed = view.placements.get(workload);
         let is_outdated = replica.version < placed.map_or(wanted.version, |placed| placed.oldest);
         let is_due = is_prepared && placed.is_none_or(|placed| placed.is_wanted) && replica.takes(wanted);
         if is_outdated && !is_due || !is_outdated && project.has_plan() {
             return false;
         }
         let drain = placed.map_or_else(|| wanted.drain_time(), PlacementView::drain_time);
-        let (open, drain) = (Arc::clone(&replica.open), sleep(&*self.node.clock, drain));
+        let open = Arc::clone(&replica.open);
+        let drain = sleep(&*self.node.clock, drain);
         let quiet = Box::pin(async move {
             tokio::select! {
                 biased;
@@ -113,7 +117,8 @@ impl Replicas {
         }
         tracing::info!(%workload, epoch = epoch.0, "updating the services of the replica that have changed");
         containers.set_program(&wanted.program);
-        (present.version, present.program) = (wanted.version, Arc::new(wanted.program.clone()));
+        present.version = wanted.version;
+        present.program = Arc::new(wanted.program.clone());
         true
     }
 

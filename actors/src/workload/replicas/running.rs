@@ -163,7 +163,8 @@ impl RunningReplica {
         self.drain = wanted.map_or(self.drain, ReplicaView::drain_time);
         let own = wanted.filter(|wanted| wanted.version == self.version);
         if let Some(own) = own {
-            (self.check, self.host_port) = (check_of(own, view, workload), own.host_port);
+            self.check = check_of(own, view, workload);
+            self.host_port = own.host_port;
             self.port = view.placements.get(workload).and_then(|placement| placement.port);
         }
         let newer = wanted.filter(|wanted| wanted.version > self.version);

@@ -60,11 +60,14 @@ impl Routing {
     #[doc(hidden)]
     pub fn check_addresses(self: &Arc<Self>) -> Vec<AddressReport> {
         let Some(accepted) = self.node.snapshot() else { return Vec::new() };
-        let (view, opened) = (&accepted.content.workloads, self.http_opened());
+        let view = &accepted.content.workloads;
+        let opened = self.http_opened();
         let report = |route: Route<'_>| {
-            let (mut verdict, mut is_moving) = (opened.clone(), route::predecessor(view, route).is_some());
+            let mut verdict = opened.clone();
+            let mut is_moving = route::predecessor(view, route).is_some();
             if verdict == Some(Ok(())) && route.address.redirect.is_none() {
-                let (address, mut known) = (CheckedAddress::from(route), lock(&self.checks.known));
+                let address = CheckedAddress::from(route);
+                let mut known = lock(&self.checks.known);
                 let check = known.entry(address.key.clone()).or_default();
                 self.check_if_due(check, &address);
                 verdict = check.verdict().cloned();
@@ -113,7 +116,8 @@ impl Routing {
     pub(super) fn forget_checks(&self) {
         let mut known = lock(&self.checks.known);
         let Some(accepted) = self.node.snapshot().filter(|_| !known.is_empty()) else { return };
-        let (view, mut before) = (&accepted.content.workloads, std::mem::take(&mut *known));
+        let view = &accepted.content.workloads;
+        let mut before = std::mem::take(&mut *known);
         for route in route::all(view) {
             let Some((key, mut check)) = before.remove_entry(&(route.view.own, route.address.url())) else { continue };
             if route::predecessor(view, route).is_none() {
@@ -127,7 +131,8 @@ impl Routing {
         if !check.ask(self.node.now()) {
             return;
         }
-        let (routing, address) = (Arc::clone(self), address.clone());
+        let routing = Arc::clone(self);
+        let address = address.clone();
         self.node.io_runtime.spawn(async move {
             let verdict = routing.check(&address).await;
             if let Some(check) = lock(&routing.checks.known).get_mut(&address.key) {
@@ -138,7 +143,8 @@ impl Routing {
 
     async fn check(&self, CheckedAddress { key: (own, _), address, protocol }: &CheckedAddress) -> Verdict {
         let _turn = self.checks.turns.acquire().await;
-        let (clock, nobody) = (&*self.node.clock, BTreeSet::new());
+        let clock = &*self.node.clock;
+        let nobody = BTreeSet::new();
         let mut stream = tokio::select! {
             biased;
             stream = self.connect_for_requests(*own, Tried::Last(&nobody)) => stream.map_err(|it| it.message)?,

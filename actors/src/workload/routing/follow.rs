@@ -31,7 +31,8 @@ const FIRST_LOOK_AFTER: Duration = Duration::from_millis(50);
 
 /// Looks while connections are open or waiting, or the holder is unknown or lost. Otherwise no timer runs.
 pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
-    let (mut looks, mut absences) = (0_u32, Absences::default());
+    let mut looks = 0_u32;
+    let mut absences = Absences::default();
     loop {
         if let Some(own) = followed(&routing, own) {
             match routing.replicas(&own.name) {
@@ -47,7 +48,8 @@ pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
         looks = looks.wrapping_add(1);
         sleep(&*routing.node.clock, LOOK_INTERVAL).await;
         if rest(&routing, own).await {
-            (looks, absences) = (0, Absences::default());
+            looks = 0;
+            absences = Absences::default();
         }
     }
 }
@@ -57,7 +59,8 @@ async fn rest(routing: &Routing, own: LinkId) -> bool {
     let mut has_rested = false;
     loop {
         // Before the test, so that nothing passes unnoticed between the two.
-        let (connection, changed) = (routing.places.next_connection(own), routing.links.changed());
+        let connection = routing.places.next_connection(own);
+        let changed = routing.links.changed();
         let seeks = |link: OwnLink| routing.replicas(&link.name).is_none() && is_lost(routing, own);
         if is_used(routing, own) || followed(routing, own).is_some_and(seeks) {
             return has_rested;
@@ -92,7 +95,8 @@ fn is_lost(routing: &Routing, own: LinkId) -> bool {
 fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: &mut Absences) {
     routing.places.forget(own.id);
     routing.loads.keep(own.id, &replicas.nodes);
-    let (me, reaches) = (routing.node.me, |node| routing.links.reaches(node));
+    let me = routing.node.me;
+    let reaches = |node| routing.links.reaches(node);
     let used = routing.loads.get(own.id).into_iter().filter(|(node, load)| *node != me && load.open > 0);
     let used = used.map(|(node, _)| (node, reaches(node) || routing.links.awaits(node))).collect_map();
     let has_other = routing.may_serve(&own.name) || replicas.nodes.iter().any(|node| *node != me && reaches(*node));

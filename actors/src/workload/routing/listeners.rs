@@ -83,7 +83,8 @@ impl EffectHandler<Listeners> for Handler {
     fn handle_effect(&mut self, effect: Effect, me: &Handle<Listeners>) {
         match effect {
             Effect::Open { port } => {
-                let (host, back) = (Arc::clone(&self.host), me.clone());
+                let host = Arc::clone(&self.host);
+                let back = me.clone();
                 me.spawn_on(&self.routing.node.io_runtime, async move {
                     match host.open(port) {
                         Ok(accepting) => {
@@ -103,7 +104,8 @@ impl EffectHandler<Listeners> for Handler {
             }
             Effect::WarnClosed { reason } => tracing::warn!("{reason}; retrying"),
             Effect::ReadFiles => {
-                let (reading, back) = (self.host.read_files(), me.clone());
+                let reading = self.host.read_files();
+                let back = me.clone();
                 me.spawn_in_trace(async move {
                     reading.await;
                     tell(&back, Event::FilesRead);
@@ -118,7 +120,8 @@ impl EffectHandler<Listeners> for Handler {
 
     /// Each task asks for the next change before it tells of the last, so that none is missed.
     fn on_start(&mut self, me: &Handle<Listeners>) -> Option<Event> {
-        let (node, back) = (Arc::clone(&self.routing.node), me.clone());
+        let node = Arc::clone(&self.routing.node);
+        let back = me.clone();
         me.spawn(async move {
             loop {
                 let next = node.next_snapshot();
@@ -126,7 +129,9 @@ impl EffectHandler<Listeners> for Handler {
                 next.await;
             }
         });
-        let (host, back, mut next) = (Arc::clone(&self.host), me.clone(), self.host.next_reload());
+        let host = Arc::clone(&self.host);
+        let back = me.clone();
+        let mut next = self.host.next_reload();
         me.spawn(async move {
             loop {
                 next.await;

@@ -59,13 +59,15 @@ impl fmt::Debug for Gateway {
 
 impl Peers {
     pub(crate) fn new(node: &Arc<NodeContext>, carrier: &Arc<dyn LinkCarrier>) -> Self {
-        let (runtime, gateways) = (node.io_runtime.clone(), Arc::default());
+        let runtime = node.io_runtime.clone();
+        let gateways = Arc::default();
         Self { node: Arc::downgrade(node), carrier: Arc::downgrade(carrier), runtime, gateways }
     }
 
     /// The links of one replica.
     pub(crate) fn links(&self, workload: &Name, replica: &ReplicaView) -> ReplicaLinks {
-        let (gateway, mut gateways) = (self.gateway(workload), lock(&self.gateways));
+        let gateway = self.gateway(workload);
+        let mut gateways = lock(&self.gateways);
         gateways.retain(|gateway| gateway.strong_count() > 0);
         gateways.push(Arc::downgrade(&gateway));
         ReplicaLinks { ports: replica.links.clone(), aliases: replica.aliases.clone(), gateway: Some(gateway) }
@@ -130,7 +132,8 @@ impl LinkGateway for Gateway {
     }
 
     fn note_failure(&self, reason: Option<String>) {
-        let (reason, mut known) = (reason.map(|reason| shortened(&reason, REASON_BYTES_MAX)), lock(&self.failure));
+        let reason = reason.map(|reason| shortened(&reason, REASON_BYTES_MAX));
+        let mut known = lock(&self.failure);
         if let Some(reason) = reason.as_ref().filter(|_| reason != *known) {
             tracing::warn!(workload = %self.workload, reason, "a container cannot reach all of its links");
         }
@@ -141,14 +144,16 @@ impl LinkGateway for Gateway {
 impl ImagePeers for Gateway {
     fn sources(&self) -> Vec<(NodeId, Name)> {
         let accepted = self.peers.node.upgrade().and_then(|node| node.snapshot());
-        let (Some(accepted), Some(carrier)) = (accepted, self.peers.carrier.upgrade()) else { return Vec::new() };
+        let Some(accepted) = accepted else { return Vec::new() };
+        let Some(carrier) = self.peers.carrier.upgrade() else { return Vec::new() };
         let mut sources: Vec<NodeId> = carrier.image_links(&self.workload).into_keys().collect();
         sources.stable_sort_by_key(|source| !carrier.reaches(*source));
         sources.into_iter().filter_map(|node| Some((node, accepted.content.peers.get(&node)?.name.clone()))).collect()
     }
 
     fn open(&self, source: NodeId) -> Pending<Box<dyn PeerStream>> {
-        let (peers, workload) = (self.peers.clone(), self.workload.clone());
+        let peers = self.peers.clone();
+        let workload = self.workload.clone();
         Box::pin(async move {
             let (Some(node), Some(carrier)) = (peers.node.upgrade(), peers.carrier.upgrade()) else {
                 return Err(io::Error::other("this node is stopping"));

@@ -165,7 +165,8 @@ impl Routing {
 
     /// Whether the workload is not to run.
     fn is_stopped(&self, own: LinkId) -> bool {
-        let (Some(link), Some(accepted)) = (self.links.own_link(own), self.node.snapshot()) else { return true };
+        let Some(link) = self.links.own_link(own) else { return true };
+        let Some(accepted) = self.node.snapshot() else { return true };
         let workloads = &accepted.content.workloads;
         let is_wanted = workloads.workloads.get(&link.name).is_some_and(|item| item.lease.wanted != Wanted::Stopped);
         !is_wanted && workloads.targets.get(&link.name).is_none_or(|targets| targets.nodes.is_empty())
@@ -244,7 +245,8 @@ impl ReplicaStream {
     }
 
     pub(super) fn resume(&mut self, counted: Counted) {
-        (self.counted, self.carried) = (Some(counted), 0);
+        self.counted = Some(counted);
+        self.carried = 0;
     }
 
     fn note_carried(&mut self, bytes: usize) {
@@ -255,7 +257,8 @@ impl ReplicaStream {
 
 impl AsyncRead for ReplicaStream {
     fn poll_read(mut self: Pin<&mut Self>, waker: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (before, this) = (buffer.filled().len(), &mut *self);
+        let before = buffer.filled().len();
+        let this = &mut *self;
         if this.revoked.as_mut().poll(waker).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }

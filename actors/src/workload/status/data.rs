@@ -48,7 +48,9 @@ impl View<'_> {
 
 impl Data<'_> {
     fn status(&self, workload: &WorkloadStatus) -> DataStatus {
-        let (input, ownership, spec) = (self.view.input, self.ownership, &self.record.spec.data);
+        let input = self.view.input;
+        let ownership = self.ownership;
+        let spec = &self.record.spec.data;
         let copy = self.copy();
         let without_copy = input.now.since(copy.map_or(ownership.standby_since, |copy| copy.taken));
         let expects_copies = ownership.standby.is_some() && self.record.is_wanted() && input.knows_fleet();
@@ -99,7 +101,8 @@ impl Data<'_> {
 
     /// Only the standby knows that it still has its copy. While it is silent, the owner knows what it has sent.
     fn copy(&self) -> Option<CopyStatus> {
-        let (input, standby) = (self.view.input, self.ownership.standby?);
+        let input = self.view.input;
+        let standby = self.ownership.standby?;
         let sent = self.report(self.ownership.owner).and_then(|report| report.copy);
         let (reporter, copy) = if input.reports.contains_key(&standby) {
             let is_spoiled = |it: &DataTrouble| matches!(it.kind, TroubleKind::Lost | TroubleKind::Occupied);
@@ -164,7 +167,8 @@ impl Data<'_> {
 
     fn waits_for(&self, change: &OwnerChange, workload: &WorkloadStatus) -> String {
         let input = self.view.input;
-        let (owner, to) = (input.name(self.ownership.owner), input.name(change.to));
+        let owner = input.name(self.ownership.owner);
+        let to = input.name(change.to);
         let is_move = matches!(change.step, ChangeStep::Copying | ChangeStep::Stopping);
         let mut needed = [change.to].into_iter().chain(is_move.then_some(self.ownership.owner));
         if !input.knows_fleet() {

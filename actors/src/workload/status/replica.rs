@@ -51,7 +51,8 @@ impl View<'_> {
         if let Some(next) = health.flatten().filter(|health| report.serves && health.version > report.version) {
             let is_healthy = next.healthy_since.is_some();
             replica.next_slot = (!is_healthy).then(|| why_unhealthy(record, node, &replica));
-            (health, replica.failed_check) = (None, None);
+            health = None;
+            replica.failed_check = None;
         }
         replica.obstacle = match health {
             _ if report.serves && health.flatten().is_none_or(|health| health.healthy_since.is_some()) => None,

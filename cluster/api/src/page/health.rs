@@ -34,7 +34,8 @@ pub struct Mesh {
 /// A host's figures for people, and the badge of stale ones (MH-24).
 #[doc(hidden)]
 pub fn describe_host(host: &HostReport) -> (String, Option<String>) {
-    let (free, all) = (bytes(host.figures.memory_free_bytes), bytes(host.figures.memory_bytes));
+    let free = bytes(host.figures.memory_free_bytes);
+    let all = bytes(host.figures.memory_bytes);
     let badge = host.stale.then(|| format!("stale: {} old", duration(Duration::from_millis(host.age_ms))));
     (format!("load {} %, {free} of {all} memory free", host.figures.load_percent), badge)
 }

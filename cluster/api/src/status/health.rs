@@ -132,7 +132,8 @@ impl Sight {
     /// Whether its last probe took far longer than they usually do, as where packets are lost.
     #[must_use]
     pub fn is_slow(&self) -> bool {
-        let (Some(took), Some(usual)) = (self.took_ms, self.usual_ms) else { return false };
+        let Some(took) = self.took_ms else { return false };
+        let Some(usual) = self.usual_ms else { return false };
         took > SLOW_MS_MIN && took > usual.saturating_mul(SLOW_FACTOR)
     }
 }
@@ -169,7 +170,9 @@ pub fn own_failure(error: &str) -> String {
 /// prober's name and the error of its last probe.
 #[doc(hidden)]
 pub fn describe_failures(probes: impl Iterator<Item = (String, Option<String>)>) -> Option<String> {
-    let (mut all, mut failing, mut causes) = (0, Vec::new(), BTreeMap::<String, usize>::new());
+    let mut all = 0;
+    let mut failing = Vec::new();
+    let mut causes = BTreeMap::<String, usize>::new();
     for (prober, error) in probes {
         all += 1;
         if let Some(error) = error {
@@ -184,7 +187,7 @@ pub fn describe_failures(probes: impl Iterator<Item = (String, Option<String>)>)
         [(only, _)] => only.clone(),
         several => some(several.iter().map(|(cause, count)| format!("{cause} ({count})"))),
     };
-    let (probers, fail) =
-        (if all == 1 { "prober" } else { "probers" }, if failing.len() == 1 { "fails" } else { "fail" });
+    let probers = if all == 1 { "prober" } else { "probers" };
+    let fail = if failing.len() == 1 { "fails" } else { "fail" };
     Some(format!("{} of {all} {probers} {fail} now ({}): {causes}", failing.len(), some(&failing)))
 }

@@ -70,12 +70,16 @@ impl RunStatus {
         let busy = self.nodes.iter().filter(|node| node.phase.is_under_way());
         let busy = some(busy.map(|node| format!("{} {}", node.name, node.phase.as_str())));
         let verb = if matches!(self.state, RunState::Failed | RunState::Finished) { "has" } else { "is" };
-        let (title, state, done, all) = (self.title(), self.state.as_str(), self.done(), self.nodes.len());
+        let title = self.title();
+        let state = self.state.as_str();
+        let done = self.done();
+        let all = self.nodes.len();
         let is_halfway = !self.is_restore && !matches!(self.state, RunState::Running | RunState::Finished);
         let reached = self.nodes.iter().filter(|node| matches!(node.phase, Phase::Done | Phase::Unobserved));
         let reached = some(reached.filter(|_| is_halfway).map(|node| node.name.as_str()));
         let after = |lead: &str, names: String| if names.is_empty() { names } else { format!("{lead}{names}") };
-        let (busy, reached) = (after(", ", busy), after("; the release runs on ", reached));
+        let busy = after(", ", busy);
+        let reached = after("; the release runs on ", reached);
         format!("{title} {verb} {state}: {done} of {all} nodes done{busy}{reached}")
     }
 

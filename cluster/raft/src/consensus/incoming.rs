@@ -187,7 +187,8 @@ impl Consensus {
     /// Committed entries are accepted, since then it is this clock that is behind, and those of earlier terms: the clock
     /// that they are of may have been set right since.
     fn check_times(&self, leader: NodeId, request: &AppendEntriesRequest<Types>) -> Result<(), Failure> {
-        let (committed, term) = (request.leader_commit.map(|committed| committed.index), request.vote.leader_id.term);
+        let committed = request.leader_commit.map(|committed| committed.index);
+        let term = request.vote.leader_id.term;
         let is_new =
             |entry: &&Entry| Some(entry.log_id.index) > committed && types::log_position(&entry.log_id).term == term;
         let limit = self.0.clock.wall().after(CLOCK_AHEAD_MAX);
@@ -274,7 +275,8 @@ impl Consensus {
         if vote.term < newest.term {
             return Ok(RaftResponse::Newer { vote: newest });
         }
-        let (vote, meta) = (types::vote(vote)?, types::meta(chunk.meta.clone())?);
+        let vote = types::vote(vote)?;
+        let meta = types::meta(chunk.meta.clone())?;
         let taken = self.0.arriving.lock().unwrap_or_else(PoisonError::into_inner).take(chunk);
         let data = match taken {
             ChunkResult::From(offset) => return Ok(RaftResponse::SnapshotFrom { offset }),

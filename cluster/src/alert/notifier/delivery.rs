@@ -117,7 +117,8 @@ impl Deliveries {
         queue.sending = None;
         let Some(error) = error else {
             queue.done.insert(message, false);
-            (queue.failures, queue.error) = (0, None);
+            queue.failures = 0;
+            queue.error = None;
             return;
         };
         if let Some(attempts) = queue.failed(message, error) {

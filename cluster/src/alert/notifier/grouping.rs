@@ -41,7 +41,8 @@ impl Grouping {
     ) -> Vec<Problem> {
         let before = core::mem::take(&mut self.0);
         let mut problems: BTreeMap<String, Problem> = problems.into_iter().map(|it| (it.key(), it)).collect_map();
-        let (mut consequences, mut held) = (Vec::new(), Vec::new());
+        let mut consequences = Vec::new();
+        let mut held = Vec::new();
         // People who were notified of a problem are notified of its end too.
         for (key, cause) in causes.iter().filter(|(key, _)| !open.contains_key(*key)) {
             let Some(problem) = problems.get(key) else { continue };

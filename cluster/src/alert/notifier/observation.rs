@@ -43,7 +43,8 @@ struct Level {
 impl Observations {
     /// Takes note of what is there now, and forgets what was away for `forgotten_after`.
     pub(super) fn add(&mut self, now: MonotonicTime, problems: Vec<Problem>, forgotten_after: Duration) {
-        let (before, gap) = (self.last, now.duration_since(self.last).min(OBSERVATION_GAP_MAX));
+        let before = self.last;
+        let gap = now.duration_since(self.last).min(OBSERVATION_GAP_MAX);
         for problem in self.within_bounds(problems) {
             let levels = self.seen.remove(&problem.key()).map(|observation| observation.levels).unwrap_or_default();
             let mut observation = Observation { problem, levels };

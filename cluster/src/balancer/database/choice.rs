@@ -281,7 +281,8 @@ impl<'a> ChoiceInput<'a> {
         let announcing: Vec<_> = of_role(Role::Primary).collect();
         if announcing.is_empty() {
             let writable = |role| of_role(role).filter(|(_, answer)| answer.writable).collect::<Vec<_>>();
-            let (single, replicating) = (writable(Role::None), writable(Role::Secondary));
+            let single = writable(Role::None);
+            let replicating = writable(Role::Secondary);
             let is_lost = |node: &&String| {
                 matches!(self.known(node), Err(NodeExclusion::Unreachable { .. } | NodeExclusion::Stale { .. }))
             };
@@ -330,7 +331,8 @@ impl<'a> ChoiceInput<'a> {
         &self,
         writable: &[(&'a String, &'a ProbeAnswer)],
     ) -> Result<Vec<(&'a String, &'a ProbeAnswer)>, NoPrimary> {
-        let (mut holders, mut others) = (Vec::new(), Vec::new());
+        let mut holders = Vec::new();
+        let mut others = Vec::new();
         for (node, answer) in writable {
             let lock = self.nodes.get(*node).map(|evidence| evidence.lock.check(self.settings.unhealthy_after));
             match lock {
@@ -347,7 +349,8 @@ impl<'a> ChoiceInput<'a> {
 fn galera_writer(nodes: &[(&String, &ProbeAnswer)]) -> Option<Target> {
     let members: Vec<_> = nodes.iter().map(|(_, answer)| answer.galera.as_ref()).collect::<Option<_>>()?;
     let first = members.iter().position(|member| member.unsynced.is_none()).unwrap_or(0);
-    let ((node, answer), count) = (nodes.get(first)?, nodes.len() as u64);
+    let (node, answer) = nodes.get(first)?;
+    let count = nodes.len() as u64;
     // Parts that were bootstrapped separately have the same id, so only their sizes tell. An arbitrator makes a part look
     // whole, so the writer must also count a majority itself. It need not count all: its answer may be from before a join.
     let is_one = members.windows(2).all(|pair| pair[0].cluster == pair[1].cluster)

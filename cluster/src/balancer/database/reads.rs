@@ -115,7 +115,8 @@ impl<'a> ChoiceInput<'a> {
         }
         let places = answer.connections_max.saturating_sub(answer.connections);
         if places <= self.settings.connection_reserve {
-            let (connections, connections_max) = (answer.connections, answer.connections_max);
+            let connections = answer.connections;
+            let connections_max = answer.connections_max;
             return Err(ReadExclusion::Full { connections, connections_max });
         }
         Ok(answer)
@@ -186,7 +187,8 @@ impl<'a> ChoiceInput<'a> {
     }
 
     fn check_lag(&self, node: &str, answer: &ProbeAnswer, primary: Option<&Target>) -> Result<(), ReadExclusion> {
-        let (bytes_max, seconds_max) = (self.settings.max_lag_bytes, self.settings.max_lag_seconds);
+        let bytes_max = self.settings.max_lag_bytes;
+        let seconds_max = self.settings.max_lag_seconds;
         match self.lag(node, primary) {
             None if bytes_max > 0 || seconds_max > 0 => {
                 Err(if answer.gaps.gtids { ReadExclusion::NoGtids } else { ReadExclusion::LagUnknown })

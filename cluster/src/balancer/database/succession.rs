@@ -54,7 +54,8 @@ impl DatabaseBalancer {
     /// After a short pause the old evidence decides as before. Otherwise every node is probed first, as at any start.
     #[must_use]
     pub fn succeed(mut self, now: MonotonicTime, predecessor: &Predecessor) -> Self {
-        let (listed, agreed) = (self.listed.clone(), self.agreed.clone());
+        let listed = self.listed.clone();
+        let agreed = self.agreed.clone();
         let earlier = codec::decode::<Self>(&predecessor.state).ok();
         let earlier = earlier.filter(|earlier| earlier.settings.cluster == self.settings.cluster);
         let is_known = earlier.is_some();

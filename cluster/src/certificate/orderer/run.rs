@@ -122,7 +122,8 @@ impl Run {
 
     pub(super) fn calls(&mut self, task: Task) {
         self.retries = if task == self.task { self.retries } else { 0 };
-        (self.task, self.awaited) = (task, Awaited::Answer);
+        self.task = task;
+        self.awaited = Awaited::Answer;
     }
 
     /// Whether the authority's part is over.
@@ -252,7 +253,8 @@ impl Run {
                 format!("{silent} did not confirm the challenge, and the name's DNS records may lead there; {reason}");
         }
         effects.push(Effect::Log(Notice::NotIssued { host: self.host.clone(), reason: reason.clone() }));
-        let (is_counted, retry_after) = (self.is_counted || is_refusal, self.retry_after);
+        let is_counted = self.is_counted || is_refusal;
+        let retry_after = self.retry_after;
         Next::Call(Task::RecordFailure(OrderFailure { cause, reason, is_counted, retry_after }))
     }
 }

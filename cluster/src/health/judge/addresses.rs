@@ -131,7 +131,8 @@ impl AddressVote<'_> {
         heard: &[(usize, &ProbeMemory)],
         before: Option<&Vec<Option<Name>>>,
     ) -> Option<Accusers> {
-        let (rules, was_bad) = (&self.judge.agreed.rules, before.is_some());
+        let rules = &self.judge.agreed.rules;
+        let was_bad = before.is_some();
         let opinion = |(prober, probes): &(usize, &ProbeMemory)| {
             Some((*prober, vote::opinion(&probes.probes_at(address, self.now)?, usize::from(was_bad), rules)?))
         };

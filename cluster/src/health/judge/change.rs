@@ -106,7 +106,8 @@ impl Judge {
         judgement: &Judgement,
         last: &LastVote,
     ) -> BTreeMap<Name, MonotonicTime> {
-        let (mut marks, sick) = (BTreeMap::new(), self.sick_probers(numbers, judgement, last));
+        let mut marks = BTreeMap::new();
+        let sick = self.sick_probers(numbers, judgement, last);
         let undecided =
             numbers.servers.iter().zip(&judgement.findings).filter(|(_, finding)| finding.verdict.is_none());
         for ((name, record), finding) in undecided {
@@ -146,8 +147,8 @@ impl Judge {
             let is_others =
                 |name: &Name| self.agreed.servers.get(name).is_some_and(|record| record.spec.node != Some(node));
             let neighbors = || probes.iter().filter(|(name, _)| is_others(name));
-            let (all, wrong) =
-                (neighbors().count(), neighbors().filter(|(name, it)| is_troubled(it) && is_well(name)).count());
+            let all = neighbors().count();
+            let wrong = neighbors().filter(|(name, it)| is_troubled(it) && is_well(name)).count();
             all >= self.agreed.rules.neighbors_min && 2 * wrong >= all
         };
         let troubled = self.probers.iter().filter(|(node, memory)| is_sick(**node, &memory.probes));

@@ -73,7 +73,10 @@ impl ProberMemory {
                 (server, memory)
             })
             .collect_map();
-        (self.run, self.is_late, self.heard, self.host) = (report.run, report.is_late, now, report.host);
+        self.run = report.run;
+        self.is_late = report.is_late;
+        self.heard = now;
+        self.host = report.host;
     }
 }
 
@@ -93,7 +96,9 @@ impl ProbeMemory {
         }
         recent.drain(..recent.len().saturating_sub(PROBES_KEPT));
         let last = report.last.map_err(ProbeError::cleaned);
-        let (changed, count, is_healthy) = (report.changed, report.count, report.is_healthy);
+        let changed = report.changed;
+        let count = report.count;
+        let is_healthy = report.is_healthy;
         let addresses = report.addresses.into_iter().take(ADDRESSES_PER_SERVER_MAX).collect_map();
         Self { changed, count, recent, last, failing_since, is_healthy, addresses }
     }
@@ -108,7 +113,8 @@ impl ProbeMemory {
 
     /// The same for one address of the server. All of them are probed at the same moments.
     pub(super) fn probes_at(&self, address: IpAddr, now: MonotonicTime) -> Option<Vec<Probe>> {
-        let (failed, mut probes) = (self.addresses.get(&address)?, self.probes(now));
+        let failed = self.addresses.get(&address)?;
+        let mut probes = self.probes(now);
         for (bit, probe) in probes.iter_mut().rev().enumerate() {
             probe.answered = failed >> bit & 1 == 0;
         }

@@ -187,7 +187,8 @@ impl Channel {
 
     /// How many probes must be lost in a row to rule out the usual loss of this channel.
     pub(super) fn lost_probes_needed(&self) -> u8 {
-        let (mut random, mut checks) = (1_000_000_000_u64, 0);
+        let mut random = 1_000_000_000_u64;
+        let mut checks = 0;
         while (random > FAILOVER_FALSE_POSITIVES_PER_BILLION && checks < FAILOVER_LOST_PROBES_MAX)
             || checks < FAILOVER_LOST_PROBES_MIN
         {
@@ -258,7 +259,8 @@ impl Channel {
             self.small_since = Some(sent.at);
         }
         if !self.is_in_doubt() {
-            (self.rechecks, self.recheck_at) = (0, MonotonicTime::ZERO);
+            self.rechecks = 0;
+            self.recheck_at = MonotonicTime::ZERO;
         }
         self.variation = match self.round_trip {
             Some(smooth) => (self.variation * 3 + smooth.abs_diff(took)) / 4,
@@ -282,7 +284,8 @@ impl Channel {
     /// Gives up overdue probes. Returns whether one was lost.
     pub(super) fn expire(&mut self, now: MonotonicTime, packet_bytes: u32, data_round_trip: Duration) -> bool {
         let patience = self.patience(data_round_trip);
-        let (mut lost, mut gone) = (false, 0);
+        let mut lost = false;
+        let mut gone = 0;
         for sent in self.outstanding.values_mut().filter(|sent| !sent.overdue && now.duration_since(sent.at) > patience)
         {
             sent.overdue = true;

@@ -143,7 +143,8 @@ impl Circuit {
             self.failure_detector.checked_after = Some(limit);
             return;
         };
-        let (needed, within) = (channel.lost_probes_needed(), channel.answers_within());
+        let needed = channel.lost_probes_needed();
+        let within = channel.answers_within();
         if self.failure_detector.checks >= needed {
             return;
         }
@@ -215,7 +216,8 @@ impl Circuit {
             self.failure_detector.sent_before = self.failure_detector.sent;
         } else if self.failure_detector.sent == self.failure_detector.sent_before {
             // What is really under way is sent again. If nothing was, nothing has stalled, whatever the counters say.
-            (self.failure_detector.progress, self.failure_detector.stalled) = (now, None);
+            self.failure_detector.progress = now;
+            self.failure_detector.stalled = None;
         }
         let sent_again = self.failure_detector.sent >= self.failure_detector.sent_before + FAILOVER_RETRANSMISSIONS_MIN;
         if self.failure_detector.patience >= FAILOVER_CONTRADICTIONS_MAX

@@ -31,7 +31,8 @@ impl QueueLimit {
 
     /// The receiver reads the lane from now on.
     pub(super) const fn start(&mut self) {
-        (self.in_flight_max, self.timed) = (u64::MAX, None);
+        self.in_flight_max = u64::MAX;
+        self.timed = None;
     }
 
     /// Whether another record may follow so many bytes.

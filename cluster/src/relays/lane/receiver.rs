@@ -57,7 +57,8 @@ impl Receiver {
     /// A lane that begins at `offset`, up to which the application has everything.
     pub fn new(offset: u64, effects: &mut Vec<Effect>) -> Self {
         effects.push(Effect::Send(Message::Started));
-        let (source, due) = (Source::Connection, MonotonicTime::NEVER);
+        let source = Source::Connection;
+        let due = MonotonicTime::NEVER;
         Self { opened: offset, delivered: offset, acknowledged: offset, end: None, source, due }
     }
 
@@ -128,7 +129,8 @@ impl Receiver {
     /// Acknowledges what the application has taken, if that is at least so much.
     fn acknowledge(&mut self, bytes_min: u64, effects: &mut Vec<Effect>) {
         if self.source == Source::Connection && self.delivered - self.acknowledged >= bytes_min {
-            (self.acknowledged, self.due) = (self.delivered, MonotonicTime::NEVER);
+            self.acknowledged = self.delivered;
+            self.due = MonotonicTime::NEVER;
             effects.push(Effect::Acknowledge(self.delivered));
         }
     }

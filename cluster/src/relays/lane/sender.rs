@@ -44,7 +44,8 @@ impl Burst {
             return 0;
         }
         if now.duration_since(self.since) > LANE_RATE_INTERVAL {
-            (self.bytes, self.since) = (0, now);
+            self.bytes = 0;
+            self.since = now;
         }
         self.bytes += bytes as u64;
         self.bytes
@@ -277,7 +278,9 @@ impl Sender {
         if !self.has_started {
             self.has_started = true;
             self.queue_limit.start();
-            (self.sized.at, self.interval.at, self.ticked) = (now, now, now);
+            self.sized.at = now;
+            self.interval.at = now;
+            self.ticked = now;
             self.sealed_before = self.sealed;
             self.restart_timeouts(now);
         }
@@ -289,7 +292,8 @@ impl Sender {
     }
 
     fn restart_timeouts(&mut self, now: MonotonicTime) {
-        (self.silent_since, self.probed) = (now, None);
+        self.silent_since = now;
+        self.probed = None;
         self.milestone = Mark { offset: self.sealed.min(self.acknowledged + LANE_PROGRESS_BYTES), at: now };
     }
 
@@ -299,7 +303,9 @@ impl Sender {
             return;
         }
         self.start(now);
-        (self.acknowledged, self.silent_since, self.probed) = (offset, now, None);
+        self.acknowledged = offset;
+        self.silent_since = now;
+        self.probed = None;
         if offset >= self.milestone.offset {
             self.restart_timeouts(now);
         }
@@ -377,7 +383,8 @@ impl Sender {
     fn abort(&mut self, reason: LaneEnd, effects: &mut Vec<Effect>) {
         if !self.is_aborted {
             self.close(reason, effects);
-            (self.end, self.is_aborted) = (Some(reason), true);
+            self.end = Some(reason);
+            self.is_aborted = true;
             effects.extend([Effect::Send(Message::Abort), Effect::Disconnect]);
         }
     }

@@ -111,7 +111,8 @@ impl LaneTable {
     /// Opens no lane on a path for a while. False if it was avoided already.
     pub fn avoid(&mut self, now: MonotonicTime, path: LanePath, duration: Duration, reason: String) -> bool {
         self.avoided.retain(|_, (until, _)| *until > now);
-        let (before, new) = (self.avoided.remove(&path), (now.saturating_add(duration), reason));
+        let before = self.avoided.remove(&path);
+        let new = (now.saturating_add(duration), reason);
         let is_first = before.is_none();
         self.avoided.insert(path, before.filter(|before| before.0 > new.0).unwrap_or(new));
         is_first

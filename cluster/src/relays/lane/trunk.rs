@@ -110,7 +110,8 @@ impl Demand {
     pub fn add(&mut self, now: MonotonicTime, flow: u64, bytes: usize, after_bytes: u64) -> bool {
         let sum = self.burst.add(now, bytes);
         if sum <= bytes as u64 {
-            (self.first_flow, self.has_several) = (flow, false);
+            self.first_flow = flow;
+            self.has_several = false;
         }
         self.has_several |= flow != self.first_flow;
         self.has_several && sum >= after_bytes

@@ -29,7 +29,8 @@ pub struct Selection {
 
 impl Peer {
     pub(super) fn ranked(&mut self, order: Vec<NodeId>, channels: usize, effects: &mut Vec<Effect>) {
-        (self.selection.order, self.selection.channels) = (order, channels);
+        self.selection.order = order;
+        self.selection.channels = channels;
         if self.is_dialer() {
             // The pool may have become small.
             for circuit in self.circuits.keys().copied().collect::<Vec<_>>() {

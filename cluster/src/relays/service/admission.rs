@@ -67,7 +67,9 @@ impl Relay {
         let Some(connection) = self.sessions.get(&target).copied() else {
             return Step::Wait(ENDPOINT_TIMEOUT, absent("the link's target node has no session at this relay"));
         };
-        let (asking, reply, tunnels) = (asker.connection, asker.reply, request.tunnels());
+        let asking = asker.connection;
+        let reply = asker.reply;
+        let tunnels = request.tunnels();
         let what = AskedFor::Admission { connection: asking, reply, target, tunnels };
         self.ask(connection, what, request.to_request(), effects);
         Step::Asked
@@ -89,8 +91,12 @@ impl Relay {
             return refused(super::drain::draining());
         }
         let grant = read(presented)?;
-        let (link, generation, holder) = (request.link, request.generation, request.consumer);
-        let (cluster, target, right) = (&held.cluster, grant.target, Right::Open);
+        let link = request.link;
+        let generation = request.generation;
+        let holder = request.consumer;
+        let cluster = &held.cluster;
+        let target = grant.target;
+        let right = Right::Open;
         if let Err(refusal) =
             grant::check(grant, &GrantCheck { cluster, link, generation, holder, target, right, now: turn.wall })
         {

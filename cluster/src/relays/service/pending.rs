@@ -40,7 +40,8 @@ impl Relay {
             Step::Wait(duration, refusal) => {
                 self.owe(asker);
                 self.last_waiting += 1;
-                let (since, until) = (turn.now, turn.now.saturating_add(duration));
+                let since = turn.now;
+                let until = turn.now.saturating_add(duration);
                 self.waiting.insert(self.last_waiting, PendingRequest { asker, request, grant, since, until, refusal });
             }
         }

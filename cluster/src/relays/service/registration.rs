@@ -34,7 +34,8 @@ impl Relay {
             Ok(grant) => grant,
             Err(step) => return step,
         };
-        let (cluster, right) = (&held.cluster, Right::Register);
+        let cluster = &held.cluster;
+        let right = Right::Register;
         let wanted = GrantCheck { cluster, link, generation, holder: node, target: node, right, now: turn.wall };
         if let Err(refusal) = grant::check(grant, &wanted) {
             return refused(refusal.into());

@@ -28,7 +28,8 @@ pub struct Pings {
 impl Pings {
     #[must_use]
     pub fn new(now: MonotonicTime, round_trip: Duration) -> Self {
-        let (watch, base) = (RoundTripWatch::new(round_trip), BaseRoundTrip::new(now, Duration::MAX));
+        let watch = RoundTripWatch::new(round_trip);
+        let base = BaseRoundTrip::new(now, Duration::MAX);
         Self {
             watch,
             has_changed: false,
@@ -57,7 +58,8 @@ impl Pings {
     ) -> MonotonicTime {
         let is_awaiting = self.left_late.is_some() || wait < SESSION_PING_INTERVAL;
         let grace = if is_awaiting { grace } else { Duration::ZERO };
-        (self.due, self.is_put_off) = (pace::next_ping(now.saturating_add(grace), wait, node, relay), !grace.is_zero());
+        self.due = pace::next_ping(now.saturating_add(grace), wait, node, relay);
+        self.is_put_off = !grace.is_zero();
         self.due
     }
 

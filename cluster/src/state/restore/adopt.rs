@@ -45,7 +45,8 @@ impl ClusterState {
     }
 
     pub(in crate::state) fn adopt_evidence(&mut self, entry: Entry, mut evidence: Evidence) -> Change {
-        let (node, version) = (evidence.node, evidence.version);
+        let node = evidence.node;
+        let version = evidence.version;
         let is_revoked = self.revoked_nodes.contains(&node);
         let Some(mut restore) = self.restore.take_if(|restore| restore.awaits(node, version) && !is_revoked) else {
             return Change::None(None);
@@ -87,10 +88,8 @@ impl ClusterState {
 
     fn adopt_removals(&mut self, entry: Entry, restore: &mut Restore, evidence: &Evidence, findings: &mut Findings) {
         let is_older = |node: &&NodeId| **node < restore.node;
-        let (controls, removed): (Vec<NodeId>, Vec<NodeId>) = (
-            evidence.controls.iter().filter(is_older).copied().collect(),
-            evidence.removed.iter().filter(is_older).copied().collect(),
-        );
+        let controls: Vec<NodeId> = evidence.controls.iter().filter(is_older).copied().collect();
+        let removed: Vec<NodeId> = evidence.removed.iter().filter(is_older).copied().collect();
         for control in controls {
             if !self.revoked_nodes.contains(&control) && !self.nodes.contains_key(&control) {
                 restore.signers.insert(control);
@@ -115,7 +114,8 @@ impl ClusterState {
 
     fn adopt_node(&mut self, entry: Entry, node: NodeId, joined: JoinedLater) -> Finding {
         let JoinedLater { name, roles, public, advertised, domain } = joined;
-        let (subject, enrolment) = (format!("node {name}"), Enrolment { name, public, advertised, domain });
+        let subject = format!("node {name}");
+        let enrolment = Enrolment { name, public, advertised, domain };
         if !self.nodes.contains_key(&node) {
             if let Err(refusal) = self.check_new_node(&enrolment, &roles) {
                 let what = format!("joined, and has to join again: {}", refusal.message);
@@ -169,7 +169,8 @@ impl ClusterState {
             let Some(record) = self.workloads.workloads.get_mut(name).filter(|record| record.has_lease()) else {
                 continue;
             };
-            let (is_held, was_wanted) = (restore.held.contains(name), record.is_wanted());
+            let is_held = restore.held.contains(name);
+            let was_wanted = record.is_wanted();
             if !removal::adopt_lease(record, entry, lease, is_held) {
                 continue;
             }

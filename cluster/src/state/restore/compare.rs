@@ -18,7 +18,8 @@ impl ClusterState {
     /// What a snapshot proves, whose signature the caller has checked. Nothing if the latest restore does not await it.
     #[must_use]
     pub fn evidence_of(&self, snapshot: &ActiveSnapshot) -> Option<Evidence> {
-        let (node, version) = (snapshot.header.recipient, snapshot.header.version);
+        let node = snapshot.header.recipient;
+        let version = snapshot.header.version;
         let restore = self.restore.as_deref().filter(|restore| restore.awaits(node, version))?;
         let found = Evidence { node, version, ..Evidence::default() };
         let mut comparison = Comparison { state: self, restore, old: &snapshot.content, found };
@@ -34,7 +35,9 @@ impl ClusterState {
 
 impl Comparison<'_> {
     fn nodes(&mut self) {
-        let (old, state, me) = (self.old, self.state, self.found.node);
+        let old = self.old;
+        let state = self.state;
+        let me = self.found.node;
         let is_news = |node: &&NodeId| !state.revoked_nodes.contains(node) || self.restore.signers.contains(node);
         self.found.removed = old.revoked_nodes.iter().filter(is_news).copied().collect_set();
         self.found.controls = old.issuers.keys().copied().collect_set();
@@ -72,7 +75,9 @@ impl Comparison<'_> {
     }
 
     fn links(&mut self) {
-        let (old, state, me) = (self.old, self.state, self.found.node);
+        let old = self.old;
+        let state = self.state;
+        let me = self.found.node;
         for (link, view) in old.links.iter().filter(|(link, _)| !link.carries_images()) {
             if !link.leads_to_replica() {
                 self.link(*link, view);
@@ -90,7 +95,9 @@ impl Comparison<'_> {
     }
 
     fn link(&mut self, link: LinkId, view: &LinkView) {
-        let (me, name, record) = (self.found.node, &self.old.me.name, self.state.links.get(&link));
+        let me = self.found.node;
+        let name = &self.old.me.name;
+        let record = self.state.links.get(&link);
         if record.is_none() && self.state.revocations.is_revoked(link, view.generation) {
             return;
         }

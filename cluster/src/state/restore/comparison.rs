@@ -21,7 +21,8 @@ pub(in crate::state) struct Comparison<'a> {
 impl Comparison<'_> {
     /// Notes a change that the restore has undone.
     pub(in crate::state) fn note(&mut self, noun: &str, name: &Name, what: &str) {
-        let (subject, what) = (format!("{noun} {name}"), cleaned(what, REASON_BYTES_MAX));
+        let subject = format!("{noun} {name}");
+        let what = cleaned(what, REASON_BYTES_MAX);
         // One more than is kept, so that the report says that it is incomplete.
         if self.found.findings.len() <= RESTORE_FINDINGS_MAX {
             self.found.findings.insert(Finding { is_kept: false, subject, what });

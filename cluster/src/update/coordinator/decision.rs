@@ -45,7 +45,8 @@ fn is_proven(proven: &BTreeSet<&str>, member: &Member) -> bool {
 
 impl Situation<'_> {
     pub(super) fn decide(&self) -> Decision {
-        let (steps, knows_fleet) = (&self.run.steps, self.knows_fleet());
+        let steps = &self.run.steps;
+        let knows_fleet = self.knows_fleet();
         let is_running = self.run.state == RunState::Running;
         let may_move = |step: &Step| match step.phase {
             Phase::Replacing => true,
@@ -219,7 +220,8 @@ impl Situation<'_> {
     /// A node that loses the release or crashes while the run lasts stops the run, because the release may be to blame. If
     /// an earlier run had installed the release that it has lost, the node gets another turn.
     fn done(&self, member: &Member, step: &Step) -> Option<Transition> {
-        let (runs, goal) = (&member.program().filter(|_| !self.run.is_restore)?.version, self.run.goal(step));
+        let runs = &member.program().filter(|_| !self.run.is_restore)?.version;
+        let goal = self.run.goal(step);
         let has_gone_back = has_gone_back(runs, goal, step.previous.as_deref());
         if step.entry < self.run.id {
             return has_gone_back.then(|| Transition::to(Phase::Waiting, ""));

@@ -207,8 +207,10 @@ impl Checker {
             if self.earlier.was_unhealthy && watch.replica.check.is_some() && watch.streak < PASSES_TO_RETURN {
                 return self.wake_after(START_INTERVAL, effects);
             }
-            (watch.stage, watch.since) = (Stage::Healthy { since: turn.wall, has_proved: false }, turn.now);
-            (self.earlier.late, self.earlier.was_unhealthy) = (0, false);
+            watch.stage = Stage::Healthy { since: turn.wall, has_proved: false };
+            watch.since = turn.now;
+            self.earlier.late = 0;
+            self.earlier.was_unhealthy = false;
         }
         watch.streak = 0;
         if let (Stage::Healthy { has_proved, .. }, Some(after)) = (&mut watch.stage, watch.replica.prove_after) {
@@ -242,7 +244,8 @@ impl Checker {
         if watch.replica.check.as_ref().is_none_or(|check| watch.streak < check.threshold) {
             return self.schedule_next_check(now, effects);
         }
-        (watch.stage, self.earlier.was_unhealthy) = (Stage::Ending, true);
+        watch.stage = Stage::Ending;
+        self.earlier.was_unhealthy = true;
         effects.push(Effect::Fail { epoch: watch.replica.epoch, reason, remedy: Remedy::Restart });
     }
 
@@ -270,7 +273,8 @@ impl Checker {
             let reason = format!("it was not healthy within its start period of {} s: {why}", period.as_secs());
             effects.push(Effect::Fail { epoch: watch.replica.epoch, reason, remedy });
         }
-        (watch.stage, watch.streak) = (stage, 0);
+        watch.stage = stage;
+        watch.streak = 0;
         if stage == Stage::Ending {
             self.earlier.late = self.earlier.late.saturating_add(1);
             return;
@@ -308,7 +312,10 @@ impl Checker {
                 watch.failed_check = Some(reason);
                 return self.schedule_next_check(turn.now, effects);
             }
-            Stage::Found | Stage::Starting => (watch.stage, watch.since) = (Stage::Starting, turn.now),
+            Stage::Found | Stage::Starting => {
+                watch.stage = Stage::Starting;
+                watch.since = turn.now;
+            }
             Stage::Late => {}
         }
         watch.delayed_since = (!is_started).then(|| watch.delayed_since.unwrap_or(turn.now));
@@ -325,10 +332,14 @@ impl Checker {
     fn note_wait(&mut self, turn: Turn, epoch: Epoch, reason: String, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
         match watch.stage {
-            Stage::Found | Stage::Starting => (watch.stage, watch.since) = (Stage::Starting, turn.now),
+            Stage::Found | Stage::Starting => {
+                watch.stage = Stage::Starting;
+                watch.since = turn.now;
+            }
             _ => return self.note_result(turn, epoch, Some(reason), effects),
         }
-        (watch.is_checking, watch.failed_check) = (false, Some(reason));
+        watch.is_checking = false;
+        watch.failed_check = Some(reason);
         self.wake_after(START_INTERVAL, effects);
     }
 

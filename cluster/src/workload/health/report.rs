@@ -100,7 +100,8 @@ impl ServiceReport {
     /// The report with its texts printable and within their bounds, whatever another node has written.
     #[must_use]
     pub fn bounded(&self) -> Self {
-        let (name, state) = (cleaned(&self.name, SERVICE_BYTES_MAX), cleaned(&self.state, SERVICE_STATE_BYTES_MAX));
+        let name = cleaned(&self.name, SERVICE_BYTES_MAX);
+        let state = cleaned(&self.state, SERVICE_STATE_BYTES_MAX);
         Self { name, state, ..*self }
     }
 }

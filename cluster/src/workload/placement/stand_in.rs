@@ -39,7 +39,8 @@ impl Placement {
     }
 
     pub(super) fn begin_round(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        let (stands_in, could_start) = (self.stands_in(), self.could_step_in());
+        let stands_in = self.stands_in();
+        let could_start = self.could_step_in();
         let Some(spare) = &self.view.spare else {
             self.watch.is_on = false;
             return;

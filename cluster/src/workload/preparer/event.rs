@@ -48,7 +48,8 @@ impl Duties {
         }
         for (name, original) in &view.originals {
             let duty = duties.workloads.entry(name.clone()).or_default();
-            (duty.added, duty.order) = (original.added, Some(original.order));
+            duty.added = original.added;
+            duty.order = Some(original.order);
         }
         duties
     }

@@ -23,7 +23,8 @@ impl WorkloadRecord {
         if !self.history.revisions.is_empty() {
             return Cow::Borrowed(&self.history);
         }
-        let (made, template) = (self.made, Template::of(&self.spec));
+        let made = self.made;
+        let template = Template::of(&self.spec);
         let first = Revision {
             number: 1,
             made,

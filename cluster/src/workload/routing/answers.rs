@@ -112,7 +112,8 @@ impl Tally {
         if proven.errors == 0 {
             proven.all = proven.all.max(ANSWERS_ASSUMED);
         }
-        let (both, excess) = (Self::sum([self, proven]), self.excess(proven));
+        let both = Self::sum([self, proven]);
+        let excess = self.excess(proven);
         let pairs = u128::from(self.all) * u128::from(proven.all);
         let spread = pairs * u128::from(both.errors) * u128::from(both.all.saturating_sub(both.errors));
         self.errors >= ERRORS_MIN
@@ -126,7 +127,8 @@ impl TrialReport {
     /// Why the trial has failed, if it has. `serves_for` is for how long its replica had served at the time of the report.
     pub(in crate::workload) fn verdict(&self, serves_for: Duration) -> Option<String> {
         let own = self.spans.iter().filter(|(age, _)| Duration::from_millis((*age).into()) <= serves_for);
-        let (tried, proven) = (Tally::sum(own.map(|(_, tally)| *tally)), Tally::sum([self.proven]));
+        let tried = Tally::sum(own.map(|(_, tally)| *tally));
+        let proven = Tally::sum([self.proven]);
         tried.is_clearly_worse_than(proven).then(|| {
             let before = match proven.all {
                 0 => String::new(),

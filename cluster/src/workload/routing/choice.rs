@@ -81,7 +81,9 @@ impl ReplicaLoad {
     /// Notes that a request no longer waits. Any answer proves that the replica does not hang.
     pub fn request_ended(&mut self, now: MonotonicTime, is_answered: bool) {
         if is_answered {
-            (self.asked_at, self.stalls, self.stalled_until) = (None, 0, MonotonicTime::ZERO);
+            self.asked_at = None;
+            self.stalls = 0;
+            self.stalled_until = MonotonicTime::ZERO;
         } else if self.is_silent(now) && now >= self.stalled_until {
             self.stalled_until = now.saturating_add((STALLED_FOR * (1 << self.stalls.min(4))).min(AVOIDED_MAX));
             self.stalls = self.stalls.saturating_add(1);

@@ -18,7 +18,9 @@ pub struct Hsts {
 impl Hsts {
     /// Reads what follows `#hsts=`. The error completes a sentence about the address.
     pub(super) fn parse(value: Option<&str>) -> Result<Self, &'static str> {
-        let (mut seconds, mut subdomains, mut preload) = (None, false, false);
+        let mut seconds = None;
+        let mut subdomains = false;
+        let mut preload = false;
         for word in value.into_iter().flat_map(|value| value.split(',')) {
             match (word, word.parse()) {
                 ("subdomains", _) => subdomains = true,

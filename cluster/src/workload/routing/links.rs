@@ -159,7 +159,8 @@ pub(in crate::workload) fn routes(records: &WorkloadRecords, consumer: NodeId) -
     let routes = records.workloads.iter().filter_map(|(workload, record)| {
         let ingress = record.spec.consumers.get(&consumer)?;
         let routes = RoutesView::of(link(workload, record, consumer)?.link, ingress)?;
-        let (protocol, request_buffer_bytes) = (record.spec.protocol, record.spec.request_buffer_bytes);
+        let protocol = record.spec.protocol;
+        let request_buffer_bytes = record.spec.request_buffer_bytes;
         Some((workload.clone(), RoutesView { protocol, request_buffer_bytes, ..routes }))
     });
     routes.collect_map()

@@ -49,7 +49,8 @@ impl AddressCheck {
     }
 
     pub fn end(&mut self, now: MonotonicTime, verdict: Verdict) {
-        (self.running_since, self.last) = (None, Some((now, verdict)));
+        self.running_since = None;
+        self.last = Some((now, verdict));
     }
 
     #[must_use]
@@ -80,7 +81,8 @@ impl AddressCheck {
 #[must_use]
 pub fn request(address: &HttpAddress) -> String {
     let host = address.host.as_deref().unwrap_or("localhost").replace('*', "www");
-    let (path, scheme) = (if address.path.is_empty() { "/" } else { &address.path }, scheme(address.is_secure));
+    let path = if address.path.is_empty() { "/" } else { &address.path };
+    let scheme = scheme(address.is_secure);
     format!(
         "HEAD {path} HTTP/1.1\r\nhost: {host}\r\nx-forwarded-proto: {scheme}\r\nuser-agent: postroad-address-check\r\n\
          connection: close\r\n\r\n"

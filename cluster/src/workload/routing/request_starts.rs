@@ -122,7 +122,8 @@ impl RequestStarts {
             }
             (b"\r", Next::Frames) => {
                 // The preface was no request.
-                (self.skipped, self.has_had_request) = (PREFACE_REST, false);
+                self.skipped = PREFACE_REST;
+                self.has_had_request = false;
                 Place::Frames(0)
             }
             (b"\r", Next::Unbounded) => Place::Last,
@@ -143,7 +144,8 @@ impl RequestStarts {
         let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]);
         let opens = header[3] == HEADERS && stream > highest;
         self.skipped = u32::from_be_bytes([0, header[0], header[1], header[2]]).into();
-        (self.place, self.seen_bytes) = (Place::Frames(if opens { stream } else { highest }), 0);
+        self.place = Place::Frames(if opens { stream } else { highest });
+        self.seen_bytes = 0;
         opens
     }
 }

@@ -110,7 +110,8 @@ pub(crate) fn give_back(
     links::rules::check_unused(records, name, "cannot be given back")?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     data::order::check_give_back(name, known, cluster)?;
-    let (has_lease, is_wanted) = (known.has_lease(), known.is_wanted());
+    let has_lease = known.has_lease();
+    let is_wanted = known.is_wanted();
     let Some(adoption) = &mut known.adoption else {
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
@@ -126,7 +127,8 @@ pub(crate) fn give_back(
     let mut is_exclusive = has_lease;
     if !known.spec.policy.mode().allows_overlap() && cluster.check_level(Level(3)).is_ok() {
         for (_, placement) in known.placements.iter_mut().filter(|(other, _)| **other != node) {
-            (placement.is_leaving, is_exclusive) = (true, true);
+            placement.is_leaving = true;
+            is_exclusive = true;
         }
     }
     let may_run_elsewhere = is_exclusive && adoption.state == AdoptionState::Adopted && known.stopped.is_none();
@@ -136,7 +138,8 @@ pub(crate) fn give_back(
     if has_lease && is_wanted {
         keep_to(known, node);
     }
-    (known.moves_to, known.lease.revision) = (None, entry.version.0);
+    known.moves_to = None;
+    known.lease.revision = entry.version.0;
     Ok(Applied::audited(audit))
 }
 

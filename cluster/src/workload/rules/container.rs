@@ -36,7 +36,8 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
 /// given another.
 pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     if let Some(known) = records.workloads.get(name) {
-        let (before, is_doubled) = (&known.spec.on, spec.policy.replicas > 1 || spec.has_two_slots());
+        let before = &known.spec.on;
+        let is_doubled = spec.policy.replicas > 1 || spec.has_two_slots();
         let holds = |anchor: &Anchor| {
             let is_widened = spec.has_data() && before.iter().all(|node| spec.on.contains(node));
             let is_moved = !before.is_empty() && *before != spec.on && !(anchor.is_data() && is_widened);
@@ -110,7 +111,8 @@ fn check_project(name: &Name, spec: &WorkloadSpec, containers: &ContainerSpec) -
         let first = services.keys().next().map_or("", String::as_str);
         return invalid(found, format!("Name one of its services: --service {first}"));
     }
-    let (program, settings) = (&spec.program, &spec.program.settings);
+    let program = &spec.program;
+    let settings = &spec.program.settings;
     if !program.command.is_empty() || settings.user.is_some() || settings.group.is_some() || settings.workdir.is_some()
     {
         let found = format!("{name} is a Compose project, and each service has its own command, user and directory");

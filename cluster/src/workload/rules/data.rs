@@ -33,7 +33,9 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, clu
     let mut ownership = Ownership::new(owner, entry.version);
     if cluster.is_restored_since(known.added) {
         // The data may have had owners after the backup, and each of their terms is at least this one.
-        (ownership.term, ownership.since, ownership.is_doubted) = (known.added.0, known.added.0, true);
+        ownership.term = known.added.0;
+        ownership.since = known.added.0;
+        ownership.is_doubted = true;
     }
     known.ownership = Some(Box::new(ownership));
     if known.has_lease() {
@@ -49,7 +51,8 @@ pub(crate) fn settle(records: &mut WorkloadRecords, entry: Entry) {
     let WorkloadRecords { workloads, drained, .. } = records;
     for known in workloads.values_mut() {
         let Some(ownership) = known.ownership.as_deref() else { continue };
-        let (is_doubted, obstacle) = (ownership.is_doubted, obstacle(known, ownership, drained));
+        let is_doubted = ownership.is_doubted;
+        let obstacle = obstacle(known, ownership, drained);
         if let Some(reason) = obstacle {
             end_change(known, entry, Some(reason.to_owned()));
         }
@@ -89,10 +92,12 @@ fn keep_to_owner(known: &mut WorkloadRecord, entry: Entry) {
     let mut has_changed = known.lease.candidates != candidates;
     known.lease.candidates = candidates;
     if matches!(known.lease.wanted, Wanted::OnlyOn(only) if only != owner) {
-        (known.lease.wanted, has_changed) = (Wanted::Running, true);
+        known.lease.wanted = Wanted::Running;
+        has_changed = true;
     }
     for (_, placement) in known.placements.iter_mut().filter(|(node, it)| **node != owner && !it.is_leaving) {
-        (placement.is_leaving, has_changed) = (true, true);
+        placement.is_leaving = true;
+        has_changed = true;
     }
     if has_changed {
         known.lease.revision = entry.version.0;
@@ -116,10 +121,13 @@ fn settle_receivers(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet
 fn set_receivers(ownership: &mut Ownership, entry: Entry, standby: Option<NodeId>, next: Option<NodeId>) {
     let next = next.filter(|next| Some(*next) != standby);
     if ownership.standby != standby {
-        (ownership.standby, ownership.standby_since, ownership.revision) = (standby, entry.at, entry.version.0);
+        ownership.standby = standby;
+        ownership.standby_since = entry.at;
+        ownership.revision = entry.version.0;
     }
     if ownership.next_standby != next {
-        (ownership.next_standby, ownership.revision) = (next, entry.version.0);
+        ownership.next_standby = next;
+        ownership.revision = entry.version.0;
     }
 }
 
@@ -211,7 +219,8 @@ pub(crate) fn doubt(records: &mut WorkloadRecords, entry: Entry) {
         }
         // Such a node may have got a copy since, or may have become the owner.
         ownership.discarding.clear();
-        (ownership.is_doubted, ownership.revision) = (true, entry.version.0);
+        ownership.is_doubted = true;
+        ownership.revision = entry.version.0;
     }
 }
 

@@ -62,7 +62,8 @@ pub(super) fn begin(
     fallback: Option<u32>,
     cluster: &dyn ClusterInfo,
 ) {
-    let (has_command, was_closed) = (!known.spec.before_rollout.is_empty(), known.serves_after_command());
+    let has_command = !known.spec.before_rollout.is_empty();
+    let was_closed = known.serves_after_command();
     let held = held(known, has_command);
     cancel_command(known);
     let history = &mut known.history;
@@ -74,7 +75,10 @@ pub(super) fn begin(
     let number = history.newest + 1;
     let revision = Revision { number, made: entry.at, template, previous: fallback, proven: None, check_origin };
     history.revisions.push(revision);
-    (history.current, history.newest, history.is_restart_queued, history.restart) = (number, number, false, None);
+    history.current = number;
+    history.newest = number;
+    history.is_restart_queued = false;
+    history.restart = None;
     history.held = held;
     if held.is_none() {
         known.replica_version = entry.version;
@@ -101,7 +105,8 @@ fn held(known: &WorkloadRecord, has_command: bool) -> Option<u32> {
 /// Lets the current revision replace the one that was held.
 const fn release(known: &mut WorkloadRecord, entry: Entry) {
     if known.history.held.take().is_some() {
-        (known.replica_version, known.lease.revision) = (entry.version, entry.version.0);
+        known.replica_version = entry.version;
+        known.lease.revision = entry.version.0;
     }
 }
 
@@ -109,7 +114,8 @@ const fn release(known: &mut WorkloadRecord, entry: Entry) {
 fn push(known: &mut WorkloadRecord, entry: Entry, revision: u32, fallback: Option<u32>) {
     let rollouts = &mut known.history.rollouts;
     if let Some(last) = rollouts.last_mut().filter(|last| last.state.is_under_way()) {
-        (last.state, last.since) = (RolloutState::Superseded, entry.at);
+        last.state = RolloutState::Superseded;
+        last.since = entry.at;
     }
     rollouts.push(Rollout {
         entry: entry.version,
@@ -147,7 +153,8 @@ pub(crate) fn roll_back_to(
         let found = format!("revision {number} of {name} is not proven, and a rollback is never rolled back");
         return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, found, hint));
     }
-    let (current, mut restored) = (history.current, revision.template.within(&known.spec));
+    let current = history.current;
+    let mut restored = revision.template.within(&known.spec);
     if number != current {
         records.secrets.pin(&mut restored.program.secrets)?;
         container::check_definition(records, name, &restored.program)?;
@@ -185,7 +192,8 @@ fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option
     known.spec = revision.template.within(&known.spec);
     known.history.command.is_due = false;
     // Listeners that came with the failed revision may not fit the port of this one.
-    let (port, consumers) = (known.spec.port, known.spec.consumers.len());
+    let port = known.spec.port;
+    let consumers = known.spec.consumers.len();
     let host_port = known.spec.host_port();
     let is_taken = |listen: &str| host_port.is_some() && ingress::listen_port(listen) == host_port;
     known.spec.consumers.retain(|_, listen| port.is_some() && !is_taken(listen));
@@ -199,10 +207,14 @@ fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option
     if held.is_none() && known.history.held != Some(number) {
         known.replica_version = entry.version;
     }
-    (known.history.current, known.history.held) = (number, held.filter(|held| *held != number));
-    (known.changed, known.lease.revision) = (entry.version, entry.version.0);
+    known.history.current = number;
+    known.history.held = held.filter(|held| *held != number);
+    known.changed = entry.version;
+    known.lease.revision = entry.version.0;
     if let Some(rollout) = known.history.rollouts.last_mut() {
-        (rollout.fallback, rollout.rollback_began, rollout.is_dismissed) = (Some(number), Some(entry.at), false);
+        rollout.fallback = Some(number);
+        rollout.rollback_began = Some(entry.at);
+        rollout.is_dismissed = false;
     }
     enter(known, entry, RolloutState::RollingBack);
     if was_closed {
@@ -212,7 +224,8 @@ fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option
 
 fn enter(known: &mut WorkloadRecord, entry: Entry, state: RolloutState) {
     if let Some(rollout) = known.history.rollouts.last_mut() {
-        (rollout.state, rollout.since) = (state, entry.at);
+        rollout.state = state;
+        rollout.since = entry.at;
     }
     if !state.is_under_way() && core::mem::take(&mut known.history.is_restart_queued) {
         restart(known, entry);
@@ -287,7 +300,8 @@ pub(super) fn advance(
             Some(format!("halts its restart: the replica on {} failed", name_of(failure.node?, cluster)))
         }
         RolloutStep::Finished => {
-            let (rollout, current) = (known.history.rollout()?, known.history.current);
+            let rollout = known.history.rollout()?;
+            let current = known.history.current;
             let (state, what) = match rollout.state {
                 RolloutState::Replacing | RolloutState::Failed => (RolloutState::Done, "runs"),
                 RolloutState::RollingBack | RolloutState::RollbackFailed => (RolloutState::RolledBack, "is back at"),
@@ -339,7 +353,9 @@ fn fail(
     }
     failure.reason = printable(&failure.reason).into_owned();
     failure.reason.truncate(failure.reason.floor_char_boundary(END_BYTES_MAX));
-    let (kind, number, is_rollback) = (failure.kind, rollout.revision, rollout.is_rollback());
+    let kind = failure.kind;
+    let number = rollout.revision;
+    let is_rollback = rollout.is_rollback();
     let place = failure.node.map_or_else(String::new, |node| format!(" on {}", name_of(node, cluster)));
     if rollout.output.is_empty() {
         rollout.output = output;
@@ -392,7 +408,8 @@ pub(super) fn place(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
 
 /// Gives a placement the current revision, and the last restart.
 pub(super) fn renew(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
-    let (current, restarted) = (known.history.current, known.restarted());
+    let current = known.history.current;
+    let restarted = known.restarted();
     let placement = known.placements.entry(node).or_default();
     placement.replica_version = if placement.revision == current { restarted } else { entry.version };
     placement.revision = current;

@@ -81,7 +81,8 @@ pub(super) fn prune(records: &mut WorkloadRecords) {
             record.history.rollouts.remove(0);
         }
         let freed = before - bytes(record);
-        (*spare, total) = (*spare - freed, total - freed);
+        *spare -= freed;
+        total -= freed;
     }
 }
 

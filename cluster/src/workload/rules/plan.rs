@@ -26,7 +26,8 @@ pub(crate) fn apply(
     steps: BTreeMap<Name, Step>,
     cluster: &dyn ClusterInfo,
 ) -> Applied {
-    let (mut has_changed, mut news) = (false, Vec::new());
+    let mut has_changed = false;
+    let mut news = Vec::new();
     for (name, step) in steps {
         let known = records.workloads.get_mut(&name).filter(|known| known.lease.revision == step.revision);
         let Some(known) = known.filter(|known| !leaves_data(known, &step.change)) else { continue };
@@ -155,10 +156,12 @@ fn leaves_data(known: &WorkloadRecord, change: &Change) -> bool {
 
 /// Gives a lease to a strict replica that goes on running, and returns its node.
 fn lease_in_place(known: &mut WorkloadRecord, entry: Entry, cluster: &dyn ClusterInfo) -> Option<NodeId> {
-    let (node, spec) = (known.unleased?, known.spec.clone());
+    let node = known.unleased?;
+    let spec = known.spec.clone();
     let placement = *known.placements.get(&node).filter(|_| known.placements.len() == 1)?;
     begin_lease(entry, known, &spec, Some(node), cluster).ok()?;
-    (known.unleased, known.replica_version) = (Some(node), placement.replica_version);
+    known.unleased = Some(node);
+    known.replica_version = placement.replica_version;
     Some(node)
 }
 

@@ -19,7 +19,8 @@ pub(super) fn advance(
 ) -> Option<String> {
     match step {
         SpareStep::Named { nodes, voters } => {
-            let (revision, version) = (known.spare_revision(), entry.version);
+            let revision = known.spare_revision();
+            let version = entry.version;
             let named = |node: &NodeId| match known.spare(*node) {
                 Some(spare) if !known.is_spare_outdated(spare) => *spare,
                 Some(spare) => SpareRecord { revision, version, ..*spare },
@@ -28,11 +29,13 @@ pub(super) fn advance(
             let others = known.spares.nodes.iter().filter(|spare| !nodes.contains(&spare.node));
             let all = nodes.iter().map(named).chain(others.map(|spare| SpareRecord { is_leaving: true, ..*spare }));
             known.spares.nodes = all.collect();
-            (known.spares.voters, known.lease.revision) = (voters, version.0);
+            known.spares.voters = voters;
+            known.lease.revision = version.0;
             None
         }
         SpareStep::Placed(node) => {
-            let (is_leaving, placement) = (!known.may_step_in(known.spare(node)?), known.placement_on(node)?);
+            let is_leaving = !known.may_step_in(known.spare(node)?);
+            let placement = known.placement_on(node)?;
             known.placements.insert(node, PlacementRecord { is_leaving, ..placement });
             known.spares.nodes.retain(|spare| spare.node != node);
             known.standbys.retain(|standby| *standby != node);

@@ -44,7 +44,8 @@ impl Watch {
     /// What a spare that has not stepped in asks in this round.
     pub(crate) fn request(&mut self, now: MonotonicTime, view: &SpareView, could_start: bool) -> SpareRequest {
         if now.duration_since(self.answered) > SPARE_ROUNDS_GAP {
-            (self.missing, self.vacant) = (BTreeMap::new(), 0);
+            self.missing = BTreeMap::new();
+            self.vacant = 0;
         }
         self.is_claiming = could_start && self.vacant > view.rank() * SPARE_ROUNDS_APART;
         if self.is_claiming { SpareRequest::Claim { lost: self.lost(now, view) } } else { SpareRequest::Wait }
@@ -57,7 +58,8 @@ impl Watch {
         view: &SpareView,
         answers: &[SpareAnswer],
     ) -> Option<BTreeSet<NodeId>> {
-        let (all, has_claimed) = (&view.all, core::mem::take(&mut self.is_claiming));
+        let all = &view.all;
+        let has_claimed = core::mem::take(&mut self.is_claiming);
         let stand_ins = all.stand_ins(&BTreeSet::new(), answers);
         if has_claimed && stand_ins.contains(&view.node) {
             return Some(self.lost(now, view));
@@ -65,7 +67,8 @@ impl Watch {
         if answers.len() >= all.majority() {
             let absent = all.by_majority(answers.iter().map(|answer| &answer.absent));
             let since = |node: NodeId| (node, self.missing.get(&node).copied().unwrap_or(now));
-            (self.missing, self.answered) = (absent.into_iter().map(since).collect_map(), now);
+            self.missing = absent.into_iter().map(since).collect_map();
+            self.answered = now;
             let is_vacant = all.has_vacancy(view.node, &stand_ins, &self.lost(now, view));
             self.vacant = if is_vacant { self.vacant + 1 } else { 0 };
         }

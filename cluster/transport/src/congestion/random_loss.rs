@@ -23,7 +23,8 @@ impl RandomLoss {
     pub(super) fn acknowledged(&mut self, bytes: u64, window: u64, (round_trip, base): (Duration, Duration)) {
         let most = (window / RANDOM_LOSS_DIVISOR).max(RANDOM_LOSS_BYTES_MIN);
         self.allowance = (self.allowance + bytes / RANDOM_LOSS_DIVISOR).min(most);
-        (self.round_trip, self.base) = (round_trip, base);
+        self.round_trip = round_trip;
+        self.base = base;
     }
 
     /// Whether a loss of so many bytes is no sign of congestion: losses are few, and no queue has built up.

@@ -103,13 +103,16 @@ impl CertificateMonitor {
     pub(crate) async fn run(mut self) {
         let mut reading: Option<Reading> = None;
         let quinn = self.core.quinn.clone();
-        let (trust, identity) = (self.trust.clone(), self.identity.clone());
+        let trust = self.trust.clone();
+        let identity = self.identity.clone();
         while quinn.close_reason().is_none() {
             // Requested before the values are read, so that no change is missed in between.
-            let (trust_changed, identity_changed) = (trust.changed(), identity.changed());
+            let trust_changed = trust.changed();
+            let identity_changed = identity.changed();
             self.recheck();
             self.prove();
-            let (expiry, expires) = (self.clock.sleep_until(self.checked.expires), self.checked.expires);
+            let expiry = self.clock.sleep_until(self.checked.expires);
+            let expires = self.checked.expires;
             let idle = reading.is_none();
             tokio::select! {
                 biased;

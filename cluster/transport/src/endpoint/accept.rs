@@ -203,7 +203,9 @@ fn check(shared: &Shared, quinn: &quinn::Connection, shown: Arc<Identity>) -> Re
         transport::open_window(quinn);
     }
     let link = ConnectionCore::new(quinn.clone(), protocol, level, peer);
-    let (clock, trust, identity) = (Arc::clone(&shared.clock), shared.trust.clone(), shared.identity.clone());
+    let clock = Arc::clone(&shared.clock);
+    let trust = shared.trust.clone();
+    let identity = shared.identity.clone();
     let housekeeper = CertificateMonitor::new(Arc::clone(&link), clock, trust, identity, shown, chain, wall);
     tokio::spawn(certificates::tell(quinn.clone(), CertificateMessage::Accepted));
     tokio::spawn(housekeeper.run());

@@ -190,7 +190,9 @@ async fn dial(
     // Should this end here, the connection is closed with it.
     let connection = Connection::new(Arc::clone(&link), Arc::clone(&shared.clock));
     wait_until_taken(&link.quinn).await.map_err(ConnectFailure::Closed)?;
-    let (clock, trust, identity) = (Arc::clone(&shared.clock), shared.trust.clone(), shared.identity.clone());
+    let clock = Arc::clone(&shared.clock);
+    let trust = shared.trust.clone();
+    let identity = shared.identity.clone();
     tokio::spawn(CertificateMonitor::new(link, clock, trust, identity, shown, chain, wall).run());
     Ok(connection)
 }

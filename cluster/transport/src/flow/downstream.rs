@@ -62,7 +62,8 @@ pub(super) async fn downstream(
             continue;
         };
         let mut chunks = vec![Bytes::new(); FLOW_CHUNKS];
-        (chunks[0], chunks[1]) = (first.bytes, second.bytes);
+        chunks[0] = first.bytes;
+        chunks[1] = second.bytes;
         let more = at_once(recv.read_chunks(&mut chunks[2..])).await;
         let count = 2 + more.transpose()?.flatten().unwrap_or(0);
         out.write(&mut chunks[..count]).await?;
@@ -106,8 +107,8 @@ impl Out<'_> {
 
     async fn write_pieces(&mut self, offset: u64) -> Result<(), FlowEnd> {
         let mut taken = self.pieces.take(offset);
-        let (weight, is_last) =
-            (taken.iter().map(|it| Piece::weight(it.len())).sum(), taken.iter().any(Bytes::is_empty));
+        let weight = taken.iter().map(|it| Piece::weight(it.len())).sum();
+        let is_last = taken.iter().any(Bytes::is_empty);
         while !taken.iter().all(Bytes::is_empty) {
             self.write_some(&mut taken, usize::MAX).await?;
         }
@@ -118,10 +119,13 @@ impl Out<'_> {
     /// Writes as much as one call takes, and at most so many bytes.
     async fn write_some(&mut self, chunks: &mut [Bytes], bytes_max: usize) -> Result<(), FlowEnd> {
         let written = poll_fn(|context| {
-            let (mut slices, mut count, mut room) = ([IoSlice::new(&[]); FLOW_CHUNKS], 0, bytes_max);
+            let mut slices = [IoSlice::new(&[]); FLOW_CHUNKS];
+            let mut count = 0;
+            let mut room = bytes_max;
             for chunk in chunks.iter().filter(|chunk| !chunk.is_empty()) {
                 let part = &chunk[..chunk.len().min(room)];
-                (slices[count], room) = (IoSlice::new(part), room - part.len());
+                slices[count] = IoSlice::new(part);
+                room -= part.len();
                 count += usize::from(!part.is_empty());
             }
             self.write.poll_write(context, &slices[..count])

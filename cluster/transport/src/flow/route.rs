@@ -92,7 +92,8 @@ impl<'a> Route<'a> {
 
     /// Counts bytes that were sent, and returns whether the flow has earned a lane of its own.
     pub(super) fn earns_lane(&mut self, bytes: usize) -> bool {
-        let (now, received) = (self.counters.last_activity(), self.counters.received_bytes());
+        let now = self.counters.last_activity();
+        let received = self.counters.received_bytes();
         self.lanes.is_some_and(|lanes| self.demand.add(now, bytes, received, lanes.after_bytes(), lanes.shares()))
     }
 

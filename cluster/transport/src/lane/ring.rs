@@ -74,7 +74,8 @@ impl Ring {
         let block = self.blocks.back_mut().expect("the room was in a block");
         key.seal(self.end, &mut block.bytes[block.filled..][..HEADER_BYTES + bytes]);
         self.end += bytes as u64;
-        (block.filled, block.end) = (block.filled + HEADER_BYTES + bytes, self.end);
+        block.filled = block.filled + HEADER_BYTES + bytes;
+        block.end = self.end;
     }
 
     /// The next bytes to write.

@@ -110,7 +110,8 @@ impl Sending {
     }
 
     fn read_ack(&mut self, context: &mut Context<'_>) -> Step {
-        let (Some(tcp), Some(ack)) = (&mut self.lane.tcp, &mut self.ack) else { return Poll::Pending };
+        let Some(tcp) = &mut self.lane.tcp else { return Poll::Pending };
+        let Some(ack) = &mut self.ack else { return Poll::Pending };
         let ack = ready!(ack.poll(|room| poll_read(&mut *tcp.read, context, room))).ok().flatten();
         if let Some(Ok(offset)) = ack.map(|ack| self.lane.key.open_ack(&ack)) {
             return self.on(Event::Acknowledged(offset));

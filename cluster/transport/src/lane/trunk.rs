@@ -95,7 +95,8 @@ pub async fn receive(
         });
     }
     let pieces = async {
-        let (mut queue, mut sorter) = (LaneQueue::default(), Sorter::new(flows, Arc::clone(&notices)));
+        let mut queue = LaneQueue::default();
+        let mut sorter = Sorter::new(flows, Arc::clone(&notices));
         let lane = tokio::select! {
             biased;
             lane = poll_fn(|context| queue.poll_at(context, slot, 0)) => lane,

@@ -148,11 +148,13 @@ impl NodeSocket {
             meta.len = 0;
             return;
         }
-        let (length, stride) = (meta.len.min(buffer.len()), meta.stride.max(1));
+        let length = meta.len.min(buffer.len());
+        let stride = meta.stride.max(1);
         let original = RecvMeta { len: length, ..*meta };
         let mut last: Option<Last> = None;
         let mut first: Option<Owner> = None;
-        let (mut read, mut write) = (0, 0);
+        let mut read = 0;
+        let mut write = 0;
         while read < length {
             let end = (read + stride).min(length);
             if let Some(owner) = self.owner(table, &mut last, &mut buffer[read..end], original.addr) {

@@ -41,7 +41,8 @@ impl Splice {
         if self.failure.as_ref().is_some_and(|failure| failure.is_reset) {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        let (up, down) = (self.up.suspend()?, self.down.suspend()?);
+        let up = self.up.suspend()?;
+        let down = self.down.suspend()?;
         let (client, node) = self.legs.take().ok_or(io::ErrorKind::NotConnected)?;
         Ok(Suspended { client: client.into_stream(), node: node.into_stream(), up, down })
     }
@@ -51,7 +52,8 @@ impl Splicer {
     /// Goes on with a path that was suspended, here or in another process.
     pub fn resume(&self, path: Suspended) -> Splice {
         let mut splice = self.splice(path.client, path.node, Vec::new());
-        (splice.up, splice.down) = (Direction::resume(path.up), Direction::resume(path.down));
+        splice.up = Direction::resume(path.up);
+        splice.down = Direction::resume(path.down);
         splice.is_resumed = true;
         splice
     }

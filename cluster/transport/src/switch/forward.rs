@@ -53,7 +53,8 @@ pub(super) fn sort(
     meta: &RecvMeta,
     runs: &mut Vec<Run>,
 ) {
-    let (length, stride) = (meta.len.min(data.len()), meta.stride.max(1));
+    let length = meta.len.min(data.len());
+    let stride = meta.stride.max(1);
     let mut start = 0;
     while start < length {
         let first = kind(&data[start..(start + stride).min(length)]);
@@ -130,7 +131,8 @@ impl Assembler {
         runs: &[Run],
     ) {
         for run in runs {
-            let (data, meta) = (&buffers[run.buffer][run.start..run.end], &meta[run.buffer]);
+            let data = &buffers[run.buffer][run.start..run.end];
+            let meta = &meta[run.buffer];
             match run.destination {
                 None => shared.quic.queue(data, meta),
                 Some(destination) => self.gather(socket, shared, destination, meta, data),

@@ -29,7 +29,8 @@ fn next_check(shared: &Shared) -> Timer {
 /// Serves lanes until the switch ends.
 pub(super) async fn serve(mut arriving: mpsc::Receiver<ArrivingLane>, shared: Arc<Shared>, network: Arc<dyn Network>) {
     let splicer = Splicer::new(network, Arc::clone(&shared.clock), SpliceTimeouts::default());
-    let (mut joined, mut check) = (JoinSet::new(), next_check(&shared));
+    let mut joined = JoinSet::new();
+    let mut check = next_check(&shared);
     loop {
         tokio::select! {
             biased;
@@ -79,7 +80,8 @@ impl Metered {
         if self.pause.is_some() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let (bytes, now) = (read(&mut *self.read)?, self.shared.clock.now());
+        let bytes = read(&mut *self.read)?;
+        let now = self.shared.clock.now();
         let next = self.shared.table().count_lane(self.channel.0, bytes as u64, now);
         let next = next.ok_or(io::ErrorKind::ConnectionAborted)?;
         self.pause = (next > now).then(|| self.shared.clock.sleep_until(next));

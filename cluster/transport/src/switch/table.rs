@@ -115,7 +115,8 @@ impl Table {
     }
 
     pub(super) fn session_address(&mut self, session: SwitchSession, address: SocketAddr, now: MonotonicTime) {
-        let (source, destination) = (canonical(address), for_family(address, self.ipv6));
+        let source = canonical(address);
+        let destination = for_family(address, self.ipv6);
         match self.sessions.get_mut(&session) {
             Some(session) if session.source == source => {}
             Some(session) => {
@@ -256,7 +257,8 @@ impl Table {
         bytes: usize,
         now: MonotonicTime,
     ) -> Option<Forwarding> {
-        let (packets, bytes) = (packets as u64, bytes as u64);
+        let packets = packets as u64;
+        let bytes = bytes as u64;
         let Some(route) = self.routes.get_mut(&token) else {
             self.drops.unknown_token += packets;
             return None;
@@ -300,7 +302,8 @@ impl Table {
 
     /// Counts what a lane beside that channel has carried, and returns when it may go on; nothing if the channel is closed.
     pub(super) fn count_lane(&mut self, token: u64, bytes: u64, now: MonotonicTime) -> Option<MonotonicTime> {
-        let (from, to) = (self.sender(token, now)?, self.routes.get(&token)?.channel.to);
+        let from = self.sender(token, now)?;
+        let to = self.routes.get(&token)?.channel.to;
         self.sessions.get_mut(&to)?.counters.bytes_out += bytes;
         let sender = self.sessions.get_mut(&from)?;
         sender.counters.bytes_in += bytes;

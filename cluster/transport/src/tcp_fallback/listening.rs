@@ -177,7 +177,9 @@ impl Shared {
             streams.open.remove(&number)?.evicted.notify_one();
         }
         streams.last += 1;
-        let (number, outbox, evicted) = (streams.last, Arc::<Outbox>::default(), Arc::<Notify>::default());
+        let number = streams.last;
+        let outbox = Arc::<Outbox>::default();
+        let evicted = Arc::<Notify>::default();
         let stream = Stream { host, outbox: Arc::clone(&outbox), member: None, evicted: Arc::clone(&evicted) };
         streams.open.insert(number, stream);
         Some((Listed { shared: Arc::clone(self), number }, outbox, evicted))
@@ -234,11 +236,13 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
         // An error means that the switch has ended.
         let _ = shared.lanes.send(ArrivingLane { token, tcp }).await;
     } else if purpose.is_some() {
-        let (address, heard) = (numbered(TCP_PEERS, listed.number), AtomicBool::default());
+        let address = numbered(TCP_PEERS, listed.number);
+        let heard = AtomicBool::default();
         tracing::debug!(%peer, %address, "packets of a node come over TCP, as if from this address");
         // A connection that begins here may go on over UDP, and QUIC keeps answering from its first packet's address.
         // A loopback address is that of a proxy on this host, and no node is reached from there.
-        let (dst_ip, mut packets) = (tcp.write.local_ip().filter(|ip| !ip.to_canonical().is_loopback()), 0);
+        let dst_ip = tcp.write.local_ip().filter(|ip| !ip.to_canonical().is_loopback());
+        let mut packets = 0;
         let received = |data: &[u8], stride| {
             packets += data.len().div_ceil(stride);
             if packets > TCP_STRANGER_PACKETS_MAX && !shared.streams().is_of_member(listed.number) {

@@ -133,7 +133,8 @@ impl OutboundSocket {
 
     /// Finds out whether UDP gets to an address, whatever comes from there; it may not have for so long.
     pub(crate) fn suspect(&self, address: SocketAddr, silence: Duration) {
-        let (shared, address) = (&self.shared, canonical(address));
+        let shared = &self.shared;
+        let address = canonical(address);
         if let Some(peer) = shared.peers().get_mut(&address) {
             shared.handle(shared.clock.now(), address, peer, Event::Suspected { silence });
         }
@@ -172,7 +173,8 @@ impl Shared {
             Effect::Connect => {
                 peer.attempt += 1;
                 let work = connect(Arc::clone(self), address, peer.attempt);
-                (peer.task, peer.outbox) = (Some(Connecting(self.runtime.spawn(work).abort_handle())), None);
+                peer.task = Some(Connecting(self.runtime.spawn(work).abort_handle()));
+                peer.outbox = None;
             }
             Effect::Reconnect => {
                 // Without room, the silence tells them.
@@ -181,9 +183,13 @@ impl Shared {
             }
             // Without room, the session's next ping does it.
             Effect::Announce => _ = self.changes.try_send((address, PathChange::ReturnedToUdp)),
-            Effect::Disconnect => (peer.task, peer.outbox) = (None, None),
+            Effect::Disconnect => {
+                peer.task = None;
+                peer.outbox = None;
+            }
             Effect::Repeat => {
-                let (contents, stride) = (&peer.beginning.0[..], peer.beginning.1);
+                let contents = &peer.beginning.0[..];
+                let stride = peer.beginning.1;
                 if let Some(outbox) = peer.outbox.as_ref().filter(|_| !contents.is_empty()) {
                     let segment_size = Some(stride);
                     outbox.put(&Transmit { destination: address, ecn: None, contents, segment_size, src_ip: None });
@@ -216,7 +222,8 @@ impl Shared {
 
     /// Takes note of who has answered over UDP.
     fn note_received(self: &Arc<Self>, buffers: &[IoSliceMut<'_>], meta: &[RecvMeta]) {
-        let (now, mut peers) = (self.clock.now(), self.peers());
+        let now = self.clock.now();
+        let mut peers = self.peers();
         for (buffer, meta) in buffers.iter().zip(meta) {
             let address = canonical(meta.addr);
             let Some(peer) = peers.get_mut(&address) else { continue };
@@ -234,7 +241,8 @@ async fn tick(shared: Arc<Shared>) {
         shared.ticks_needed.notified().await;
         let now = shared.clock.now();
         shared.clock.sleep_until(now.saturating_add(FALLBACK_TICK + shared.clock.grace() / 5)).await;
-        let (now, mut peers) = (shared.clock.now(), shared.peers());
+        let now = shared.clock.now();
+        let mut peers = shared.peers();
         for (address, peer) in &mut *peers {
             if peer.fallback.needs_ticks() {
                 shared.handle(now, *address, peer, Event::Tick);
@@ -277,7 +285,8 @@ async fn open(shared: &Shared, address: SocketAddr) -> Option<TcpStream> {
 
 impl UdpSocket for OutboundSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let (shared, address) = (&self.shared, canonical(transmit.destination));
+        let shared = &self.shared;
+        let address = canonical(transmit.destination);
         let mut peers = shared.peers();
         if !peers.contains_key(&address) && peers.len() >= FALLBACK_ADDRESSES_MAX {
             peers.retain(|_, peer| !peer.fallback.is_idle());

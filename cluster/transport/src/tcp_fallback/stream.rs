@@ -163,7 +163,8 @@ pub async fn purpose(read: &mut dyn TcpRead) -> Option<Purpose> {
 
 /// The next bytes, and no more; nothing if the connection ends before.
 async fn read_exact<const N: usize>(read: &mut dyn TcpRead) -> Option<[u8; N]> {
-    let (mut bytes, mut count) = ([0; N], 0);
+    let mut bytes = [0; N];
+    let mut count = 0;
     while count < N {
         poll_fn(|context| read.poll_readable(context)).await.ok()?;
         match read.try_read(&mut bytes[count..]) {
@@ -187,7 +188,8 @@ pub(super) async fn carry(mut tcp: TcpStream, outbox: &Outbox, received: impl Fn
 }
 
 async fn read_packets(read: &mut dyn TcpRead, mut received: impl FnMut(&[u8], usize)) {
-    let (mut buffer, mut batch) = (Vec::with_capacity(READ_BYTES), Batch::default());
+    let mut buffer = Vec::with_capacity(READ_BYTES);
+    let mut batch = Batch::default();
     loop {
         if poll_fn(|context| read.poll_readable(context)).await.is_err() {
             return;

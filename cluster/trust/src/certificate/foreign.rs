@@ -59,7 +59,8 @@ pub fn server_names(certificate: &[u8]) -> Option<(Vec<String>, Validity)> {
         _ => None,
     });
     let wall = |time: ASN1Time| WallTime(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1_000));
-    let (starts, expires) = (wall(certificate.validity().not_before), wall(certificate.validity().not_after));
+    let starts = wall(certificate.validity().not_before);
+    let expires = wall(certificate.validity().not_after);
     Some((names.collect(), Validity { starts, expires }))
 }
 
@@ -87,7 +88,8 @@ fn may_issue(certificate: &X509Certificate<'_>, below: u32) -> bool {
 }
 
 fn check_use(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), &'static str> {
-    let (now, validity) = (i64::try_from(now.as_secs()).unwrap_or(i64::MAX), certificate.validity());
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    let validity = certificate.validity();
     if now > validity.not_after.timestamp() {
         return Err("the certificate has expired");
     }

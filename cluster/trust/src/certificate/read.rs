@@ -74,7 +74,8 @@ pub(crate) fn leaf(der: &[u8]) -> Result<Leaf, TrustError> {
     let reader = Reader { tbs: &certificate.tbs_certificate, position: ChainPosition::Leaf };
     reader.leaf_usage()?;
     let (names, cluster) = reader.names()?;
-    let (mut node, mut roles) = (None, BTreeSet::new());
+    let mut node = None;
+    let mut roles = BTreeSet::new();
     for name in names {
         let first = match name {
             CertificateName::Node(found) => node.replace(found).is_none(),
@@ -88,7 +89,9 @@ pub(crate) fn leaf(der: &[u8]) -> Result<Leaf, TrustError> {
     let Some(node) = node.filter(|_| !roles.is_empty()) else {
         return Err(reader.malformed("it names no node, or no role"));
     };
-    let (public, serial, validity) = (reader.public()?, reader.serial()?, reader.window()?);
+    let public = reader.public()?;
+    let serial = reader.serial()?;
+    let validity = reader.window()?;
     Ok(Leaf { cluster, node, roles, public, serial, validity })
 }
 
@@ -101,7 +104,9 @@ pub(crate) fn issuer(der: &[u8]) -> Result<IssuerCertificate, TrustError> {
         return Err(reader.malformed("its names are not those of one issuer"));
     };
     reader.confined_to(&cluster)?;
-    let (public, serial, validity) = (reader.public()?, reader.serial()?, reader.window()?);
+    let public = reader.public()?;
+    let serial = reader.serial()?;
+    let validity = reader.window()?;
     Ok(IssuerCertificate { cluster, node, public, serial, validity })
 }
 
@@ -114,7 +119,8 @@ pub(crate) fn authority(der: &[u8]) -> Result<AuthorityCertificate, TrustError> 
         return Err(reader.malformed("its names are not those of one authority"));
     }
     reader.confined_to(&cluster)?;
-    let (public, validity) = (reader.public()?, reader.window()?);
+    let public = reader.public()?;
+    let validity = reader.window()?;
     reader.serial()?;
     Ok(AuthorityCertificate { cluster, public, validity })
 }
@@ -246,7 +252,8 @@ impl Reader<'_> {
 
     fn window(&self) -> Result<ValidityPeriod, TrustError> {
         let validity = self.tbs.validity();
-        let (starts, expires) = (millis(validity.not_before.timestamp()), millis(validity.not_after.timestamp()));
+        let starts = millis(validity.not_before.timestamp());
+        let expires = millis(validity.not_after.timestamp());
         match (starts, expires) {
             (Some(starts), Some(expires)) if starts < expires => Ok(ValidityPeriod { starts, expires }),
             _ => Err(self.malformed("its time ends before it begins")),

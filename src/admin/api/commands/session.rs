@@ -35,7 +35,8 @@ impl ApiState {
             (Frame::Push(_), None) => return drop(Frame::Failed(no_engine()).write(&mut client).await),
             _ => return,
         };
-        let (words, terminal) = (start.command, start.terminal.map(size));
+        let words = start.command;
+        let terminal = start.terminal.map(size);
         let request = CommandRequest { service: start.service, words, has_input: start.has_input, terminal };
         let starting = if start.is_one_off {
             workloads.run_one_off(&start.workload, request)

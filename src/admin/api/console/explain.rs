@@ -39,7 +39,8 @@ impl ApiState {
             let over = peer_links.with(peer).iter().filter_map(|link| accepted.content.links.get(link));
             over.map(|link| link.name.to_string()).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
         };
-        let (link, mut rated) = (query.get("link"), BTreeSet::new());
+        let link = query.get("link");
+        let mut rated = BTreeSet::new();
         let explanation = |key| {
             let (circuit, now) = self.relays().socket.circuit_decision(key).ok()?;
             let status = self.relays().socket.status(key).ok()?;
@@ -79,7 +80,8 @@ impl ApiState {
         let overview: Overview = tolerant::known(&output.data).map_err(|error| {
             Failure::failed("PAGE_MALFORMED", format!("the overview has an unknown format: {error}"))
         })?;
-        let (link, relay) = (query.get("link"), query.get("relay"));
+        let link = query.get("link");
+        let relay = query.get("relay");
         let links = self.link_names();
         let relays: Vec<String> = overview.relays.list.iter().map(|relay| relay.name.clone()).collect();
         if !link.is_empty() && !links.iter().any(|known| known == link) {
@@ -142,8 +144,10 @@ impl ApiState {
                 silent.push(card.name.clone());
                 continue;
             }
-            let (service, address) = (std::sync::Arc::clone(service), address.clone());
-            let (id, name) = (card.id, card.name.clone());
+            let service = std::sync::Arc::clone(service);
+            let address = address.clone();
+            let id = card.id;
+            let name = card.name.clone();
             asking.spawn(async move { (name, part_of::<Vec<CircuitExplanation>>(&service, id, address).await.ok()) });
         }
         while let Some(Ok((name, found))) = asking.join_next().await {

@@ -60,11 +60,15 @@ impl<T: Send + Sync + 'static> Survey<T> {
         if let Ok(mut round) = Arc::clone(&self.round).try_lock_owned()
             && round.is_none_or(|at| now.duration_since(at) >= FLEET_AGE)
         {
-            (*round, waits) = (Some(now), true);
-            let (mut asking, permits) = (JoinSet::new(), Arc::new(Semaphore::new(ASKED_MAX)));
+            *round = Some(now);
+            waits = true;
+            let mut asking = JoinSet::new();
+            let permits = Arc::new(Semaphore::new(ASKED_MAX));
             for node in nodes {
-                let (request, permits) = (request(node), Arc::clone(&permits));
-                let (context, answers) = (Arc::clone(context), Arc::clone(&self.answers));
+                let request = request(node);
+                let permits = Arc::clone(&permits);
+                let context = Arc::clone(context);
+                let answers = Arc::clone(&self.answers);
                 asking.spawn(async move {
                     let _permit = permits.acquire_owned().await;
                     let answer = request.await;

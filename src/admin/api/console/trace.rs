@@ -90,10 +90,13 @@ impl ApiState {
         let mut missing: BTreeMap<NodeId, String> =
             state.nodes.iter().map(|(id, record)| (*id, record.name.to_string())).collect();
         missing.remove(&context.me);
-        let (mut asking, permits) = (JoinSet::new(), Arc::new(Semaphore::new(ASKED_MAX)));
+        let mut asking = JoinSet::new();
+        let permits = Arc::new(Semaphore::new(ASKED_MAX));
         let address = Query::default().with("trace", &trace.to_string()).address("/api/console/steps");
         for id in missing.keys().copied() {
-            let (service, permits, address) = (Arc::clone(service), Arc::clone(&permits), address.clone());
+            let service = Arc::clone(service);
+            let permits = Arc::clone(&permits);
+            let address = address.clone();
             asking.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 (id, part_of::<NodeTrace>(&service, id, address).await)

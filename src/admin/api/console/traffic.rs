@@ -96,7 +96,8 @@ impl ApiState {
     }
 
     async fn link_report(&self) -> LinkReport {
-        let (status, relays) = (self.recent_status().await, self.relays());
+        let status = self.recent_status().await;
+        let relays = self.relays();
         let mut meter = lock(&self.cache.link_rates);
         LinkReport::new(&status, &relays.failing_targets(), meter.read(self.context().now(), || relays.flows.traffic()))
     }
@@ -127,7 +128,8 @@ impl ApiState {
 
     async fn own_links_page(&self, call: &ApiRequest) -> Output {
         let answers = self.answers(BTreeMap::new(), self.link_report().await, None);
-        let (me, accepted) = (self.context().me, self.context().snapshot());
+        let me = self.context().me;
+        let accepted = self.context().snapshot();
         let known = accepted.iter().flat_map(|accepted| &accepted.content.links);
         let definitions = known.filter(|(id, _)| !id.leads_to_replica()).map(|(id, link)| links::Definition {
             id: *id,
@@ -199,7 +201,8 @@ impl ApiState {
 
     async fn own_addresses_page(&self, call: &ApiRequest) -> Output {
         let answers = self.answers(BTreeMap::new(), self.node_balancers().await, None);
-        let (node, accepted) = (self.context().me, self.context().snapshot());
+        let node = self.context().me;
+        let accepted = self.context().snapshot();
         let routes = accepted.iter().flat_map(|accepted| route::all(&accepted.content.workloads));
         let definitions = routes.map(|route| addresses::Definition {
             node,
@@ -241,7 +244,8 @@ impl ApiState {
 
     async fn own_balancers_page(&self, call: &ApiRequest) -> Output {
         let own = self.node_balancers().await;
-        let (me, accepted) = (self.context().me, self.context().snapshot());
+        let me = self.context().me;
+        let accepted = self.context().snapshot();
         let mut definitions = Vec::new();
         for (name, view) in accepted.iter().flat_map(|accepted| &accepted.content.balancers) {
             definitions.push((me, balancers::Definition::Database { name: name.as_str(), backends: &view.databases }));

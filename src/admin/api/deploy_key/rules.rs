@@ -63,7 +63,8 @@ pub(super) fn changes(present: &WorkloadSpec, wanted: &WorkloadSpec) -> Vec<Stri
     if wanted == *present {
         return Vec::new();
     }
-    let (present, wanted) = (json!(present), json!(wanted));
+    let present = json!(present);
+    let wanted = json!(wanted);
     let found =
         differing(&present, &wanted).into_iter().flat_map(|key| match differing(&present[&key], &wanted[&key]) {
             inner if key == "containers" && !inner.is_empty() => inner,
@@ -99,7 +100,8 @@ pub(super) fn borrowed_image<'a>(
 /// For the audit: the images that only `wanted` has, after a colon.
 pub(super) fn new_images(present: &WorkloadSpec, wanted: &WorkloadSpec) -> String {
     let images = |spec: &WorkloadSpec| spec.containers.iter().flat_map(|it| it.images.values()).cloned().collect_set();
-    let (old, new) = (images(present), images(wanted));
+    let old = images(present);
+    let new = images(wanted);
     let short = |image: &PinnedImage| image.digest.chars().take("sha256:".len() + 12).collect::<String>();
     let named: Vec<String> =
         new.difference(&old).map(|image| format!("{} ({})", image.reference, short(image))).collect();

@@ -21,7 +21,8 @@ impl ApiState {
 
     pub(super) async fn route_show(&self, call: &ApiRequest) -> ApiResult {
         self.has_snapshot()?;
-        let (text, health) = (&call.parameter, &self.node.components().health);
+        let text = &call.parameter;
+        let health = &self.node.components().health;
         let found = text.parse::<Name>().ok().and_then(|name| health.route(&name));
         let servers = found.ok_or_else(|| {
             let names = health.routes();

@@ -55,11 +55,13 @@ impl Jobs {
         if let Some(oldest) = oldest.filter(|_| done().count() >= RESULTS_MAX) {
             table.jobs.remove(&oldest);
         }
-        let (outcome, number) = (Arc::new(SetOnce::new()), table.begun);
+        let outcome = Arc::new(SetOnce::new());
+        let number = table.begun;
         table.begun += 1;
         table.jobs.insert(id.to_owned(), (number, Arc::clone(&outcome)));
         drop(table);
-        let (table, id) = (Arc::downgrade(&self.0), id.to_owned());
+        let table = Arc::downgrade(&self.0);
+        let id = id.to_owned();
         tokio::spawn(async move {
             let late = |_| Err(Failure::timed_out(format!("the host did not finish within {} s", limit.as_secs())));
             // Only this task sets it.

@@ -33,7 +33,8 @@ impl ApiState {
 }
 
 fn warning(state: &ClusterState, node: &NodeSummary, now: WallTime) -> Option<String> {
-    let (name, silence) = (&node.name, node.heard_ms.map(Duration::from_millis));
+    let name = &node.name;
+    let silence = node.heard_ms.map(Duration::from_millis);
     if let Some(level) = node.level.filter(|level| *level < state.level) {
         return Some(format!(
             "node {name} reads format level {level}, and the cluster is at level {}: the change takes effect there once it \

@@ -47,7 +47,9 @@ fn by_service(mut project: Map<String, Value>) -> Map<String, Value> {
 }
 
 fn differences(old: Map<String, Value>, new: Map<String, Value>) -> Vec<Difference> {
-    let (old, new, mut found) = (Value::Object(old), Value::Object(new), BTreeSet::new());
+    let old = Value::Object(old);
+    let new = Value::Object(new);
+    let mut found = BTreeSet::new();
     for (service, old, new) in differing(&old, &new) {
         let mut add = |key: String, old: &Value, new: &Value| {
             let change = match (old, new) {

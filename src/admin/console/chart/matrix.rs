@@ -84,7 +84,8 @@ pub fn draw(matrix: &Matrix<'_>) -> Markup {
         layout.row(&mut body, row, y);
         y += layout.side;
     }
-    let (width, height) = (layout.right + STATE_WIDTH, y + 4.0);
+    let width = layout.right + STATE_WIDTH;
+    let height = y + 4.0;
     PreEscaped(format!(
         "<svg class=\"matrix\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" height=\"{height:.0}\" \
          role=\"group\" aria-label=\"Which prober reaches which server; the lists below say what is wrong\">{body}</svg>"
@@ -92,7 +93,8 @@ pub fn draw(matrix: &Matrix<'_>) -> Markup {
 }
 
 fn strip(matrix: &Matrix<'_>, row: &Row<'_>, slots: &[usize]) -> Markup {
-    let (mut body, mut left) = (String::new(), 0.0);
+    let mut body = String::new();
+    let mut left = 0.0;
     for (zone, slots) in matrix.zones.iter().zip(slots) {
         for (slot, cell) in cells(row, zone, true) {
             let x = left + slot as f64 * STRIP_WIDTH;
@@ -193,7 +195,8 @@ impl<'a> Layout<'a> {
         let side = if matrix.columns.len().max(matrix.rows.len()) <= 16 { LARGE } else { MEDIUM };
         let left = widest(drawn(matrix).map(|row| row.server.name.as_str())) + 14.0;
         let names = if is_large { 0.0 } else { widest(matrix.columns.iter().map(|column| column.name)) + 24.0 };
-        let (mut zones, mut x) = (Vec::new(), left);
+        let mut zones = Vec::new();
+        let mut x = left;
         for zone in &matrix.zones {
             zones.push(x);
             // A narrow zone is as wide as its name.
@@ -231,7 +234,8 @@ impl<'a> Layout<'a> {
 
     /// The name of a prober, upwards.
     fn column(&self, body: &mut String, column: &Column<'_>, middle: f64) {
-        let (x, y) = (middle + 4.0, self.top - 7.0);
+        let x = middle + 4.0;
+        let y = self.top - 7.0;
         let name = cut(column.name, NAME_LETTERS);
         let Some(doubt) = column.doubt else {
             let _ = write!(body, "<text transform=\"translate({x:.1} {y:.1}) rotate(-90)\">{name}</text>");
@@ -249,7 +253,8 @@ impl<'a> Layout<'a> {
     }
 
     fn row(&self, body: &mut String, row: &Row<'_>, y: f64) {
-        let ((tone, word), server) = (state(row), row.server);
+        let (tone, word) = state(row);
+        let server = row.server;
         let _ = write!(
             body,
             "<g class=\"row {tone}\"><rect class=\"ground\" x=\"0\" y=\"{y:.1}\" width=\"{:.0}\" height=\"{}\"/>",
@@ -303,8 +308,13 @@ fn tile(body: &mut String, (x, y, width, height): (f64, f64, f64, f64), radius: 
 /// A finding as a square. Shapes differ, so that nobody needs colours to tell them apart.
 fn shape(body: &mut String, kind: CellKind, x: f64, y: f64, side: f64) {
     tile(body, (x + 1.2, y + 1.2, side - 2.4, side - 2.4), 3.0);
-    let (middle_x, middle_y, arm) = (x + side / 2.0, y + side / 2.0, side * 0.17);
-    let (left, right, top, bottom) = (middle_x - arm, middle_x + arm, middle_y - arm, middle_y + arm);
+    let middle_x = x + side / 2.0;
+    let middle_y = y + side / 2.0;
+    let arm = side * 0.17;
+    let left = middle_x - arm;
+    let right = middle_x + arm;
+    let top = middle_y - arm;
+    let bottom = middle_y + arm;
     let circle = |radius: f64| format!("<circle cx=\"{middle_x:.1}\" cy=\"{middle_y:.1}\" r=\"{radius:.1}\"/>");
     let path = |commands: String| format!("<path d=\"{commands}\"/>");
     body.push_str(&match kind {
@@ -312,7 +322,8 @@ fn shape(body: &mut String, kind: CellKind, x: f64, y: f64, side: f64) {
         CellKind::ReachedAgain => circle(side * 0.16),
         CellKind::Unsure => path(format!("M{middle_x:.1},{top:.1}L{right:.1},{bottom:.1}H{left:.1}Z")),
         CellKind::Lossy => {
-            let (dash, gap) = (side * 0.12, side * 0.1);
+            let dash = side * 0.12;
+            let gap = side * 0.1;
             let begin = middle_x - 1.5 * dash - gap;
             path(format!("M{begin:.1},{middle_y:.1}h{dash:.1}m{gap:.1},0h{dash:.1}m{gap:.1},0h{dash:.1}"))
         }

@@ -27,7 +27,8 @@ pub fn draw(mesh: &Mesh, selected: Option<WallTime>) -> Markup {
     let x = |at: WallTime| WIDTH * (at.since(first).as_millis() as f64 / whole).min(1.0);
     let mut body = format!("<path class=\"base\" d=\"M0,{:.1}H{WIDTH}\"/>", HEIGHT - 0.5);
     for stretch in mesh.stretches() {
-        let (hidden, missed) = (stretch.moment.verdicts.len(), stretch.missed());
+        let hidden = stretch.moment.verdicts.len();
+        let missed = stretch.missed();
         let (class, height) = match (hidden, missed) {
             (0, 0) => continue,
             (0, _) => ("warn", MISSED_HEIGHT),

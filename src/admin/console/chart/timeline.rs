@@ -199,7 +199,8 @@ impl<'a> Drawing<'a> {
                 x = stretch.left,
             );
             if let Some(before) = before {
-                let (left, middle) = (before.right + 4.0, before.right + GAP_WIDTH / 2.0);
+                let left = before.right + 4.0;
+                let middle = before.right + GAP_WIDTH / 2.0;
                 let _ = write!(
                     self.ground,
                     "<rect class=\"gap\" x=\"{left:.1}\" y=\"18\" width=\"{:.1}\" height=\"{:.0}\"/>\

@@ -83,7 +83,8 @@ impl Drawing {
             let y = self.row(if at == 0 { title } else { "" });
             let mut last: Option<(f64, &str)> = None;
             for ((domain, relay), x) in part.iter().zip(spread(part.len())) {
-                let (left, top) = (x - BOX_WIDTH / 2.0 - 9.0, y - BOX_HEIGHT / 2.0 - 9.0);
+                let left = x - BOX_WIDTH / 2.0 - 9.0;
+                let top = y - BOX_HEIGHT / 2.0 - 9.0;
                 // Relays of one domain share its frame.
                 if let Some((from, name)) = last
                     && name == domain.name
@@ -156,7 +157,8 @@ impl Drawing {
 
     fn place(&mut self, id: NodeId, x: f64, y: f64, class: &str, name: &str, said: &str) {
         self.places.insert(id, (x, y));
-        let (left, top) = (x - BOX_WIDTH / 2.0, y - BOX_HEIGHT / 2.0);
+        let left = x - BOX_WIDTH / 2.0;
+        let top = y - BOX_HEIGHT / 2.0;
         let name = text(name);
         let _ = write!(
             self.boxes,
@@ -175,10 +177,8 @@ impl Drawing {
 
     fn spokes(&mut self, topology: &Topology) {
         for spoke in &topology.spokes {
-            let (Some((x, y)), Some((to_x, to_y))) = (self.places.get(&spoke.node), self.places.get(&spoke.relay))
-            else {
-                continue;
-            };
+            let Some((x, y)) = self.places.get(&spoke.node) else { continue };
+            let Some((to_x, to_y)) = self.places.get(&spoke.relay) else { continue };
             let class = if spoke.up { "spoke" } else { "spoke down" };
             // Lines within a row are curved, so that they do not cross the boxes between.
             let bend = if (y - to_y).abs() < 1.0 { y - 46.0 } else { f64::midpoint(*y, *to_y) };
@@ -203,7 +203,8 @@ impl Drawing {
             let path = match thread.relay.and_then(|relay| self.places.get(&relay)) {
                 Some((relay_x, relay_y)) => {
                     let relay_x = relay_x + aside;
-                    let (above, below) = (f64::midpoint(*y, *relay_y), f64::midpoint(*to_y, *relay_y));
+                    let above = f64::midpoint(*y, *relay_y);
+                    let below = f64::midpoint(*to_y, *relay_y);
                     format!(
                         "M{x:.0},{y:.0}C{x:.0},{above:.0} {relay_x:.0},{above:.0} {relay_x:.0},{relay_y:.0}C{relay_x:.0},{below:.0} {to_x:.0},{below:.0} {to_x:.0},{to_y:.0}"
                     )

@@ -42,7 +42,8 @@ pub fn draw(status: &AgentStatus) -> Markup {
 }
 
 fn line(balancer: &BalancerStatus, versions: &[&VersionStatus], y: usize) -> Markup {
-    let (name, end) = (&balancer.name, versions.len() * COLUMN_WIDTH);
+    let name = &balancer.name;
+    let end = versions.len() * COLUMN_WIDTH;
     let (state, severity) = balancer_state(balancer, versions.last().map(|it| it.version));
     let used = versions.iter().position(|it| it.used_by.contains(name));
     let first = versions.iter().position(|it| it.after_ms.get(name).is_some_and(Option::is_some));

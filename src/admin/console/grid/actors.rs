@@ -258,7 +258,8 @@ pub fn messages(page: &Actor) -> Grid {
             row.key = Some(message.number.to_string());
             row.target = Some(Target::Event(message.number));
             if at == Some(message.number) {
-                (row.style, row.mark) = (CellStyle::Good, Some(Mark::Here));
+                row.style = CellStyle::Good;
+                row.mark = Some(Mark::Here);
             }
             if message.failure.is_some() {
                 row.style = CellStyle::Bad;

@@ -166,7 +166,8 @@ pub fn policies(page: &Group) -> Grid {
             row.key = Some(format!("node {}", policy.node));
             row.target = Some(Target::Node(policy.node.clone()));
             if policy.silent {
-                (row.style, row.mark) = (CellStyle::Dim, Some(Mark::Silent));
+                row.style = CellStyle::Dim;
+                row.mark = Some(Mark::Silent);
             }
         })
         .done()

@@ -57,7 +57,8 @@ fn remarks(workload: &WorkloadStatus, data: &DataStatus, now: WallTime) -> Vec<C
     let failed = failed.map(|it| cell(format!("{name}, {}: {}", relative_time(it.ended, now), it.summary())));
     let troubles = data.troubles.iter().map(|it| cell(format!("{name} on {}: {}", it.node, it.reason)));
     let kept = data.replaced.iter().filter(|it| !data.discarding.contains(&it.node)).map(|it| {
-        let (node, since) = (&it.node, relative_time(it.since, now));
+        let node = &it.node;
+        let since = relative_time(it.since, now);
         cell(format!(
             "{name}: {node} was replaced {since}, and keeps its old data until: postroad workload data {name} \
              --discard {node}"

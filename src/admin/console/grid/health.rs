@@ -62,7 +62,10 @@ pub fn health(page: &Mesh) -> Vec<Grid> {
                 .map(|since| duration(page.now.since(since)))
         })
         .column("result of each prober", |row| findings(row, &matrix.zones))
-        .rows(|it, row| (row.style, row.target) = (style(it), it.server.node.clone().map(Target::Node)))
+        .rows(|it, row| {
+            row.style = style(it);
+            row.target = it.server.node.clone().map(Target::Node);
+        })
         .done();
     [Some(servers), wrong(&matrix, page.now), Some(changes(page, EVENTS_SHOWN))].into_iter().flatten().collect()
 }

@@ -90,7 +90,8 @@ pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> 
         .column(">load", |relay| heard(relay)?.forwards.map(|bytes| format!("{}/s", format::bytes(bytes))))
         .wide(">forwarded", |relay| service(relay).map(|it| format::bytes(it.bytes)))
         .column(">reached by", |relay| {
-            let (reached, missed) = (relay.reachable_from.len(), relay.unreachable_from.len());
+            let reached = relay.reachable_from.len();
+            let missed = relay.unreachable_from.len();
             let share = (reached + missed > 0).then(|| format!("{reached} of {}", reached + missed));
             cell(share).style_if(missed > 0, CellStyle::Bad)
         })

@@ -167,7 +167,8 @@ impl<T: Copy> Columns<T> {
     /// Lets the last column's heading sort by `key`. `order` is the present key, and whether the rows ascend.
     pub fn sorts(mut self, key: &'static str, order: (&str, bool)) -> Self {
         if let Some(column) = self.grid.columns.last_mut() {
-            (column.sort, column.ascends) = (Some(key), (order.0 == key).then_some(order.1));
+            column.sort = Some(key);
+            column.ascends = (order.0 == key).then_some(order.1);
         }
         self
     }

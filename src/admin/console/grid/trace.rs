@@ -51,9 +51,11 @@ pub fn trace(page: &Trace) -> Grid {
             cell(step.failure.clone().unwrap_or_else(|| step.effects.join(", "))).layout(Layout::Wrap)
         })
         .rows(|(at, step), row| {
-            (row.key, row.target) = (Some(at.to_string()), turn(step));
+            row.key = Some(at.to_string());
+            row.target = turn(step);
             if step.failure.is_some() {
-                (row.style, row.mark) = (CellStyle::Bad, Some(Mark::Failed));
+                row.style = CellStyle::Bad;
+                row.mark = Some(Mark::Failed);
             }
         })
         .done()

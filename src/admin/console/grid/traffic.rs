@@ -104,7 +104,10 @@ pub fn links(page: &Links) -> Grid {
         .column("why", |link| {
             cell(&link.why).style_if(link.state == Condition::Ok, CellStyle::Dim).layout(Layout::Wrap)
         })
-        .rows(|link, row| (row.key, row.target) = (Some(format!("link {}", link.name)), Some(explain(explained(link)))))
+        .rows(|link, row| {
+            row.key = Some(format!("link {}", link.name));
+            row.target = Some(explain(explained(link)));
+        })
         .done()
 }
 
@@ -130,7 +133,10 @@ pub fn addresses(page: &Addresses) -> Grid {
         .column("certificate", |it| it.certificate.as_ref().and_then(|shown| Some(shown.source?.as_str())))
         .column("expires", |it| it.certificate.as_ref().and_then(|shown| Some(relative_time(shown.expires?, page.now))))
         .wide("why", |it| cell(&it.why).layout(Layout::Wrap))
-        .rows(|it, row| (row.key, row.target) = (Some(key(it)), Some(details(it))))
+        .rows(|it, row| {
+            row.key = Some(key(it));
+            row.target = Some(details(it));
+        })
         .done()
 }
 
@@ -184,7 +190,10 @@ pub fn balancers(page: &Balancers) -> Grid {
         .column("sends", routing)
         .column(">connections", |it| it.connections.map(nonzero))
         .wide("why", |it| cell(it.why.as_ref()).layout(Layout::Wrap))
-        .rows(|it, row| (row.key, row.target) = (Some(key(it)), Some(details(it))))
+        .rows(|it, row| {
+            row.key = Some(key(it));
+            row.target = Some(details(it));
+        })
         .done()
 }
 
@@ -207,7 +216,10 @@ pub fn backends(page: &Balancers) -> Option<Grid> {
         .column(">lag", |(_, it)| lag(it))
         .column(">connections", |(_, it)| it.connections.map(nonzero))
         .column("why", |(_, it)| cell(it.why.as_ref()).layout(Layout::Wrap))
-        .rows(|(of, it), row| (row.key, row.target) = (Some(format!("{} {}", key(of), it.name)), Some(details(of))))
+        .rows(|(of, it), row| {
+            row.key = Some(format!("{} {}", key(of), it.name));
+            row.target = Some(details(of));
+        })
         .done();
     (!grid.rows.is_empty()).then_some(grid)
 }

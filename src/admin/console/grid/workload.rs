@@ -36,7 +36,8 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
     });
     let originals = page.workloads.iter().filter_map(|workload| {
         let original = workload.original.as_ref()?;
-        let (name, problem) = (&workload.name, original.problem.as_ref()?);
+        let name = &workload.name;
+        let problem = original.problem.as_ref()?;
         Some(
             cell(format!("{name}: its original {} on {}: {problem}", original.name, original.node))
                 .style(CellStyle::Warn),
@@ -142,7 +143,10 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
         .column("address", addresses)
         .column("note", remark)
         .wide("why", |it| cell(it.reason.as_ref()).layout(Layout::Wrap))
-        .rows(|it, row| (row.key, row.target) = (Some(format!("workload {}", it.name)), Some(history(it))))
+        .rows(|it, row| {
+            row.key = Some(format!("workload {}", it.name));
+            row.target = Some(history(it));
+        })
         .done();
     if has_remarks { grid } else { grid.without(&["note"]) }
 }

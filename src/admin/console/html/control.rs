@@ -45,7 +45,8 @@ fn suspicions(suspicions: &[RelayReachability]) -> Markup {
             @else { @for suspicion in suspicions {
                 div.(if suspicion.believed { "suspicion bad" } else { "suspicion warn" }) {
                     p { b { (suspicion.relay) } @if suspicion.believed { " counts as unreachable" } @else { " still counts as reachable" } }
-                    @let (missed, reached) = (suspicion.unreachable_from.len(), suspicion.reachable_from.len());
+                    @let missed = suspicion.unreachable_from.len();
+                    @let reached = suspicion.reachable_from.len();
                     p.muted { "Unreachable from " (missed) " of " (missed + reached) " nodes" }
                     ul {
                         @for cause in by_cause(suspicion.unreachable_from.iter().map(|(node, why)| (node, why))) { li { (cause) } }

@@ -111,7 +111,8 @@ fn cell(cell: &Cell, column: &Column, is_labelled: bool, query: &Query) -> Marku
 }
 
 fn part(part: &Part, query: &Query) -> Markup {
-    let (text, style) = (&part.text, class(part.style.class()));
+    let text = &part.text;
+    let style = class(part.style.class());
     let address = part.link.as_ref().map(|target| {
         let (path, query) = target.page(query);
         query.address(&path)

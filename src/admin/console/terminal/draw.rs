@@ -50,7 +50,8 @@ fn top(screen: &Screen, width: usize) -> Vec<Line<'static>> {
         let look = if here { Style::new().add_modifier(Modifier::REVERSED) } else { Style::new() };
         spans.push(Span::styled(text, look));
     }
-    let (node, filter) = (screen.query.get("node"), screen.query.get("q"));
+    let node = screen.query.get("node");
+    let filter = screen.query.get("q");
     if screen.has_filter() && !filter.is_empty() {
         spans.push(Span::styled(format!("   filter: {filter}"), bold));
     } else if !screen.has_filter() && !node.is_empty() {

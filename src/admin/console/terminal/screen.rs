@@ -151,8 +151,8 @@ impl Screen {
         if self.page == page && self.query == query {
             return;
         }
-        let (page, query) =
-            (std::mem::replace(&mut self.page, page.to_owned()), std::mem::replace(&mut self.query, query));
+        let page = std::mem::replace(&mut self.page, page.to_owned());
+        let query = std::mem::replace(&mut self.query, query);
         self.back.push((page, query));
         // The maximum number of previous pages.
         if self.back.len() > 64 {
@@ -162,7 +162,9 @@ impl Screen {
     }
 
     fn reset(&mut self) {
-        (self.at, self.failure, self.held) = (0, None, false);
+        self.at = 0;
+        self.failure = None;
+        self.held = false;
         self.grids.clear();
         self.scroll = TableState::default();
     }
@@ -209,7 +211,8 @@ impl Screen {
             KeyCode::Enter | KeyCode::Char('l') | KeyCode::Right => self.enter(),
             KeyCode::Esc | KeyCode::Backspace | KeyCode::Char('h') | KeyCode::Left => {
                 if let Some((page, query)) = self.back.pop() {
-                    (self.page, self.query) = (page, query);
+                    self.page = page;
+                    self.query = query;
                     self.reset();
                 }
             }

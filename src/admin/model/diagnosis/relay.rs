@@ -216,7 +216,8 @@ fn policy(facts: &RelayFacts<'_>) -> Finding {
     let Some((issued, ends)) = own.watch.snapshot_issued.zip(own.watch.lease_ends) else {
         return failed("it has no policy yet", advice);
     };
-    let (age, left) = (facts.now.since(issued), ends.since(facts.now));
+    let age = facts.now.since(issued);
+    let left = ends.since(facts.now);
     if left.is_zero() {
         failed("its policy has ended, so it admits no new connections", advice)
     } else if age >= POLICY_STALE_AFTER {

@@ -28,7 +28,9 @@ pub(in crate::cli) struct Parts<const ROOM: usize> {
 impl<const ROOM: usize> Parts<ROOM> {
     /// `section` has all keys that are not sections themselves.
     pub(in crate::cli) const fn new<R>(section: &'static str, name: Option<Key>, mut fields: &[Field<R>]) -> Self {
-        let (keys, lists, aliases) = ([UNUSED_KEY; ROOM], [UNUSED_LIST; ROOM], [("", ""); ROOM]);
+        let keys = [UNUSED_KEY; ROOM];
+        let lists = [UNUSED_LIST; ROOM];
+        let aliases = [("", ""); ROOM];
         let mut parts = Self { section, keys, key_count: 0, lists, list_count: 0, aliases, alias_count: 0 };
         if let Some(name) = name {
             parts.keys[0] = name;

@@ -23,7 +23,8 @@ impl Entry {
 
 /// The entries that say what these arguments say: first those of `main`, and then the other sections.
 pub(in crate::cli) fn entries<R>(main: &'static str, fields: &[Field<R>], arguments: &[Argument]) -> Vec<Entry> {
-    let (mut keys, mut sections) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut sections = Vec::new();
     for field in fields {
         let Some(key) = field.key else { continue };
         let values: Vec<&str> = arguments.iter().filter(|it| it.flag == field.flag).map(Argument::text).collect();
@@ -72,7 +73,8 @@ fn size(text: &str) -> Value {
 
 /// A whole file.
 pub(in crate::cli) fn text(main: &str, name: Option<&Name>, entries: &[Entry]) -> String {
-    let (mut lines, mut section) = (vec![format!("[{main}]\n")], main);
+    let mut lines = vec![format!("[{main}]\n")];
+    let mut section = main;
     lines.extend(name.map(|name| format!("name = \"{name}\"\n")));
     for entry in entries {
         if entry.section != section {

@@ -108,7 +108,8 @@ pub(in crate::cli::workload) fn follow(
 
 fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatus>) -> Result<Output, Failure> {
     let Followed { outcome, view, ended, gap } = followed;
-    let (name, data) = (&view.workload.name, data::status(&view.workload));
+    let name = &view.workload.name;
+    let data = data::status(&view.workload);
     let (Some(data), Outcome::Done | Outcome::Failed) = (data, outcome) else {
         let why = match outcome {
             Outcome::Superseded => "Another command has changed the owner since",
@@ -148,8 +149,10 @@ struct Printer {
 
 impl Printer {
     fn print(&mut self, workload: &Workload, aim: Aim<'_>) {
-        let (Some(data), name) = (data::status(workload), &workload.name) else { return };
-        let (owner, Aim::To(entry, _) | Aim::Off(entry, _)) = (&data.owner, aim);
+        let Some(data) = data::status(workload) else { return };
+        let name = &workload.name;
+        let owner = &data.owner;
+        let (Aim::To(entry, _) | Aim::Off(entry, _)) = aim;
         let step = match &data.change {
             Some(change) => match (change.cause, change.step) {
                 (DataCause::Move | DataCause::Drain, DataStep::Copying) => {
@@ -167,7 +170,8 @@ impl Printer {
         };
         if step != self.step {
             self.output.line(&step);
-            (self.step, self.printed) = (step, Instant::now());
+            self.step = step;
+            self.printed = Instant::now();
         }
         let Some(change) = &data.change else { return };
         let sending = data.sending.as_ref().filter(|sending| sending.to == change.to && sending.total_bytes > 0);

@@ -31,7 +31,9 @@ pub(in crate::cli::workload) struct Subject<'a> {
 impl Subject<'_> {
     /// Adds a line for each mount and directory. What stands against copies is an obstacle only where they are wanted.
     pub(in crate::cli::workload) fn check(&self, client: &Client, report: &mut Report) {
-        let (name, spec, owner) = (self.name, self.spec, self.owner);
+        let name = self.name;
+        let spec = self.spec;
+        let owner = self.owner;
         let mounts = spec.containers.iter().flat_map(|containers| &containers.mounts);
         let directories = spec.data.directories.iter();
         let parts: Vec<(String, Option<DataRoot>)> = mounts
@@ -66,7 +68,8 @@ impl Subject<'_> {
             let hint = format!("Until that is mended, {name} can run only on {owner}");
             found.push(finding("AVAILABILITY_NOT_COPYABLE", format!("its data cannot be copied: {refusal}"), hint));
         }
-        let (pause, limit) = (measured.pause_ms.max(1), spec.data.max_pause().as_millis() as u64);
+        let pause = measured.pause_ms.max(1);
+        let limit = spec.data.max_pause().as_millis() as u64;
         if found.is_empty() {
             let busy = bytes(measured.busy_bytes);
             let pause = if pause < 1_000 { format!("{pause} ms") } else { format!("{} s", seconds(pause / 100 * 100)) };
@@ -110,7 +113,8 @@ fn takes_majority(client: &Client, node: &str) -> bool {
 
 /// Adds what is known of a workload's data.
 pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, report: &mut Report) {
-    let (name, owner) = (&workload.name, data::owner(workload).map_or("", String::as_str));
+    let name = &workload.name;
+    let owner = data::owner(workload).map_or("", String::as_str);
     Subject { name, spec: &workload.spec, owner, original: Vec::new() }.check(client, report);
     let Some(data) = data::status(workload).filter(|_| data::has_standby(&workload.spec)) else { return };
     let look = || format!("See more: postroad workload data {name}");

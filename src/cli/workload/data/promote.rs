@@ -46,7 +46,8 @@ pub(in crate::cli::workload) fn promote(
         return Ok(Outcome::Detached.mark(Output { human: continues(name, "The promotion continues"), ..answer }));
     }
     let mut output = follow(context, answer, None, Aim::To(accepted.entry.unwrap_or(accepted.as_of), to))?;
-    let (after, old): (Workload, _) = (read(&output)?, &data.owner);
+    let after: Workload = read(&output)?;
+    let old = &data.owner;
     if data::status(&after).is_some_and(|data| data.owner == to && data.replaced.iter().any(|it| it.node == *old)) {
         output.human = format!(
             "{}\n{old} does not start {name} again, and its data stays untouched in {}. Nothing is merged.\nOnce you \
@@ -67,7 +68,8 @@ fn no_copy(name: &Name, data: &DataStatus, message: String) -> Failure {
 /// What the operator has to know, and the loss to which they say yes. The cluster decides what is allowed: this refuses
 /// only what no honest question could be asked about.
 fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec<String>, String), Failure> {
-    let (name, owner) = (&workload.name, &data.owner);
+    let name = &workload.name;
+    let owner = &data.owner;
     let state = match data.loss() {
         Some(trouble) => format!("The owner {owner} cannot go on: {}", trouble.reason),
         None if data.is_unreachable(owner) => {

@@ -37,12 +37,14 @@ const SIGNALLED: i32 = 128;
 /// Runs the command, whose exit status becomes that of this process. With `--json`, the beginning of its output is
 /// returned instead of written.
 pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Failure> {
-    let (client, is_json) = (context.client()?, context.global.json);
+    let client = context.client()?;
+    let is_json = context.global.json;
     let is_raw = start.has_input && start.terminal.is_some();
     if is_raw && (is_json || !io::stdin().is_terminal()) {
         return Err(Failure::usage("-i with -t needs a terminal as its input, and no --json").hint("Leave -t out"));
     }
-    let (runtime, mut kept) = (runtime()?, is_json.then(KeptOutput::default));
+    let runtime = runtime()?;
+    let mut kept = is_json.then(KeptOutput::default);
     let ended = runtime.block_on(async {
         let connection = client.upgrade(&endpoint::COMMAND_START.with(start), CommandStart::PROTOCOL).await?;
         // Before the terminal changes. Without raw mode there is nothing to restore, and signals act as usual.

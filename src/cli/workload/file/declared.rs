@@ -114,7 +114,8 @@ fn define(
 
 /// The draft of a file that names the images which the workload has.
 fn with_pins_of(context: &Context, before: &Workload, source: &Source) -> Result<Option<(Draft, Update)>, Failure> {
-    let (flags, client) = (Flags::from(source.given()), context.client()?);
+    let flags = Flags::from(source.given());
+    let client = context.client()?;
     let Some(old) = &before.spec.containers else { return Ok(None) };
     let mut draft = Draft::declared(&before.name, &flags)?;
     let mut origin = None;

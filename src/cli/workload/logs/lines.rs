@@ -39,12 +39,16 @@ impl Filter {
         newest: &mut WorkloadOutput,
         earlier: impl Fn(&str) -> Result<WorkloadOutput, Failure>,
     ) -> Vec<String> {
-        let (node, mut warnings) = (newest.node.clone(), Vec::new());
+        let node = newest.node.clone();
+        let mut warnings = Vec::new();
         if newest.times.len() < newest.lines.len() && !self.prefix.is_empty() {
             warnings.push(format!("{node} runs an earlier release, so only its newest 256 KiB were searched"));
         }
-        let (mut lines, mut before) = (timed(newest), newest.earlier.take());
-        let (mut kept, mut is_past, mut lacks_times) = (Vec::new(), false, false);
+        let mut lines = timed(newest);
+        let mut before = newest.earlier.take();
+        let mut kept = Vec::new();
+        let mut is_past = false;
+        let mut lacks_times = false;
         for _ in 0..PARTS_MAX {
             let is_recent = |time: Option<WallTime>| time >= self.since;
             let is_last = !lines.is_empty() && !lines.iter().any(|(_, time)| is_recent(*time));
@@ -58,7 +62,10 @@ impl Filter {
                 }
             }
             match before.take().filter(|_| !is_last && kept.len() < self.count).map(|before| earlier(&before)) {
-                Some(Ok(mut part)) => (lines, before) = (timed(&mut part), part.earlier),
+                Some(Ok(mut part)) => {
+                    lines = timed(&mut part);
+                    before = part.earlier;
+                }
                 Some(Err(failure)) => {
                     warnings.push(format!("earlier lines of {node} are missing: {}", failure.message));
                     break;
@@ -105,7 +112,8 @@ pub(super) fn parse_since(text: &str, now: WallTime) -> Result<WallTime, String>
         return Ok(WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0)));
     }
     let wrong = || "write it as 90s, 30min, 1h30m, 2d, 2026-03-01 or 2026-03-01T10:00:00Z".to_owned();
-    let (mut rest, mut ago) = (text, 0_u64);
+    let mut rest = text;
+    let mut ago = 0_u64;
     loop {
         let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
         let (unit, after) = after.split_at(after.bytes().take_while(u8::is_ascii_alphabetic).count());

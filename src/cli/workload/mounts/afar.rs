@@ -40,7 +40,9 @@ pub(super) fn check(
 ) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     for NewSource { wanted, local } in sources.iter().filter(|new| !new.local.is_empty()) {
-        let (mount, path, place) = (&wanted.mount, Path::new(local), wanted.mount.place());
+        let mount = &wanted.mount;
+        let path = Path::new(local);
+        let place = wanted.mount.place();
         if mount.is_relative() && mount.kind == MountKind::Host {
             let message = format!("{} is {local} on this machine, which is no path of the hosts", mount.name);
             return Err(refused(&message, "Write the hosts' own absolute path in the Compose file"));
@@ -70,7 +72,8 @@ pub(super) fn check(
             if !is_own && is_empty(path) {
                 continue;
             }
-            let (workload, images) = (workload.clone(), spec.images.values().cloned().collect());
+            let workload = workload.clone();
+            let images = spec.images.values().cloned().collect();
             let task = StorageTask::Path { path: local.clone(), is_made: false, workload, images };
             if !jobs::run::<bool>(client, node, Task::Storage(task))? {
                 let message = format!("{place} mounts {local}, which is a path of this machine that {node} lacks");

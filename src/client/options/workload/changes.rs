@@ -26,7 +26,8 @@ pub fn changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec, is_redefined
 
 /// What differs between two revisions, in one line.
 pub fn summary(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
-    let (old, new) = (export(before), export(after));
+    let old = export(before);
+    let new = export(after);
     let key = |argument: &Argument| match argument.flag {
         "env" => format!("env {}", name_of(argument.text())),
         flag @ ("secret-file" | "secret-env") => format!("{flag} {}", argument.text()),

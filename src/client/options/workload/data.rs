@@ -23,7 +23,8 @@ pub(super) const OPTIONS: &[Entry] = &[
          a second node of --on gets copies of it",
         |spec| spec.data.directories.clone(),
         |spec, text| {
-            let (directory, all) = (directory(text)?, &mut spec.data.directories);
+            let directory = directory(text)?;
+            let all = &mut spec.data.directories;
             if !all.contains(&directory) {
                 all.insert(all.partition_point(|other| *other < directory), directory);
             }
@@ -137,7 +138,8 @@ fn directory(text: &str) -> Result<String, String> {
 }
 
 fn take_off(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
-    let (directory, all) = (directory(text)?, &mut spec.data.directories);
+    let directory = directory(text)?;
+    let all = &mut spec.data.directories;
     let place = all.iter().position(|other| *other == directory);
     all.remove(place.ok_or_else(|| format!("keeps no data in {directory}"))?);
     Ok(())

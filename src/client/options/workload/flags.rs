@@ -136,7 +136,8 @@ impl Flags {
     /// The rules between options. Each resets only what the command has not given, and the cluster refuses the rest.
     fn settle(&self, spec: &mut WorkloadSpec, was_strict: bool) {
         let reset = |flag: &str, value: &mut u32, default: u32| *value = if self.has(flag) { *value } else { default };
-        let (policy, default) = (&mut spec.policy, Policy::default());
+        let policy = &mut spec.policy;
+        let default = Policy::default();
         // Only a single replica has a mode. It has no use for the limits of a change, nor with a lease for the timing.
         policy.available_mode &= policy.replicas == 1 || self.has("mode");
         if policy.replicas == 1 {

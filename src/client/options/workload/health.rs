@@ -203,6 +203,8 @@ fn show_check(spec: &WorkloadSpec) -> Vec<Line> {
         }
     };
     let start = plan.start_period.map(|period| format!(", start period {} s", period.as_secs())).unwrap_or_default();
-    let (interval, timeout, threshold) = (plan.interval.as_secs(), plan.timeout.as_secs(), plan.threshold);
+    let interval = plan.interval.as_secs();
+    let timeout = plan.timeout.as_secs();
+    let threshold = plan.threshold;
     line("health", Some(format!("{probe}; every {interval} s, timeout {timeout} s, threshold {threshold}{start}")))
 }

@@ -200,7 +200,8 @@ fn show_stop(spec: &WorkloadSpec) -> Vec<Line> {
 
 fn show_restart(spec: &WorkloadSpec) -> Vec<Line> {
     let text = |_| {
-        let (first, longest) = (spec.restart.wait(1).as_secs(), spec.restart.wait(u32::MAX).as_secs());
+        let first = spec.restart.wait(1).as_secs();
+        let longest = spec.restart.wait(u32::MAX).as_secs();
         format!("{first} s after a failure, and up to {longest} s after several")
     };
     line("restart", spec.restart.delay_seconds.or(spec.restart.delay_max_seconds).map(text))

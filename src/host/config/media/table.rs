@@ -96,7 +96,8 @@ pub fn is_table(path: &Path) -> bool {
     if !path.is_file() {
         return false;
     }
-    let (text, known) = (file::read_text(path).unwrap_or_default(), top_keys());
+    let text = file::read_text(path).unwrap_or_default();
+    let known = top_keys();
     file::parse(path, &text, is_key).is_ok_and(|root| {
         let own = root.iter().filter(|(key, _)| closest_match(key, known.iter().copied()).is_some());
         2 * own.count() > root.len()
@@ -184,7 +185,8 @@ impl Reader {
     }
 
     fn relay(&mut self, section: &Entry<'_>) -> Option<(Name, RelaySpec)> {
-        let (mut relay, errors) = (RelaySpec::default(), self.errors.len());
+        let mut relay = RelaySpec::default();
+        let errors = self.errors.len();
         for entry in self.section(section) {
             match entry.key {
                 "address" => relay.address = self.value(&entry, Kind::HostPort).unwrap_or_default(),
@@ -264,7 +266,8 @@ impl Reader {
             return Vec::new();
         };
         let element = |value: &Value| {
-            let (item, span) = (Item::Value(value.clone()), value.span().unwrap_or_else(|| entry.span()));
+            let item = Item::Value(value.clone());
+            let span = value.span().unwrap_or_else(|| entry.span());
             let checked = file::check(kind, &item).map_err(|wrong| self.error(entry, span, &format!("has {wrong}")));
             checked.ok()?.to_string().parse().ok()
         };

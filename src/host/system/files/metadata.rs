@@ -49,7 +49,8 @@ pub(super) fn about(stat: &Statx) -> About {
         FileType::Socket => Kind::Socket,
         FileType::CharacterDevice | FileType::BlockDevice | FileType::Unknown => Kind::Device,
     };
-    let (modified, changed) = (time(stat.stx_mtime), time(stat.stx_ctime));
+    let modified = time(stat.stx_mtime);
+    let changed = time(stat.stx_ctime);
     About {
         kind,
         stamp: Stamp { inode: stat.stx_ino, size: stat.stx_size, modified, changed },
@@ -84,7 +85,8 @@ fn attribute_names(path: &str) -> io::Result<Vec<Vec<u8>>> {
 }
 
 pub(super) fn attributes(found: &OwnedFd) -> io::Result<Attributes> {
-    let (path, mut attributes) = (in_proc(found), Attributes::new());
+    let path = in_proc(found);
+    let mut attributes = Attributes::new();
     for name in attribute_names(&path)? {
         let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
         match unix::getxattr(&path, &name[..], &mut value[..]) {
@@ -115,15 +117,18 @@ pub(super) fn try_describe(scratch: &OwnedFd, wanted: &About, attributes: &Attri
 
 /// A new owner clears setuid and capabilities, and an access list changes the mode. Hence this order.
 pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
-    let (path, present) = (in_proc(found), about(&stat(found, c"")?));
+    let path = in_proc(found);
+    let present = about(&stat(found, c"")?);
     if present.kind != wanted.kind {
         return Err(io::Error::new(io::ErrorKind::NotFound, "it is another kind of file"));
     }
     if (present.user, present.group) != (wanted.user, wanted.group) {
-        let (user, group) = (Uid::from_raw(wanted.user), Gid::from_raw(wanted.group));
+        let user = Uid::from_raw(wanted.user);
+        let group = Gid::from_raw(wanted.group);
         unix::chownat(found, c"", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
     }
-    let (has_mode, names) = (present.kind != Kind::Symlink, attribute_names(&path)?);
+    let has_mode = present.kind != Kind::Symlink;
+    let names = attribute_names(&path)?;
     if has_mode && present.mode & 0o200 == 0 && !(names.is_empty() && attributes.is_empty()) {
         // A node that is not root may change attributes only where it may write.
         unix::chmod(&path, Mode::from_raw_mode(present.mode | 0o200))?;

@@ -122,7 +122,8 @@ impl Channel {
     }
 
     fn read<T: DeserializeOwned>(&self, flags: RecvFlags) -> Received<T> {
-        let (mut partial, mut packet) = (lock(&self.partial), [0; 1 + INLINE_BYTES_MAX]);
+        let mut partial = lock(&self.partial);
+        let mut packet = [0; 1 + INLINE_BYTES_MAX];
         loop {
             let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(PACKET_DESCRIPTORS_MAX))];
             let mut control = RecvAncillaryBuffer::new(&mut space);

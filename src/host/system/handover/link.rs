@@ -128,7 +128,8 @@ impl Link {
         match order {
             Order::Launch(..) => {}
             Order::Start(index) => {
-                let (unused, mut stock) = (Store::assemble(index, &mut descriptors.into_iter()), lock(&self.stock));
+                let unused = Store::assemble(index, &mut descriptors.into_iter());
+                let mut stock = lock(&self.stock);
                 stock.last_id = unused.kept.keys().next_back().copied().unwrap_or_default();
                 stock.unused = unused;
             }

@@ -155,7 +155,8 @@ fn on_hangup(files: &impl Refresh) {
 /// With a supervisor, either every change is applied here, or none is and a new worker applies them all.
 fn refresh(files: &impl Refresh) {
     pinned::begin(Texts::default());
-    let (read, texts) = (files.read(), pinned::end());
+    let read = files.read();
+    let texts = pinned::end();
     match (read, link()) {
         (Err(failure), _) => {
             tracing::warn!(code = %failure.code, "configuration not reloaded, nothing has changed: {failure}");

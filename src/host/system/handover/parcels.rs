@@ -102,7 +102,8 @@ fn unpack(descriptors: Vec<OwnedFd>) -> io::Result<Vec<Unpacked>> {
     let mut descriptors = descriptors.into_iter();
     let content = read_file(descriptors.next().ok_or_else(cut)?)?;
     let end = content.iter().position(|byte| *byte == b'\n').ok_or_else(cut)?;
-    let (labels, mut rest): (Vec<Label>, _) = (serde_json::from_slice(&content[..end])?, &content[end + 1..]);
+    let labels: Vec<Label> = serde_json::from_slice(&content[..end])?;
+    let mut rest = &content[end + 1..];
     let mut parcels = Vec::with_capacity(labels.len());
     for label in labels {
         let bytes = rest.split_off(..label.length).ok_or_else(cut)?;

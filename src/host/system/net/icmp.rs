@@ -66,7 +66,8 @@ impl Drop for ErrorQueue<'_> {
 
 /// Takes the next error, and returns the first bytes of its packet if that met a closed port. `WouldBlock` if there is none.
 fn take_refused(socket: &UdpSocket) -> io::Result<Option<Vec<u8>>> {
-    let (mut quoted, mut control) = ([0; HEADER_BYTES], vec![0; CONTROL_BYTES]);
+    let mut quoted = [0; HEADER_BYTES];
+    let mut control = vec![0; CONTROL_BYTES];
     let mut slices = [IoSliceMut::new(&mut quoted)];
     let received = recvmsg::<()>(socket.as_raw_fd(), &mut slices, Some(&mut control), MsgFlags::MSG_ERRQUEUE)?;
     let is_refused = received.cmsgs().into_iter().flatten().any(|message| match message {

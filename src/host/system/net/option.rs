@@ -35,8 +35,10 @@ pub(super) fn unacknowledged_for(socket: impl AsFd) -> Option<Duration> {
 
 fn read(info: &[u8; TCP_INFO_BYTES]) -> Option<Duration> {
     let number = |at: usize| u32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
-    let (retransmits, probes) = (info[2], info[3]);
-    let (unacknowledged, not_sent) = (number(24), number(144));
+    let retransmits = info[2];
+    let probes = info[3];
+    let unacknowledged = number(24);
+    let not_sent = number(144);
     if unacknowledged == 0 && not_sent == 0 {
         return None;
     }

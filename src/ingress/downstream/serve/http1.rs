@@ -42,9 +42,11 @@ const HEAD_TIMED_OUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: clos
 
 /// Returns the stream if its client turns out to speak HTTP/2.
 pub(super) async fn serve(mut stream: ClientStream, client: &Arc<Client>, proxy: &Arc<Proxy>) -> Option<ClientStream> {
-    let (limits, activity) = (&client.policy.limits, &client.activity);
+    let limits = &client.policy.limits;
+    let activity = &client.activity;
     let mut drained = pin!(drained(client));
-    let (mut idle_ends, mut head_ends) = (Instant::now() + limits.idle_timeout, None);
+    let mut idle_ends = Instant::now() + limits.idle_timeout;
+    let mut head_ends = None;
     loop {
         let has_received = tokio::select! {
             biased;
@@ -64,7 +66,8 @@ pub(super) async fn serve(mut stream: ClientStream, client: &Arc<Client>, proxy:
             Box::pin(close(stream, client, is_late.then_some(HEAD_TIMED_OUT))).await;
             return None;
         }
-        let (mut head_began, steps) = (Instant::now(), activity.steps());
+        let mut head_began = Instant::now();
+        let steps = activity.steps();
         if steps == 0 && !client.has_tls {
             if stream.input.starts_with(HTTP2_PREFACE) {
                 stream.switch_to_http2();
@@ -77,7 +80,8 @@ pub(super) async fn serve(mut stream: ClientStream, client: &Arc<Client>, proxy:
         stream = Box::pin(until_paused(stream, client, proxy, drained.as_mut())).await?;
         if activity.steps() != steps {
             head_began = Instant::now();
-            (idle_ends, head_ends) = (head_began + limits.idle_timeout, None);
+            idle_ends = head_began + limits.idle_timeout;
+            head_ends = None;
         }
         if !stream.input.is_empty() {
             head_ends = head_ends.or(Some(head_began + limits.client_timeout));
@@ -92,8 +96,10 @@ async fn until_paused(
     proxy: &Arc<Proxy>,
     drained: Pin<&mut impl Future<Output = ()>>,
 ) -> Option<ClientStream> {
-    let (limits, activity) = (&client.policy.limits, &client.activity);
-    let (asking, proxy) = (Arc::clone(client), Arc::clone(proxy));
+    let limits = &client.policy.limits;
+    let activity = &client.activity;
+    let asking = Arc::clone(client);
+    let proxy = Arc::clone(proxy);
     let service = service_fn(move |request| answer(&proxy, &asking, request));
     let mut builder = http1::Builder::new();
     // The head is timed by the caller, because hyper would make a timer for each request.
@@ -139,7 +145,8 @@ fn answer(
     client: &Arc<Client>,
     request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<AnswerBody<LoggedBody>>, Infallible>> + Send + use<> {
-    let (proxy, open) = (Arc::clone(proxy), OpenRequest::begin(client));
+    let proxy = Arc::clone(proxy);
+    let open = OpenRequest::begin(client);
     let (mut head, body) = request.into_parts();
     let restored = lock(&client.heads).restore(&mut head, body.size_hint().exact());
     if let Err(invalid) = restored {
@@ -147,7 +154,9 @@ fn answer(
     }
     let body = RequestBody::new(&head, Either::Left(body), client);
     async move {
-        let (client, interims, mut has_interim) = (&open.client, proxy.interims(head.version), false);
+        let client = &open.client;
+        let interims = proxy.interims(head.version);
+        let mut has_interim = false;
         let mut answer = {
             let mut answering = pin!(proxy.answer(client, Request::from_parts(head, body), &interims));
             poll_fn(|waker| {

@@ -43,7 +43,8 @@ const WINDOW_BYTES: u32 = 1 << 20;
 
 /// It sends no pings to find clients that are gone: a ping waits behind the data that a slow client has yet to read.
 pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Arc<Proxy>) {
-    let (limits, activity) = (&client.policy.limits, &client.activity);
+    let limits = &client.policy.limits;
+    let activity = &client.activity;
     let Some(mut connection) = Box::pin(handshake(stream, client)).await else { return };
     tokio::select! {
         biased;
@@ -110,7 +111,8 @@ fn respond(
     request: Request<RecvStream>,
     mut sender: SendResponse<Piece>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (proxy, open) = (Arc::clone(proxy), OpenRequest::begin(client));
+    let proxy = Arc::clone(proxy);
+    let open = OpenRequest::begin(client);
     let (head, stream) = request.into_parts();
     let body = RequestBody::new(&head, Either::Right(Received::new(&head.headers, stream, &client.bodies)), client);
     async move {

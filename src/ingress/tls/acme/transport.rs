@@ -54,7 +54,9 @@ impl Transport {
         let unreached = |error| format!("the authority was not reached: {}", web::explain(error));
         let request = self.client.request(head.method.clone(), head.uri.to_string()).headers(head.headers);
         let mut answer = request.body(body.to_bytes()).send().await.map_err(unreached)?;
-        let (status, mut headers, mut body) = (answer.status(), answer.headers().clone(), Vec::new());
+        let status = answer.status();
+        let mut headers = answer.headers().clone();
+        let mut body = Vec::new();
         while let Some(chunk) = answer.chunk().await.map_err(unreached)? {
             body.extend_from_slice(&chunk);
             if body.len() > ANSWER_BYTES_MAX {
@@ -74,7 +76,8 @@ impl Transport {
             unexpected(&head.method, head.uri.path(), status, &json).map_or(Ok(()), Err)?;
         }
         let mut response = Response::new(Full::new(Bytes::from(body)));
-        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
         Ok(response.into())
     }
 }

@@ -57,7 +57,8 @@ impl Files {
 
     /// Reads all files again. A certificate that has become unusable stays as it was, since it may be half written.
     pub(super) fn read(mut self) -> Self {
-        let (mut held, mut failures) = (BTreeMap::new(), BTreeMap::new());
+        let mut held = BTreeMap::new();
+        let mut failures = BTreeMap::new();
         let mut pairs = BTreeMap::new();
         if let Some(directory) = &self.directory {
             match list(directory) {
@@ -90,7 +91,8 @@ impl Files {
                 tracing::warn!(code = %failure.code, "{failure}");
             }
         }
-        (self.held, self.failures) = (held, failures);
+        self.held = held;
+        self.failures = failures;
         self
     }
 

@@ -56,7 +56,8 @@ pub(super) fn head(unread: &mut Bytes, method: &Method) -> Result<Option<Head>, 
     };
     let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or("its status is invalid")?;
     let mut response = Response::new(());
-    (*response.status_mut(), *response.headers_mut()) = (status, header_map(unread, parsed.headers)?);
+    *response.status_mut() = status;
+    *response.headers_mut() = header_map(unread, parsed.headers)?;
     let reason = parsed.reason.filter(|reason| Some(*reason) != status.canonical_reason());
     if let Some(reason) = reason.and_then(|reason| ReasonPhrase::try_from(reason.as_bytes()).ok()) {
         response.extensions_mut().insert(reason);
@@ -120,11 +121,13 @@ fn length(headers: &mut HeaderMap) -> Result<Option<u64>, Invalid> {
         let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
         digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())
     };
-    let (mut length, mut count) = (None, 0);
+    let mut length = None;
+    let mut count = 0;
     for line in headers.get_all(header::CONTENT_LENGTH) {
         for element in line.as_bytes().split(|byte| *byte == b',') {
             let named = number(element.trim_ascii()).filter(|named| length.is_none_or(|known| known == *named));
-            (length, count) = (Some(named.ok_or("its answer has an invalid Content-Length")?), count + 1);
+            length = Some(named.ok_or("its answer has an invalid Content-Length")?);
+            count += 1;
         }
     }
     if let Some(length) = length.filter(|_| count > 1) {

@@ -39,8 +39,10 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
     bytes.push(b' ');
     target::write(&mut bytes, head);
     bytes.extend_from_slice(b" HTTP/1.1\r\n");
-    let (mut has_length, mut switches) = (has_body(&head.method), false);
-    let (mut logs_in, spelling) = (false, head.extensions.get());
+    let mut has_length = has_body(&head.method);
+    let mut switches = false;
+    let mut logs_in = false;
+    let spelling = head.extensions.get();
     for (name, value) in &head.headers {
         logs_in |= *name == header::AUTHORIZATION && authenticates_connection(value.as_bytes());
         switches |= *name == header::UPGRADE;

@@ -66,7 +66,8 @@ impl Queued {
 /// Runs beside a probe, and ends shortly before its timeout if the node answers a handshake. `may_log_in` is false during
 /// the pause after a refused login.
 pub(super) async fn watch(login: &Login, may_log_in: bool) -> ProbeError {
-    let (began, timeout) = (Instant::now(), login.settings.timeout);
+    let began = Instant::now();
+    let timeout = login.settings.timeout;
     sleep_until(began + timeout * SLOW_PERCENT / 100).await;
     let answers = match login.settings.engine.protocol() {
         Protocol::Postgres => postgres_answers(login).await,

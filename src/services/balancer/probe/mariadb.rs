@@ -109,8 +109,10 @@ pub(super) async fn ask(
     if yes(&row, "offline").unwrap_or(false) {
         return Err(ProbeError::new(ProbeErrorKind::Offline, "offline_mode is on"));
     }
-    let (identity, version) = (text(&row, "identity")?, text(&row, "version")?);
-    let (read_only, followed) = (yes(&row, "read_only")?, yes(&row, "followed")?);
+    let identity = text(&row, "identity")?;
+    let version = text(&row, "version")?;
+    let read_only = yes(&row, "read_only")?;
+    let followed = yes(&row, "followed")?;
     let status = variables(text(&row, "status").unwrap_or_default());
     let mut galera = galera(&status);
     let mut serves = galera.is_none() || galera_serves(&status);
@@ -118,9 +120,11 @@ pub(super) async fn ask(
         && let Some(galera) = &mut galera
         && rejects_queries(session).await?
     {
-        (serves, galera.unsynced) = (false, Some("wsrep_reject_queries is set".to_owned()));
+        serves = false;
+        galera.unsynced = Some("wsrep_reject_queries is set".to_owned());
     }
-    let (mut refused, mut gaps) = (None, Gaps::default());
+    let mut refused = None;
+    let mut gaps = Gaps::default();
 
     let mut source = Source {
         replicates: yes(&row, "replicating").unwrap_or(false) || yes(&status, "slaves_running").unwrap_or(false),
@@ -130,7 +134,8 @@ pub(super) async fn ask(
         match session.rows(sources(version)).await {
             // Without both rights a replica would look like a primary.
             Err(failure) if failure.cause.is_refusal() && sees_sessions(session).await? => {
-                (refused, gaps.streams) = (Some(failure), source.replicates);
+                refused = Some(failure);
+                gaps.streams = source.replicates;
             }
             rows => source = Source::of_channels(&rows?),
         }

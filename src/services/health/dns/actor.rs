@@ -99,13 +99,18 @@ impl EffectHandler<Responder> for Handler {
                 let server =
                     |(name, Records { addresses, port, marked, .. })| (name, Server { addresses, port, marked });
                 let servers = servers.into_iter().map(server).collect_map();
-                self.change(|zone| (zone.routes, zone.servers, zone.unreached) = (routes, servers, unreached));
+                self.change(|zone| {
+                    zone.routes = routes;
+                    zone.servers = servers;
+                    zone.unreached = unreached;
+                });
             }
             Effect::Readdress { server, addresses } => self.change(|zone| {
                 zone.servers.entry(server).and_modify(|server| server.addresses = addresses);
             }),
             Effect::Answer => {
-                let (udp, tcp) = (self.clone(), self.clone());
+                let udp = self.clone();
+                let tcp = self.clone();
                 me.spawn(async move { answer_udp(&udp.sockets.udp, udp.current).await });
                 me.spawn(async move { answer_tcp(&tcp.sockets.tcp, tcp.current).await });
             }

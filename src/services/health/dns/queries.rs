@@ -58,7 +58,9 @@ fn answer(current: &Current, request: &[u8], room: Room) -> Option<Vec<u8>> {
 /// One task: an answer takes microseconds, and the kernel's buffer holds the requests meanwhile.
 pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
     let mut request = vec![0; REQUEST_BYTES_MAX];
-    let (mut second, mut answered, mut by_network) = (Instant::now(), 0, BTreeMap::new());
+    let mut second = Instant::now();
+    let mut answered = 0;
+    let mut by_network = BTreeMap::new();
     loop {
         let (length, from) = match socket.recv_from(&mut request).await {
             Ok(received) => received,
@@ -69,7 +71,8 @@ pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
             }
         };
         if second.elapsed() >= Duration::from_secs(1) {
-            (second, answered) = (Instant::now(), 0);
+            second = Instant::now();
+            answered = 0;
             by_network.clear();
         }
         let room = if answered >= ANSWERS_PER_SECOND {

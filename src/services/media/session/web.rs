@@ -31,7 +31,8 @@ pub(super) struct WebTransport {
 
 /// Accepts the client's request, in the first of these drafts that it offers.
 pub(super) async fn accept(connection: &Connection, drafts: &[u8]) -> Result<(u8, WebTransport), StreamError> {
-    let (mut control, mut settings) = (connection.open_uni().await?, Settings::default());
+    let mut control = connection.open_uni().await?;
+    let mut settings = Settings::default();
     settings.enable_webtransport(1);
     settings.write(&mut control).await.map_err(|_| StreamError::Closed)?;
 

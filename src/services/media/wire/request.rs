@@ -86,7 +86,8 @@ impl Request {
         };
         let mut reader = Reader(&message.body);
         let id = reader.integer()?;
-        let (behind_id, has_range) = (reader.0, kind == kind::FETCH && draft == 18);
+        let behind_id = reader.0;
+        let has_range = kind == kind::FETCH && draft == 18;
         let joins = has_range && reader.integer()? != STANDALONE;
         let fields = if joins { Vec::new() } else { reader.fields()? };
         let track = if has_track && !joins { reader.bytes()?.to_vec() } else { Vec::new() };
@@ -112,15 +113,19 @@ impl Request {
 
     /// Takes over the parameters of a `REQUEST_UPDATE`, for the next relay. Nothing if they cannot be read.
     pub fn update(&mut self, update: &Message) -> Option<()> {
-        let (mut own, mut update) = (Reader(&self.tail), Reader(&update.body));
+        let mut own = Reader(&self.tail);
+        let mut update = Reader(&update.body);
         update.integer()?;
-        let (mut all, newer) = (parameters(&mut own, self.draft)?, parameters(&mut update, self.draft)?);
+        let mut all = parameters(&mut own, self.draft)?;
+        let newer = parameters(&mut update, self.draft)?;
         all.retain(|(key, _)| newer.binary_search_by_key(key, |(key, _)| *key).is_err());
         all.extend(newer);
         all.stable_sort_by_key(|(key, _)| *key);
-        let (mut tail, mut last) = (Writer::default().integer(all.len() as u64), 0);
+        let mut tail = Writer::default().integer(all.len() as u64);
+        let mut last = 0;
         for (key, value) in all {
-            (tail, last) = (tail.integer(key - last).raw(value), key);
+            tail = tail.integer(key - last).raw(value);
+            last = key;
         }
         self.tail = Some(tail.raw(own.0).0).filter(|tail| tail.len() <= REQUEST_BYTES_MAX)?;
         Some(())

@@ -65,8 +65,11 @@ async fn pass_output(
     mut exited: WakeFuture,
     sender: mpsc::Sender<Result<Written, String>>,
 ) {
-    let (mut received, mut parts, mut waiting_bytes) = (BytesMut::new(), VecDeque::<Written>::new(), 0);
-    let (mut has_exited, mut end) = (false, None);
+    let mut received = BytesMut::new();
+    let mut parts = VecDeque::<Written>::new();
+    let mut waiting_bytes = 0;
+    let mut has_exited = false;
+    let mut end = None;
     while end.is_none() || !parts.is_empty() {
         let has_room = waiting_bytes < if has_exited { READ_AHEAD_BYTES_MAX } else { READ_BYTES };
         received.reserve(READ_BYTES);

@@ -277,7 +277,8 @@ impl Client {
             {
                 return Ok(Err(answer));
             }
-            (version, may_negotiate) = (self.negotiate().await?.0, false);
+            version = self.negotiate().await?.0;
+            may_negotiate = false;
         }
     }
 
@@ -347,7 +348,8 @@ impl Client {
     }
 
     fn silent(&self, limit: Duration) -> EngineError {
-        let (socket, seconds) = (self.socket.display(), limit.as_secs_f64());
+        let socket = self.socket.display();
+        let seconds = limit.as_secs_f64();
         let message =
             format!("the container engine on {socket} has not answered within {seconds} s. Check whether it hangs");
         EngineError::new(EngineErrorKind::Unanswered, message)

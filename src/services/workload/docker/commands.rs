@@ -45,7 +45,8 @@ impl Commands {
     pub(super) fn end_abandoned(&self) {
         self.swept.call_once(|| {
             for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
-                let (id, file) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+                let id = entry.file_name().to_string_lossy().into_owned();
+                let file = entry.path();
                 let container = fs::read_to_string(&file).unwrap_or_default();
                 tokio::spawn(Command { exec: Exec { client: self.client.clone(), id, container }, file }.abandon());
             }

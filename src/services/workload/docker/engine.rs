@@ -113,7 +113,8 @@ fn owner(directory: &Path) -> io::Result<String> {
     }
     let mut bytes = [0; 8];
     SystemEntropy.fill(&mut bytes);
-    let (owner, new) = (HEXLOWER.encode(&bytes), path.with_extension("new"));
+    let owner = HEXLOWER.encode(&bytes);
+    let new = path.with_extension("new");
     let mut file = File::create(&new)?;
     file.write_all(owner.as_bytes())?;
     file.sync_all()?;
@@ -137,7 +138,8 @@ impl SystemEngine {
             let message = format!("could not use the directory {}: {error}", directory.display());
             Failure::failed("COPIES", message).hint("Check its owner and the disk")
         })?;
-        let (client, usual) = (Client::new(socket), Credentials::of_this_user());
+        let client = Client::new(socket);
+        let usual = Credentials::of_this_user();
         let credentials = Credentials { directory: config.docker_config.clone().unwrap_or(usual.directory), ..usual };
         Ok(Self(Arc::new(Shared {
             names: Names::new(owner),

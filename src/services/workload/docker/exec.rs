@@ -35,7 +35,8 @@ pub(super) async fn run(
     limit: Duration,
 ) -> Result<ExecOutput, EngineError> {
     let wanted = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
-    let (exec, mut kept) = (Exec::create(client, container.to_owned(), &wanted).await?, KeptOutput::default());
+    let exec = Exec::create(client, container.to_owned(), &wanted).await?;
+    let mut kept = KeptOutput::default();
     let exit_code = if let Ok(exited) = timeout(limit, exec.attend(&mut kept)).await {
         Some(exited?)
     } else {

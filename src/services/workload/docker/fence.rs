@@ -140,17 +140,21 @@ impl Fence for SystemFence {
     }
 
     fn seal(&self, workload: &Name) -> OutcomeFuture {
-        let (originals, workload) = (self.originals.clone(), workload.clone());
+        let originals = self.originals.clone();
+        let workload = workload.clone();
         Box::pin(async move { originals.seal(&workload) })
     }
 
     fn seal_container(&self, workload: &Name, container: &str) -> OutcomeFuture {
-        let (originals, workload, container) = (self.originals.clone(), workload.clone(), container.to_owned());
+        let originals = self.originals.clone();
+        let workload = workload.clone();
+        let container = container.to_owned();
         Box::pin(async move { originals.seal_container(&workload, &container) })
     }
 
     fn unseal(&self, workload: &Name) -> OutcomeFuture {
-        let (originals, workload) = (self.originals.clone(), workload.clone());
+        let originals = self.originals.clone();
+        let workload = workload.clone();
         Box::pin(async move { originals.unseal(&workload) })
     }
 

@@ -302,7 +302,8 @@ impl Images {
 /// The host that has pinned an image may have lied about its upstream, so only the operator's own registry is asked,
 /// and only for the operator's own digest.
 fn upstream_of(image: &PinnedImage) -> Option<Reference> {
-    let (upstream, named) = (Reference::parse(image.upstream.as_ref()?)?, Reference::parse(&image.reference)?);
+    let upstream = Reference::parse(image.upstream.as_ref()?)?;
+    let named = Reference::parse(&image.reference)?;
     let digest = upstream.digest?;
     (named.digest.is_none_or(|given| given == digest) && upstream.repository() == named.repository())
         .then_some(upstream)

@@ -137,7 +137,8 @@ fn state(state: &Value) -> ContainerState {
 }
 
 fn health(inspected: &Value, now: OffsetDateTime) -> Option<ContainerHealth> {
-    let (state, check) = (&inspected["State"], &inspected["Config"]["Healthcheck"]);
+    let state = &inspected["State"];
+    let check = &inspected["Config"]["Healthcheck"];
     let is_healthy = match text(&state["Health"]["Status"]) {
         "" | "none" => return None,
         "starting" => None,

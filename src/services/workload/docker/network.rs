@@ -108,7 +108,9 @@ impl ReplicaNetwork for ContainerNetwork {
             return;
         }
         wanted.watch += 1;
-        let (shared, number, cgroup) = (Arc::downgrade(&self.0), wanted.watch, PathBuf::from(&gate.cgroup));
+        let shared = Arc::downgrade(&self.0);
+        let number = wanted.watch;
+        let cgroup = PathBuf::from(&gate.cgroup);
         drop(wanted);
         let watching = move || watch(&shared, number, &cgroup);
         if let Err(error) = thread::Builder::new().name("container-start".to_owned()).spawn(watching) {
@@ -212,7 +214,8 @@ impl Shared {
 
 /// Listens in each namespace that appears below a cgroup, so that a program's first connection finds its link.
 fn watch(shared: &Weak<Shared>, number: u64, cgroup: &Path) {
-    let (began, mut entered) = (Instant::now(), BTreeSet::new());
+    let began = Instant::now();
+    let mut entered = BTreeSet::new();
     while began.elapsed() < WATCH_MAX {
         let found = process::new_namespaces(cgroup, &mut entered);
         let Some(shared) = shared.upgrade() else { return };

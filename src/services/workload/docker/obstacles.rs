@@ -87,7 +87,8 @@ impl Findings for Description {
         if self.obstacles.is_empty() {
             self.definition = contents.encode().filter(|definition| definition.0.len() <= VALUE_BYTES_MAX);
             if self.definition.is_none() {
-                let (name, limit) = (&self.name, VALUE_BYTES_MAX >> 10);
+                let name = &self.name;
+                let limit = VALUE_BYTES_MAX >> 10;
                 let message = format!("the settings and files of {name} have more than {limit} KiB after compression");
                 self.refuse(TOO_LARGE, message, "Put large files into the image, or pass them with --secret-file");
             }
@@ -97,7 +98,8 @@ impl Findings for Description {
 }
 
 fn add(findings: &mut Vec<Obstacle>, code: &str, message: &str, hint: &str) {
-    let (message, hint) = (cleaned(message, SENTENCE_CHARS_MAX), cleaned(hint, SENTENCE_CHARS_MAX));
+    let message = cleaned(message, SENTENCE_CHARS_MAX);
+    let hint = cleaned(hint, SENTENCE_CHARS_MAX);
     let finding = Obstacle { code: code.to_owned(), message, hint };
     if findings.len() < FINDINGS_MAX && !findings.contains(&finding) {
         findings.push(finding);

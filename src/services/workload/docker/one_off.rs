@@ -56,7 +56,9 @@ pub(super) async fn start(
     setup: Setup<'_>,
     wanted: &OneOffContainer,
 ) -> Result<(String, StartedCommand), EngineError> {
-    let (mut plan, mut ties, mut networks) = (ContainerPlan::clone(setup.plan), Ties::default(), Vec::new());
+    let mut plan = ContainerPlan::clone(setup.plan);
+    let mut ties = Ties::default();
+    let mut networks = Vec::new();
     match setup.contents()? {
         Contents::Project(mut project) => {
             let main = plan.program.containers.as_ref().map_or("", |spec| spec.service.as_str());
@@ -148,7 +150,8 @@ async fn running_networks(
     keys: &[String],
     neighbors: &[Container],
 ) -> Result<Vec<String>, EngineError> {
-    let (containers, networks) = (client.get("/containers/json?all=1").await?, client.get("/networks").await?);
+    let containers = client.get("/containers/json?all=1").await?;
+    let networks = client.get("/networks").await?;
     let is_neighbor = |container: &&Value| neighbors.iter().any(|neighbor| container["Id"] == neighbor.id.as_str());
     let is_joined = |network: &&Value| {
         let mut running = items(&containers).iter().filter(is_neighbor);
@@ -178,7 +181,8 @@ fn further_networks(template: &Value) -> Vec<String> {
 /// The body of `POST /containers/create`. API 1.41 takes only the first network there.
 fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOffContainer) -> Value {
     let object = |key: &str| template[key].as_object().cloned().unwrap_or_default();
-    let (mut config, mut host) = (object("Config"), object("HostConfig"));
+    let mut config = object("Config");
+    let mut host = object("HostConfig");
     let CommandRequest { words, has_input, terminal, .. } = &wanted.request;
     // The engine's DNS would answer for a host name too.
     for key in ["ExposedPorts", "Hostname", "MacAddress"] {
@@ -192,7 +196,8 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
     config.insert("Tty".to_owned(), json!(terminal.is_some()));
     config.insert("Cmd".to_owned(), json!(words));
     config.insert("Healthcheck".to_owned(), json!({ "Test": ["NONE"] }));
-    let (variables, start) = (list_at(&mut config, "Env"), format!("{EPOCH_VARIABLE}="));
+    let variables = list_at(&mut config, "Env");
+    let start = format!("{EPOCH_VARIABLE}=");
     variables.retain(|line| !text(line).starts_with(&start));
     variables.push(format!("{start}{}", wanted.epoch.0).into());
     let labels = object_at(&mut config, "Labels");
@@ -218,7 +223,8 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
 
 /// Attaches to a created container before its start, so that no output is lost.
 async fn run(client: &Client, id: &str, wanted: &CommandRequest) -> Result<StartedCommand, EngineError> {
-    let (path, (found, process)) = (format!("/containers/{}", escaped(id)), oneshot::channel::<Control>());
+    let path = format!("/containers/{}", escaped(id));
+    let (found, process) = oneshot::channel::<Control>();
     let exited = Box::pin(async move {
         if let Ok(control) = process.await {
             control.exit().await;
@@ -269,7 +275,8 @@ impl Control {
 
     /// It succeeds if the container has stopped, which the engine answers with an error.
     fn act(&self, action: String) -> CommandFuture<()> {
-        let (client, path) = (self.client.clone(), format!("/containers/{}", escaped(&self.id)));
+        let client = self.client.clone();
+        let path = format!("/containers/{}", escaped(&self.id));
         Box::pin(async move {
             let Err(error) = client.post(&format!("{path}/{action}"), &Value::Null).await else { return Ok(()) };
             match client.get(&format!("{path}/json")).await {

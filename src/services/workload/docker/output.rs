@@ -97,7 +97,8 @@ impl Outputs {
         sink: &Arc<Mutex<Sink>>,
         copied: &mut Option<OffsetDateTime>,
     ) -> Result<bool, EngineError> {
-        let (after, id) = (*copied, escaped(&container.id));
+        let after = *copied;
+        let id = escaped(&container.id);
         let since = after.map_or(0, |time| time.unix_timestamp().max(0));
         let query =
             format!("follow=true&stdout=true&stderr=true&timestamps=true&since={since}&tail={BACKLOG_LINES_MAX}");
@@ -120,7 +121,9 @@ impl Outputs {
                     _ => parts.push((time, line)),
                 }
             }
-            let (sink, position, time) = (Arc::clone(sink), self.position(&container.id), *copied);
+            let sink = Arc::clone(sink);
+            let position = self.position(&container.id);
+            let time = *copied;
             let write = move || {
                 for (time, text) in parts {
                     lock(&sink).write_at(time, &text);

@@ -198,7 +198,8 @@ impl AnyActor for ActorEntry {
     }
 
     fn note_restart(&self, exit: &Exit, backoff: Duration) {
-        let (now, wall): (MonotonicTime, WallTime) = (self.clock.now(), self.clock.wall());
+        let now: MonotonicTime = self.clock.now();
+        let wall: WallTime = self.clock.wall();
         let failure = lock(&self.life).failure.take().unwrap_or_default();
         // Who failed in no turn, such as by [`AnyActor::fail`], had the state that it published last.
         let published = || lock(&self.published).as_ref().map(|published| published.state.clone());

@@ -76,7 +76,8 @@ impl Mesh {
         let named: BTreeSet<&String> = moment.verdicts.keys().chain(moment.opinions.keys()).collect();
         servers.extend(named.difference(&known).map(|name| view.server(&removed(name))));
         servers.stable_sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
-        let (judged_by, rules) = (self.judged_by.clone(), self.rules.clone());
+        let judged_by = self.judged_by.clone();
+        let rules = self.rules.clone();
         Self { now: moment.at, judged_by, rules, servers, events, past: Vec::new() }
     }
 

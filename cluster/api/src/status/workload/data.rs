@@ -225,7 +225,8 @@ impl OutcomeStatus {
     /// How it has ended, as a sentence without a full stop.
     #[must_use]
     pub fn summary(&self) -> String {
-        let (cause, to) = (self.cause.as_str(), &self.to);
+        let cause = self.cause.as_str();
+        let to = &self.to;
         match &self.failure {
             None => format!("the {cause} has made {to} the owner"),
             Some(failure) => format!("the {cause} was given up, so {to} has not become the owner: {failure}"),

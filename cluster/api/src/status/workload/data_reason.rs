@@ -35,7 +35,8 @@ impl WorkloadStatus {
     #[must_use]
     pub fn automatic_successor(&self) -> Option<&str> {
         let data = self.data.as_ref()?;
-        let (after, loss) = (u64::from(data.promote_after_seconds?), u64::from(data.max_loss_seconds?));
+        let after = u64::from(data.promote_after_seconds?);
+        let loss = u64::from(data.max_loss_seconds?);
         // The limit counts up to the owner's silence, and the promotion comes later.
         let silence = if data.is_unreachable(&data.owner) { after } else { 0 };
         let is_fresh = data.copy?.age_seconds <= loss + silence;
@@ -44,7 +45,8 @@ impl WorkloadStatus {
 
     /// Why its data keeps it from its desired state, if it does.
     pub(super) fn why_data(&self, data: &DataStatus) -> Option<String> {
-        let (name, owner) = (&self.name, &data.owner);
+        let name = &self.name;
+        let owner = &data.owner;
         if let Some(change) = &data.change {
             // A lease ends only by its voters, so the reason that names them says more.
             let lacks_votes = !self.voters.is_empty() && self.voting() < self.majority();
@@ -115,7 +117,9 @@ impl WorkloadStatus {
     #[must_use]
     pub fn lost_data(&self) -> Option<(String, String)> {
         let data = self.data.as_ref()?;
-        let (name, owner, trouble) = (&self.name, &data.owner, data.loss()?);
+        let name = &self.name;
+        let owner = &data.owner;
+        let trouble = data.loss()?;
         let what = if trouble.kind == DataFault::Lost { "is missing or was replaced" } else { "is not the newest" };
         let message = format!("its data on {owner} {what}: {}; {}", trouble.reason, data.copy_summary());
         let accept =
@@ -134,7 +138,9 @@ impl WorkloadStatus {
     #[must_use]
     pub fn stale_copy(&self) -> Option<(String, String)> {
         let data = self.data.as_ref().filter(|data| data.is_stale)?;
-        let (name, owner, standby) = (&self.name, &data.owner, data.standby.as_ref()?);
+        let name = &self.name;
+        let owner = &data.owner;
+        let standby = data.standby.as_ref()?;
         let look = format!("See its copies: postroad workload data {name}");
         let silent = [owner, standby].into_iter().find(|node| data.is_unreachable(node));
         let trouble = data.trouble_of(owner).or_else(|| data.trouble_of(standby));
@@ -165,7 +171,8 @@ impl WorkloadStatus {
     #[must_use]
     pub fn way_to_standby(&self) -> Option<String> {
         let data = self.data.as_ref().filter(|data| data.standby.is_none() && data.next_standby.is_none())?;
-        let (name, others) = (&self.name, || self.candidates.iter().filter(|it| it.node != data.owner));
+        let name = &self.name;
+        let others = || self.candidates.iter().filter(|it| it.node != data.owner);
         let another = format!("name another node: postroad workload set {name} --on NODE");
         let replaced = others().find(|it| data.replaced.iter().any(|replaced| replaced.node == it.node));
         Some(match (replaced, others().find(|it| it.is_drained)) {

@@ -123,7 +123,8 @@ impl WorkloadStatus {
     /// What is being done with its original, while that is taken over or given back.
     fn why_adopting(&self) -> Option<String> {
         let original = self.original.as_ref()?;
-        let (name, node) = (&original.name, &original.node);
+        let name = &original.name;
+        let node = &original.node;
         let host = self.candidates.iter().find(|candidate| candidate.node == *node);
         let what = match original.state {
             AdoptionState::Adopted => return None,

@@ -66,7 +66,8 @@ impl RolloutStatus {
     /// The rollout's state with its cause, as a sentence without a full stop.
     #[must_use]
     pub fn summary(&self) -> String {
-        let (revision, target) = (self.revision, self.target());
+        let revision = self.revision;
+        let target = self.target();
         let why = |error: &Option<RolloutError>| error.as_ref().map(RolloutError::sentence).unwrap_or_default();
         let cause = if self.is_manual_rollback {
             format!("an operator took back revision {revision}")

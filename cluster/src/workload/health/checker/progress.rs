@@ -30,7 +30,8 @@ impl Checker {
     #[must_use]
     pub fn resume(replica: Watched, progress: Progress) -> Self {
         let Progress { stage, since, streak, failed_check, earlier, .. } = progress;
-        let (reload_sent, is_checking) = (replica.reloaded, false);
+        let reload_sent = replica.reloaded;
+        let is_checking = false;
         let watch =
             Watch { replica, stage, since, streak, failed_check, is_checking, reload_sent, delayed_since: None };
         Self { watch: Some(watch), earlier, timer: 0 }

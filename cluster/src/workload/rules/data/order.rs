@@ -69,7 +69,8 @@ fn check_promotion(
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
     cluster.check_role(node, Role::Node)?;
-    let (to, owner) = (name_of(node, cluster), name_of(ownership.owner, cluster));
+    let to = name_of(node, cluster);
+    let owner = name_of(ownership.owner, cluster);
     let has_data = ownership.accepts_files_of(node) || ownership.receivers().any(|receiver| receiver == node);
     if !has_data || ownership.discarding.contains(&node) {
         let hint = format!("See which node has one: postroad workload data {name}");
@@ -178,7 +179,8 @@ pub(crate) fn begin_move(
 
 /// Refuses to give an original back whose host does not have the latest data.
 pub(crate) fn check_give_back(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
-    let (Some(ownership), Some(adoption)) = (known.ownership.as_deref(), &known.adoption) else { return Ok(()) };
+    let Some(ownership) = known.ownership.as_deref() else { return Ok(()) };
+    let Some(adoption) = &known.adoption else { return Ok(()) };
     if adoption.state.is_ending() {
         return Ok(());
     }

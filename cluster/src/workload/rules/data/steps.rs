@@ -27,13 +27,15 @@ pub(crate) fn advance(
     step: DataStep,
     cluster: &dyn ClusterInfo,
 ) -> Option<String> {
-    let (has_command, is_at_rest) = (known.history.command.run.is_some(), known.adoption_under_way().is_none());
+    let has_command = known.history.command.run.is_some();
+    let is_at_rest = known.adoption_under_way().is_none();
     let may_get_copies = match &step {
         DataStep::Begun { to, .. } | DataStep::Receivers { next: Some(to), .. } => known.may_get_copies(*to),
         _ => true,
     };
     let ownership = known.ownership.as_deref_mut().filter(|it| it.revision == revision && may_get_copies)?;
-    let (owner, change) = (name_of(ownership.owner, cluster), ownership.change);
+    let owner = name_of(ownership.owner, cluster);
+    let change = ownership.change;
     ownership.revision = entry.version.0;
     match (step, change.map(|change| change.step)) {
         (DataStep::Recorded, _) => ownership.is_recorded = true,
@@ -77,7 +79,8 @@ pub(crate) fn advance(
             ));
         }
         (DataStep::Committed { origin: Origin::Own, .. }, Some(ChangeStep::Closing)) => {
-            let (to, is_other) = (change?.to, change?.to != ownership.owner);
+            let to = change?.to;
+            let is_other = change?.to != ownership.owner;
             commit(known, entry, Origin::Own);
             let loss = if is_other { format!("; it loses what only {owner} has") } else { String::new() };
             return Some(format!("goes on with the files that {} has now{loss}", name_of(to, cluster)));
@@ -109,7 +112,8 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin) -> Option<()
     let is_stale = |revision: &&Revision| !revision.template.program.data_roots().iter().all(has_come);
     let stale = known.history.revisions.iter().filter(is_stale).map(|revision| revision.number).collect_set();
     let ownership = known.ownership.as_deref_mut()?;
-    let (old, new) = (ownership.owner, ownership.change?.to);
+    let old = ownership.owner;
+    let new = ownership.change?.to;
     let standby = if matches!(origin, Origin::Moved(_)) {
         Some(old)
     } else {
@@ -122,8 +126,12 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin) -> Option<()
     if old != new {
         ownership.stale_revisions = stale;
     }
-    (ownership.owner, ownership.term, ownership.since) = (new, entry.version.0, entry.version.0);
-    (ownership.origin, ownership.is_recorded, ownership.is_doubted) = (origin, false, false);
+    ownership.owner = new;
+    ownership.term = entry.version.0;
+    ownership.since = entry.version.0;
+    ownership.origin = origin;
+    ownership.is_recorded = false;
+    ownership.is_doubted = false;
     end_change(known, entry, None);
     known.unleased = None;
     if !known.has_lease() {
@@ -140,14 +148,17 @@ fn resolve(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, since: u64, 
     let Some(ownership) = known.ownership.as_deref_mut() else { return };
     let old = ownership.owner;
     if (owner, since) != (old, ownership.since) {
-        (ownership.owner, ownership.since, ownership.origin) = (owner, since, Origin::Own);
+        ownership.owner = owner;
+        ownership.since = since;
+        ownership.origin = Origin::Own;
     }
     let at = |node: &NodeId| (*node, ownership.replaced.get(node).copied().unwrap_or(entry.at));
     ownership.replaced = replaced.iter().map(at).collect_map();
     let mut kept = ownership.receivers().chain(known.spec.on.contains(&old).then_some(old));
     let standby = kept.find(|node| *node != owner && !replaced.contains(node));
     set_receivers(ownership, entry, standby, None);
-    (ownership.term, ownership.is_doubted) = (entry.version.0, false);
+    ownership.term = entry.version.0;
+    ownership.is_doubted = false;
     if owner != old && !known.spec.on.contains(&owner) {
         known.spec.on.truncate(CANDIDATES_MAX - 1);
         known.spec.on.push(owner);

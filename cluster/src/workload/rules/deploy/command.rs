@@ -50,7 +50,8 @@ pub(super) fn end_command(
         CommandOutcome::Failed(_) if !known.is_wanted() => None,
         CommandOutcome::Failed(found) => {
             reopen(known, entry);
-            let (found, kind) = (found.bounded_for_log(cluster), FailureKind::BeforeRollout);
+            let found = found.bounded_for_log(cluster);
+            let kind = FailureKind::BeforeRollout;
             let failure = Failure { kind, node: Some(run.node), at: entry.at, reason: found.reason };
             fail(known, entry, failure, found.output.join("\n"), cluster)
         }
@@ -67,7 +68,9 @@ pub(super) const fn cancel_command(known: &mut WorkloadRecord) {
 pub(in crate::workload::rules) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
     let is_due = known.is_command_due();
     if let Some(rollout) = known.history.rollouts.last_mut().filter(|it| is_due && it.state == RolloutState::Failed) {
-        (rollout.state, rollout.since, rollout.is_dismissed) = (RolloutState::Proving, entry.at, false);
+        rollout.state = RolloutState::Proving;
+        rollout.since = entry.at;
+        rollout.is_dismissed = false;
         rollout.failures.clear();
         rollout.output.clear();
     }

@@ -70,7 +70,8 @@ impl FlowPieces {
 
     /// Adds a whole piece.
     pub(super) fn put(&self, piece: Piece, bytes: Bytes, notices: &Arc<Notices>) -> Result<(), Violation> {
-        let (mut inbox, notices) = (self.lock(), (Arc::clone(notices), piece.flow));
+        let mut inbox = self.lock();
+        let notices = (Arc::clone(notices), piece.flow);
         let empty =
             || Inbox { parts: VecDeque::new(), arrived: 0, taken: 0, told: 0, end: 0, notices: notices.clone() };
         let inbox = inbox.get_or_insert_with(|| Box::new(empty()));
@@ -78,7 +79,8 @@ impl FlowPieces {
         if inbox.arrived - inbox.taken > TRUNK_FLOW_WINDOW_BYTES || piece.offset < inbox.end {
             return Err(Violation);
         }
-        (inbox.end, inbox.notices) = (piece.offset.checked_add(bytes.len() as u64).ok_or(Violation)?, notices);
+        inbox.end = piece.offset.checked_add(bytes.len() as u64).ok_or(Violation)?;
+        inbox.notices = notices;
         inbox.parts.push_back(Part { offset: piece.offset, bytes });
         self.has_pieces.store(true, Ordering::SeqCst);
         Ok(())
@@ -94,7 +96,8 @@ impl FlowPieces {
 
     /// Takes the pieces that follow each other from this offset on. An empty one is the end of file.
     pub(crate) fn take(&self, mut offset: u64) -> Vec<Bytes> {
-        let (mut inbox, mut taken) = (self.lock(), Vec::new());
+        let mut inbox = self.lock();
+        let mut taken = Vec::new();
         let Some(inbox) = inbox.as_mut() else { return taken };
         while taken.len() < FLOW_CHUNKS
             && let Some(part) = inbox.parts.pop_front_if(|part| part.offset == offset)

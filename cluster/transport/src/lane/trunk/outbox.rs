@@ -135,7 +135,8 @@ impl TcpRead for Pieces {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.outbox.lock();
         if state.read.offset == state.pushed {
-            (state.lane, self.gave_way) = (Some(context.waker().clone()), false);
+            state.lane = Some(context.waker().clone());
+            self.gave_way = false;
             return Poll::Pending;
         }
         // tokio runs the lane right after the flow that woke it. The other flows that are ready should fill the same record.
@@ -147,7 +148,8 @@ impl TcpRead for Pieces {
     }
 
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (state, mut filled) = (&mut *self.outbox.lock(), 0);
+        let state = &mut *self.outbox.lock();
+        let mut filled = 0;
         while let Some(first) = state.queue.front_mut().filter(|_| filled < buffer.len()) {
             let count = first.len().min(buffer.len() - filled);
             first.copy_to_slice(&mut buffer[filled..filled + count]);

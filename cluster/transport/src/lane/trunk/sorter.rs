@@ -39,7 +39,8 @@ impl Sorter {
             if self.bytes.len() < length {
                 return Ok(());
             }
-            let (mut bytes, mut put) = (std::mem::take(&mut self.bytes), Ok(()));
+            let mut bytes = std::mem::take(&mut self.bytes);
+            let mut put = Ok(());
             // The piece of a flow that has ended is dropped.
             self.flows.with(piece.flow, &mut |pieces| {
                 put = pieces.put(piece, std::mem::take(&mut bytes).into(), &self.notices);

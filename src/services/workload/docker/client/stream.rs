@@ -38,7 +38,8 @@ impl Stream {
     /// # Errors
     /// When the connection breaks, or nothing comes in time.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, EngineError> {
-        let (client, body) = (&self.client, &mut self.body);
+        let client = &self.client;
+        let body = &mut self.body;
         let next = async {
             while let Some(frame) = body.frame().await {
                 if let Ok(data) = frame.map_err(|error| client.broken(&error))?.into_data() {

@@ -16,7 +16,9 @@ const ENGINES_VARIABLES: [&str; 5] = ["container", "home", "hostname", "path", "
 
 /// The keys that differ, such as `environment.TOKEN`. `image` is the `Config` of the container's image.
 pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) -> Vec<String> {
-    let (service, config, host) = (&model["services"][name], &container["Config"], &container["HostConfig"]);
+    let service = &model["services"][name];
+    let config = &container["Config"];
+    let host = &container["HostConfig"];
     let mut keys = environment(service, config, image);
     let is_stale = |(key, value): &(&String, &Value)| {
         !key.starts_with("com.docker.")
@@ -35,7 +37,8 @@ pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) 
     } else {
         inherits("command", "Cmd")
     };
-    let (reference, used) = (text(&service["image"]), text(&config["Image"]));
+    let reference = text(&service["image"]);
+    let used = text(&config["Image"]);
     let has_image = [used, used.trim_end_matches(":latest")].iter().any(|used| used.ends_with(reference));
     let test = &service["healthcheck"]["test"];
     let checks = if test.is_null() { &image["Healthcheck"]["Test"] } else { test };
@@ -71,7 +74,8 @@ pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) 
 }
 
 fn environment(service: &Value, config: &Value, image: &Value) -> Vec<String> {
-    let (mut wanted, actual) = (variables(&image["Env"]), variables(&config["Env"]));
+    let mut wanted = variables(&image["Env"]);
+    let actual = variables(&config["Env"]);
     wanted.extend(members(&service["environment"]).map(|(name, value)| (name.clone(), value.as_str().map(Into::into))));
     let differs = |name: &&String| {
         let lower = name.to_lowercase();

@@ -62,7 +62,8 @@ pub(super) fn select(model: &mut Value, origin: &mut Origin) {
     };
     origin.services.retain(|name| services.get(name).is_some_and(|service| !is_on(service)));
     let on = members(services).filter(|(name, service)| is_on(service) || origin.services.contains(*name));
-    let (mut next, mut kept) = (on.map(|(name, _)| name).collect::<Vec<_>>(), BTreeSet::new());
+    let mut next = on.map(|(name, _)| name).collect::<Vec<_>>();
+    let mut kept = BTreeSet::new();
     while let Some(name) = next.pop() {
         if kept.insert(name.clone()) {
             let needs = members(&services[name]["depends_on"]).filter(|(_, need)| need["required"] != false);

@@ -221,7 +221,8 @@ fn file(used: &Value, source: &Value, variables: &Value) -> Result<ProjectFile, 
 /// so its replicas share such a network with the original and with each other.
 fn add_network(found: &mut Description, project: &mut Project, model: &Value, key: &str) {
     let network = &model["networks"][key];
-    let (name, mut own) = (text(&network["name"]), network.as_object().cloned().unwrap_or_default());
+    let name = text(&network["name"]);
+    let mut own = network.as_object().cloned().unwrap_or_default();
     own.retain(|key, value| key != "name" && !key.starts_with("x-") && (is_set(value) || key == "enable_ipv4"));
     if name == format!("{}_{key}", text(&model["name"])) && is_plain(&own) {
         project.own_networks.insert(key.to_owned(), own);

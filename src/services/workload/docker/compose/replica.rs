@@ -28,9 +28,11 @@ const FILES: &str = "files";
 
 /// What the Compose tool creates a replica from.
 pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, EngineError> {
-    let (program, environment) = (&setup.plan.program, setup.environment()?);
+    let program = &setup.plan.program;
+    let environment = setup.environment()?;
     let main = program.containers.as_ref().map_or("", |containers| containers.service.as_str());
-    let (mut services, mut volumes) = (Object::new(), Object::new());
+    let mut services = Object::new();
+    let mut volumes = Object::new();
     for (name, stored) in &project.services {
         let mut service = stored.clone();
         service.insert("image".to_owned(), json!(setup.image(name)?));
@@ -50,7 +52,8 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
         if let Some(signal) = program.settings.stop_signal.filter(|_| main.is_empty() || main == name) {
             service.insert("stop_signal".to_owned(), json!(signal));
         }
-        let (network, uts) = (text(member(stored, "network_mode")), text(member(stored, "uts")));
+        let network = text(member(stored, "network_mode"));
+        let uts = text(member(stored, "uts"));
         let is_single = scale(&stored.clone().into()) == 1;
         if let Some(host_name) = setup.lasting_host_name(name, network, uts).filter(|_| is_single) {
             service.entry("hostname").or_insert_with(|| json!(host_name));
@@ -59,7 +62,8 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
         if let Some(gate) = setup.gate {
             service.insert("cgroup_parent".to_owned(), json!(gate.cgroup_parent));
             let mount = |source: &str, target: &str| {
-                let (source, bind) = (format!("{}/{source}", gate.directory), json!({ "create_host_path": false }));
+                let source = format!("{}/{source}", gate.directory);
+                let bind = json!({ "create_host_path": false });
                 json!({ "type": "bind", "source": source, "target": target, "read_only": true, "bind": bind })
             };
             let files = files(project, setup).iter().filter(|file| file.service == *name);

@@ -76,7 +76,8 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     let paths = |key: &str| -> Vec<PathBuf> {
         label(key).split(',').filter(|path| !path.is_empty()).map(|path| directory.join(path)).collect()
     };
-    let (files, env_files) = (paths("config_files"), paths("environment_file"));
+    let files = paths("config_files");
+    let env_files = paths("environment_file");
     let lost = files.iter().find(|file| !file.is_file());
     if lost.is_some() || files.is_empty() {
         let which = lost.map_or_else(|| "its files".to_owned(), |file| file.display().to_string());
@@ -160,11 +161,13 @@ pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[M
 
 /// Gives the wanted mounts of a service the sources that its container has. Returns whether it has the same mounts.
 fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provided: &[&str]) -> bool {
-    let (service, mounted) = (member.service(), &mut found.mounted);
+    let service = member.service();
+    let mounted = &mut found.mounted;
     let givers = mounted.inherited.iter().filter(|(taker, ..)| taker == service);
     let givers = givers.flat_map(|(_, giver, _)| all.iter().filter(move |other| other.service() == giver));
     let inherited: Vec<Mount> = givers.flat_map(|giver| present(&giver.container, service)).collect();
-    let (actual, mut is_same) = (present(&member.container, service), true);
+    let actual = present(&member.container, service);
+    let mut is_same = true;
     for wanted in mounted.mounts.iter_mut().filter(|wanted| wanted.mount.service == service) {
         let mount = &mut wanted.mount;
         let is_it = |it: &&Mount| {
@@ -174,7 +177,10 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
                 && (is_anonymous || it.source == mount.source)
         };
         match actual.iter().find(is_it) {
-            Some(it) => (mount.source, wanted.state) = (it.source.clone(), SourceState::Present),
+            Some(it) => {
+                mount.source.clone_from(&it.source);
+                wanted.state = SourceState::Present;
+            }
             None => is_same = false,
         }
     }
@@ -232,7 +238,9 @@ struct Comparison<'a> {
 
 impl Comparison<'_> {
     fn judge(&self, found: &mut Description, member: &Member, all: &[Member]) {
-        let (name, service, inspected) = (member.name(), member.service(), &member.container);
+        let name = member.name();
+        let service = member.service();
+        let inspected = &member.container;
         if self.model["services"].get(service).is_none() {
             if member.is_alive() {
                 let message = format!("{name} runs the service {service}, which the project's files do not have");

@@ -36,7 +36,9 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
     let plan = ContainerPlan { hosts: Vec::new(), aliases: Vec::new(), ..plan.clone() };
     let pinned = plan.program.containers.iter().flat_map(|containers| &containers.images);
     let images = pinned.map(|(service, image)| (service.clone(), image.digest.clone())).collect_map();
-    let (name, labels, info) = (String::new(), BTreeMap::new(), EngineInfo::default());
+    let name = String::new();
+    let labels = BTreeMap::new();
+    let info = EngineInfo::default();
     let setup = Setup { name, labels, epoch: TRIAL, gate: None, plan: &plan, images: &images, info: &info };
     let Contents::Project(project) = setup.contents()? else {
         return Err(EngineError::refused("the workload is no Compose project"));

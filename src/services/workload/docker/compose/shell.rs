@@ -45,7 +45,8 @@ impl Source<'_> {
         let beside = || Path::new(".").join(self.files.first().and_then(|it| it.parent()).unwrap_or(Path::new("")));
         let directory = self.running.as_ref().map_or_else(beside, |(_, directory)| directory.clone());
         let directory = cleaned_path(&path::absolute(&directory).unwrap_or(directory).to_string_lossy());
-        let (detour, option) = (format!("{DETOUR}{directory}"), format!("--project-directory={DETOUR}{directory}"));
+        let detour = format!("{DETOUR}{directory}");
+        let option = format!("--project-directory={DETOUR}{directory}");
         let running = self.running.as_ref().map(|(name, _)| (*name, PathBuf::from(&detour)));
         let again = Source { tool: self.tool, files: self.files.clone(), running, env_files: self.env_files.clone() };
         let other = again.model(found, &[options, &[option.as_str()]].concat()).await?;

@@ -40,7 +40,8 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
         return Err(EngineError::refused("the workload is no Compose project"));
     };
     let replica = ReplicaId { workload: setup.plan.workload.clone(), epoch: setup.epoch };
-    let (deadline, mut pause) = (Instant::now() + START_TIMEOUT, PAUSE_MIN);
+    let deadline = Instant::now() + START_TIMEOUT;
+    let mut pause = PAUSE_MIN;
     loop {
         let containers = inspect::containers(client, names, Selection::Replica(replica.clone())).await?;
         let due = due(&project, &containers).map_err(EngineError::refused)?;
@@ -51,7 +52,8 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let (services, minutes) = (some(waiting.iter().map(|it| &it.service)), START_TIMEOUT.as_secs() / 60);
+            let services = some(waiting.iter().map(|it| &it.service));
+            let minutes = START_TIMEOUT.as_secs() / 60;
             return Err(EngineError::refused(format!("{services} waited for other services for {minutes} minutes")));
         }
         if due.is_empty() {

@@ -181,7 +181,9 @@ async fn run(mut command: Command, input: &str, limit: Duration) -> Result<Said,
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let spawned = command.spawn();
     let mut child = spawned.map_err(|error| ToolError::Missing(format!("could not run {program}: {error}")))?;
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let write = async {
         // A tool that exits without reading says why.
         if let Some(mut stdin) = stdin {

@@ -61,14 +61,18 @@ impl Inspected {
     }
 
     pub(super) fn cloned(&self) -> Cloned {
-        let (mut environment, defaults) = (variables(&self.container["Config"]["Env"]), variables(&self.image["Env"]));
+        let mut environment = variables(&self.container["Config"]["Env"]);
+        let defaults = variables(&self.image["Env"]);
         environment.retain(|name, value| defaults.get(name) != Some(&*value));
         let networks = self.networks.iter().map(|network| (text(&network["Name"]).to_owned(), bridge(network)));
-        let (config, host, endpoints) = (self.config(), self.host(), self.endpoints());
+        let config = self.config();
+        let host = self.host();
+        let endpoints = self.endpoints();
         let addresses = members(&self.container["NetworkSettings"]["Networks"])
             .filter(|(_, endpoint)| members(&endpoint["IPAMConfig"]).any(|(_, address)| is_set(address)))
             .map(|(network, endpoint)| (network.clone(), endpoint["IPAMConfig"].clone()));
-        let (networks, addresses) = (networks.collect_map(), addresses.collect());
+        let networks = networks.collect_map();
+        let addresses = addresses.collect();
         let mut cloned = Cloned { config, environment, host, endpoints, networks, addresses, ..Cloned::default() };
         if self.is_podman {
             self.undo_podman(&mut cloned);
@@ -101,10 +105,12 @@ impl Inspected {
     }
 
     fn config(&self) -> Object {
-        let (config, host) = (&self.container["Config"], &self.container["HostConfig"]);
+        let config = &self.container["Config"];
+        let host = &self.container["HostConfig"];
         let mut kept = Object::new();
         for key in CONFIG_KEYS {
-            let (value, default) = (&config[key], &self.image[key]);
+            let value = &config[key];
+            let default = &self.image[key];
             let own = if value.is_object() {
                 let is_own = |(name, value): &(&String, &Value)| {
                     default[name.as_str()] != **value

@@ -103,7 +103,8 @@ impl Project {
     /// Puts its services into the networks of the project with this name, where originals may be running beside them.
     pub(crate) fn join_networks_of(&mut self, project: &str) {
         for (key, network) in std::mem::take(&mut self.own_networks) {
-            let (name, is_on) = (format!("{project}_{key}"), |key: &str| *member(&network, key) == true);
+            let name = format!("{project}_{key}");
+            let is_on = |key: &str| *member(&network, key) == true;
             let bridge = Bridge { is_internal: is_on("internal"), has_ipv6: is_on("enable_ipv6"), ..Bridge::default() };
             self.network_names.insert(key, name.clone());
             self.networks.insert(name, Some(bridge));

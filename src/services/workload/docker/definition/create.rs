@@ -108,7 +108,8 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     let ignored = request::ignored(&request, &created);
     // Podman reports its settings in other words than it takes them.
     if !ignored.is_empty() && !setup.info.is_podman {
-        let (version, ignored) = (&setup.info.version, some(ignored));
+        let version = &setup.info.version;
+        let ignored = some(ignored);
         let message = format!("{version} does not know the container's setting {ignored}. Upgrade the engine");
         return Err(EngineError::refused(message));
     }
@@ -155,10 +156,12 @@ async fn project(
 
 /// The ids of the containers that have the project's label, or a name that Compose would give.
 async fn listed_project(client: &Client, setup: &Setup<'_>) -> Result<Vec<String>, EngineError> {
-    let (listed, start) = (client.get("/containers/json?all=1").await?, format!("{}-", setup.name));
+    let listed = client.get("/containers/json?all=1").await?;
+    let start = format!("{}-", setup.name);
     let mut ids = Vec::new();
     for container in items(&listed) {
-        let (name, labels) = (text(&container["Names"][0]).trim_start_matches('/'), &container["Labels"]);
+        let name = text(&container["Names"][0]).trim_start_matches('/');
+        let labels = &container["Labels"];
         if labels[COMPOSE_PROJECT] == setup.name.as_str() || name.starts_with(&start) {
             if !setup.owns(labels) {
                 return Err(stranger(name));
@@ -200,7 +203,8 @@ async fn has_network(client: &Client, name: &str) -> Result<bool, EngineError> {
 
 /// Whether a created container has only the volumes of its record (AV-3), and can be fenced.
 pub(super) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineError> {
-    let (host, service) = (&created["HostConfig"], text(&created["Config"]["Labels"][COMPOSE_SERVICE]));
+    let host = &created["HostConfig"];
+    let service = text(&created["Config"]["Labels"][COMPOSE_SERVICE]);
     mounts::check_created(created, setup, service)?;
     let Some(gate) = setup.gate.filter(|_| !setup.info.is_podman) else { return Ok(()) };
     // A mount that creates its missing source would open a gate that was closed.

@@ -99,9 +99,12 @@ async fn single(client: &Client, container: Value, is_podman: bool) -> Result<De
 }
 
 pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>) -> Description {
-    let (name, container, cloned) = (inspected.name(), &inspected.container, inspected.cloned());
+    let name = inspected.name();
+    let container = &inspected.container;
+    let cloned = inspected.cloned();
     let mut found = Description { name: name.to_owned(), ..Description::default() };
-    let (reference, id) = (text(&container["Config"]["Image"]), text(&container["Image"]));
+    let reference = text(&container["Config"]["Image"]);
+    let id = text(&container["Image"]);
     found
         .images
         .insert(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: Some(id.to_owned()) });

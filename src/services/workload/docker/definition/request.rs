@@ -19,7 +19,9 @@ const CPU_PERIOD: u64 = 100_000;
 
 /// The body of `POST /containers/create`. API 1.41 takes only the first network there.
 pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) -> Result<Value, EngineError> {
-    let (program, mut config, mut host) = (&setup.plan.program, cloned.config.clone(), cloned.host.clone());
+    let program = &setup.plan.program;
+    let mut config = cloned.config.clone();
+    let mut host = cloned.host.clone();
     let settings = &program.settings;
     let mut environment = cloned.environment.clone();
     environment.extend(setup.environment()?.into_iter().map(|(name, value)| (name, Some(value))));
@@ -43,7 +45,8 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     ];
     config.extend(own.into_iter().filter(|(_, value)| is_set(value)).map(|(key, value)| (key.to_owned(), value)));
 
-    let (network, uts) = (text(member(&host, "NetworkMode")), text(member(&host, "UTSMode")));
+    let network = text(member(&host, "NetworkMode"));
+    let uts = text(member(&host, "UTSMode"));
     if let Some(host_name) = setup.lasting_host_name(ONLY_SERVICE, network, uts) {
         config.entry("Hostname").or_insert_with(|| json!(host_name));
     }

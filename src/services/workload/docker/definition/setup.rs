@@ -44,7 +44,8 @@ pub struct Setup<'a> {
 /// Whether the definition's ports are published (AV-4). The two slots of a deployment could not share one. Those of an
 /// adopted container follow its data, and a project has recorded whether they do.
 pub(super) fn publishes(plan: &ContainerPlan) -> bool {
-    let (kind, containers) = (plan.program.workload_kind(), plan.program.containers.as_ref());
+    let kind = plan.program.workload_kind();
+    let containers = plan.program.containers.as_ref();
     let is_recorded = containers.is_some_and(|containers| containers.host_uses.contains(&HostUse::Ports));
     let follows_data = plan.data.original.is_some() && !kind.has_services();
     (plan.has_original || is_recorded || follows_data) && !kind.updates_in_second_slot()

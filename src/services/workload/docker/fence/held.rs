@@ -96,7 +96,8 @@ impl Held {
     }
 
     fn signal(&self, signal: i32) -> io::Result<()> {
-        let (pidfd, signal) = (libc::c_long::from(self.pidfd.as_raw_fd()), libc::c_long::from(signal));
+        let pidfd = libc::c_long::from(self.pidfd.as_raw_fd());
+        let signal = libc::c_long::from(signal);
         // SAFETY: the null pointer has the kernel fill in the signal's details, so it touches no memory of ours. The
         // borrow keeps the descriptor open.
         #[allow(unsafe_code, reason = "no safe wrapper sends a real-time signal, which stops a container with systemd")]
@@ -176,7 +177,8 @@ impl Containers {
             self.record.original = record.original;
             self.held = held.into_iter().map(|held| Held { is_one_off: true, ..held }).collect();
         }
-        (self.record.is_started, self.record.project) = (true, Some(project));
+        self.record.is_started = true;
+        self.record.project = Some(project);
         Ok(self)
     }
 
@@ -290,7 +292,10 @@ impl Containers {
             let Some(end) = held.tie.as_ref().and_then(Tie::pass_on) else { continue };
             held.tie = None;
             match end {
-                TieEnd::Exited(status) => (held.has_exited, held.status) = (true, Some(status)),
+                TieEnd::Exited(status) => {
+                    held.has_exited = true;
+                    held.status = Some(status);
+                }
                 TieEnd::Released => {}
                 TieEnd::Lost => self.record.untied = Some("a program has slipped its tie".to_owned()),
             }

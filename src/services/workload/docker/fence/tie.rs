@@ -108,7 +108,8 @@ impl Tie {
     }
 
     fn request(&self, request: Ptrace, data: i32) -> io::Result<()> {
-        let (pid, data) = (c_long::from(self.pid.as_raw_pid()), c_long::from(data));
+        let pid = c_long::from(self.pid.as_raw_pid());
+        let data = c_long::from(data);
         // SAFETY: none of these requests takes an address, so the kernel touches no memory of this process.
         #[allow(unsafe_code, reason = "no safe wrapper has PTRACE_LISTEN, or passes on real-time signals")]
         let failed = unsafe { libc::syscall(libc::SYS_ptrace, request as c_long, pid, 0_usize, data) };

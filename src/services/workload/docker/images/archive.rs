@@ -80,7 +80,9 @@ impl Contents {
         let mut content: Box<dyn Read + '_> =
             if magic.starts_with(GZIP_MAGIC) { Box::new(MultiGzDecoder::new(stored)) } else { Box::new(stored) };
         let mut json = matches!(magic.trim_ascii_start().first(), None | Some(b'{' | b'[')).then(Vec::new);
-        let (start, mut hash, mut buffer) = (self.spooled, Sha256::new(), vec![0; CHUNK_BYTES]);
+        let start = self.spooled;
+        let mut hash = Sha256::new();
+        let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             let length = content.read(&mut buffer)?;
             let chunk = &buffer[..length];

@@ -129,7 +129,8 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
     let digests = items(&about[0]["RepoDigests"]).iter().map(text).filter_map(Reference::parse).collect();
     let known = LocalImage { id: id.to_owned(), digests, ..LocalImage::default() };
     let upstream = Reference::parse(reference).and_then(|it| upstream(&it, &known, archive.is_from_docker_hub, false));
-    let (digest, size) = (archive.manifest.digest().to_string(), archive.manifest.size());
+    let digest = archive.manifest.digest().to_string();
+    let size = archive.manifest.size();
     let image = PinnedImage { reference: reference.to_owned(), digest, upstream: None, platform, size };
     Ok(Some(Exported { image, is_from_registry: upstream.is_some(), archive: Arc::new(archive) }))
 }
@@ -143,7 +144,8 @@ fn save(words: &[&str]) -> io::Result<(Archive, String)> {
     // Its status says nothing, as the reader leaves the padding at the end unread. The digests show what has arrived.
     child.wait()?;
     let archive = read?.flatten().ok_or_else(|| io::Error::other("the engine exports only a part of it"))?;
-    let (blob, mut config) = (archive.manifest.config, Vec::new());
+    let blob = archive.manifest.config;
+    let mut config = Vec::new();
     for position in (0..blob.size).step_by(CHUNK_BYTES) {
         config.extend(archive.chunk(blob.digest, position)?);
     }

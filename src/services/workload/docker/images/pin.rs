@@ -31,7 +31,9 @@ impl Images {
     /// # Errors
     /// When there is no such image, or the engine is away.
     pub async fn pin(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
-        let (images, reference, id) = (self.clone(), reference.to_owned(), id.map(str::to_owned));
+        let images = self.clone();
+        let reference = reference.to_owned();
+        let id = id.map(str::to_owned);
         // A pin that ended with its caller would leave a pulled image that no record knows.
         let pinning = tokio::spawn(async move { images.pin_now(&reference, id.as_deref()).await });
         pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the pin has stopped: {lost}"))))
@@ -66,7 +68,8 @@ impl Images {
                 return Err(EngineError::new(EngineErrorKind::Missing, message));
             }
         };
-        let (image, content) = (&arrival.image, self.content(&arrival.image).await);
+        let image = &arrival.image;
+        let content = self.content(&arrival.image).await;
         // Only a pull leaves an image that the engine cannot export.
         let is_incomplete = content.as_ref().is_err_and(|error| !error.is_transient());
         let is_from_docker_hub = content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
@@ -105,7 +108,8 @@ impl Images {
             return Ok(known);
         }
         let archive = self.0.spools.survey(&image.id).await?;
-        let (digest, size) = (archive.manifest.digest(), archive.manifest.size());
+        let digest = archive.manifest.digest();
+        let size = archive.manifest.size();
         Ok(Content { digest, size, is_from_docker_hub: archive.is_from_docker_hub })
     }
 }

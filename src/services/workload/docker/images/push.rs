@@ -37,7 +37,8 @@ pub(super) fn failed(message: &str) -> Failure {
 impl Images {
     /// Takes an image from a command, and tells the command how that has ended.
     pub(crate) async fn accept(&self, client: Box<dyn PeerStream>, image: &PinnedImage) {
-        let ((mut from_client, mut to_client), (inner, outer)) = (split(client), duplex(CHUNK_BYTES));
+        let (mut from_client, mut to_client) = split(client);
+        let (inner, outer) = duplex(CHUNK_BYTES);
         let (mut requests, mut answers) = split(outer);
         let about = self.0.store.client.get("/info").await.unwrap_or_default();
         let mut stopped = None;
@@ -152,7 +153,8 @@ pub(super) async fn send(
     host: impl AsyncRead + AsyncWrite,
     sent: &mut dyn FnMut(u64),
 ) -> Result<bool, Failure> {
-    let ((mut from_host, mut to_host), (inner, outer)) = (split(host), duplex(CHUNK_BYTES));
+    let (mut from_host, mut to_host) = split(host);
+    let (inner, outer) = duplex(CHUNK_BYTES);
     let (mut answers, mut requests) = split(outer);
     let sending = async {
         let mut sender = Sender(Box::new(inner));

@@ -78,7 +78,8 @@ impl Records {
         if self.by_tag == self.stored {
             return;
         }
-        let (file, records) = (self.file.clone(), self.by_tag.clone());
+        let file = self.file.clone();
+        let records = self.by_tag.clone();
         let written = spawn_blocking(move || replace(&file, &records).map(|()| records)).await;
         match written.unwrap_or_else(|lost| Err(lost.into())) {
             Ok(records) => self.stored = records,

@@ -34,7 +34,9 @@ const COMPARED_BYTES_MAX: u64 = 1 << 20;
 /// The entries at and below a path, each directory before its own, until they have this many bytes. The last value says
 /// whether those are all. Only the path itself is followed if it is a link, as a bind mount does.
 fn walk(root: &Path, bytes_max: u64, counts_content: bool) -> io::Result<(Vec<(PathBuf, Metadata)>, bool)> {
-    let (mut found, mut next, mut bytes) = (Vec::new(), vec![PathBuf::new()], 0);
+    let mut found = Vec::new();
+    let mut next = vec![PathBuf::new()];
+    let mut bytes = 0;
     while let Some(relative) = next.pop() {
         let path = below(root, &relative);
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
@@ -72,7 +74,9 @@ fn pack<W: Write>(root: &Path, bytes_max: u64, keeps_times: bool, output: W) -> 
     }
     let mut builder = Builder::new(output);
     for (relative, about) in entries {
-        let (path, name, mut header) = (below(root, &relative), below(Path::new(ROOT), &relative), Header::new_gnu());
+        let path = below(root, &relative);
+        let name = below(Path::new(ROOT), &relative);
+        let mut header = Header::new_gnu();
         header.set_mode(about.mode() & 0o1777);
         header.set_uid(about.uid().into());
         header.set_gid(about.gid().into());

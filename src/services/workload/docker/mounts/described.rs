@@ -34,7 +34,8 @@ pub(crate) fn is_generated(volume: &str) -> bool {
 
 /// Adds what a service of a model mounts.
 pub(crate) fn of_service(found: &mut Description, model: &Value, name: &str) {
-    let (service, mounted) = (&model["services"][name], &mut found.mounted);
+    let service = &model["services"][name];
+    let mounted = &mut found.mounted;
     let memory = service["tmpfs"].as_str().into_iter().chain(items(&service["tmpfs"]).iter().map(text));
     let memory = memory.map(|line| line.split(':').next().unwrap_or_default());
     mounted.covered.extend(memory.map(|path| (name.to_owned(), cleaned_path(path))));
@@ -52,7 +53,8 @@ pub(crate) fn of_service(found: &mut Description, model: &Value, name: &str) {
 }
 
 fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
-    let (source, target) = (text(&volume["source"]), text(&volume["target"]));
+    let source = text(&volume["source"]);
+    let target = text(&volume["target"]);
     let mount = |origin, name: &str, source: &str| Mount {
         service: service.to_owned(),
         target: cleaned_path(target),
@@ -67,7 +69,8 @@ fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
     };
     let state = |is_open| if is_open { SourceState::Open } else { SourceState::Fixed };
     if volume["type"] == "bind" {
-        let (path, relative) = (cleaned_path(source), model[RELATIVE][service][target].as_str());
+        let path = cleaned_path(source);
+        let relative = model[RELATIVE][service][target].as_str();
         let may_create = volume["bind"].is_object() && volume["bind"]["create_host_path"] != false;
         let mount = mount(MountOrigin::Bind, relative.unwrap_or(&path), &path);
         return WantedMount { mount, state: state(relative.is_some()), creation: may_create.then(|| json!({})) };
@@ -77,7 +80,8 @@ fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
         return WantedMount { mount: mount(MountOrigin::Anonymous, service, ""), state: SourceState::Open, creation };
     }
     let declared = &model["volumes"][source];
-    let (name, is_external) = (text(&declared["name"]), is_set(&declared["external"]));
+    let name = text(&declared["name"]);
+    let is_external = is_set(&declared["external"]);
     let creation = json!({
         "Driver": declared["driver"], "DriverOpts": declared["driver_opts"], "Labels": declared["labels"],
     });
@@ -91,7 +95,8 @@ fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
 /// The volumes and bind mounts of an inspected container, each with its source.
 pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
     let of = |about: &Value| {
-        let (target, volume) = (cleaned_path(text(&about["Destination"])), text(&about["Name"]));
+        let target = cleaned_path(text(&about["Destination"]));
+        let volume = text(&about["Name"]);
         let (origin, name, source) = match text(&about["Type"]) {
             "bind" => (MountOrigin::Bind, cleaned_path(text(&about["Source"])), cleaned_path(text(&about["Source"]))),
             "volume" if is_generated(volume) => (MountOrigin::Anonymous, service.to_owned(), volume.to_owned()),

@@ -44,7 +44,8 @@ impl Holders<'_> {
     }
 
     pub(crate) async fn hold(&self, workload: &Name, program: &ProgramSpec) -> Result<(), EngineError> {
-        let (volumes, name) = (volumes(program), escaped(&self.name(workload, program)));
+        let volumes = volumes(program);
+        let name = escaped(&self.name(workload, program));
         if volumes.is_empty() {
             return Ok(());
         }
@@ -59,7 +60,8 @@ impl Holders<'_> {
             }
         }
         let mount = |volume: &&str| {
-            let (target, options) = (format!("/volumes/{volume}"), json!({ "NoCopy": true }));
+            let target = format!("/volumes/{volume}");
+            let options = json!({ "NoCopy": true });
             json!({ "Type": "volume", "Source": volume, "Target": target, "ReadOnly": true, "VolumeOptions": options })
         };
         let request = json!({

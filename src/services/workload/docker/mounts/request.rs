@@ -95,7 +95,8 @@ pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object
                 json!({ "type": "bind", "source": path, "bind": options })
             }
         };
-        (entry["target"], entry["read_only"]) = (json!(mount.target), json!(mount.is_read_only));
+        entry["target"] = json!(mount.target);
+        entry["read_only"] = json!(mount.is_read_only);
         list_at(service, "volumes").push(entry);
     }
 }
@@ -121,7 +122,8 @@ pub(crate) fn add_to_container(setup: &Setup<'_>, host: &mut Object) {
                 json!({ "Type": "bind", "Source": path, "BindOptions": options })
             }
         };
-        (entry["Target"], entry["ReadOnly"]) = (json!(mount.target), json!(mount.is_read_only));
+        entry["Target"] = json!(mount.target);
+        entry["ReadOnly"] = json!(mount.is_read_only);
         list_at(host, "Mounts").push(without_unset(entry));
     }
 }
@@ -181,7 +183,8 @@ pub(super) async fn has_volume(client: &Client, name: &str) -> Result<bool, Engi
 /// This never makes the gate itself, so a closed gate stays closed.
 pub(super) fn fill(gate: &Gate, digest: &str, packed: &str) -> io::Result<()> {
     let all = Path::new(&gate.directory).join(CONFIG);
-    let (done, draft) = (all.join(digest), all.join(format!("{digest}.new")));
+    let done = all.join(digest);
+    let draft = all.join(format!("{digest}.new"));
     if done.exists() {
         return Ok(());
     }

@@ -95,7 +95,8 @@ impl Storage<'_> {
     }
 
     async fn writers(&self, target: &Path) -> Result<Vec<Writer>, EngineError> {
-        let (listed, mut found) = (self.client.get("/containers/json?all=1").await?, Vec::new());
+        let listed = self.client.get("/containers/json?all=1").await?;
+        let mut found = Vec::new();
         let is_it = |mount: &&Value| Path::new(text(&mount["Destination"])) == target && mount["RW"] != false;
         for container in items(&listed) {
             let Some(mount) = items(&container["Mounts"]).iter().find(is_it) else { continue };
@@ -245,7 +246,8 @@ impl Lasting {
 
     /// The path appears whole or not at all, and never replaces anything.
     pub(super) fn place(&self, path: &Path, is_filled: bool) -> io::Result<()> {
-        let (packed, draft) = (self.incoming("tar.gz")?, self.incoming("new")?);
+        let packed = self.incoming("tar.gz")?;
+        let draft = self.incoming("new")?;
         let placed = self.parent(path, true).and_then(|(above, name)| {
             if is_filled {
                 archive::unpack(GzDecoder::new(File::open(&packed)?), &draft, true)?;

@@ -31,7 +31,8 @@ pub(super) async fn is_live(client: &Client, listed: &Value) -> bool {
 }
 
 pub(crate) async fn users(client: &Client, names: &Names) -> Result<Vec<User>, EngineError> {
-    let (listed, mut users) = (client.get("/containers/json?all=1").await?, Vec::new());
+    let listed = client.get("/containers/json?all=1").await?;
+    let mut users = Vec::new();
     for container in items(&listed).iter().filter(|container| !items(&container["Mounts"]).is_empty()) {
         let labels = &container["Labels"];
         let workload = labels[WORKLOAD].as_str().or(labels[VOLUMES_OF].as_str());

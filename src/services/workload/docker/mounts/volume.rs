@@ -21,7 +21,8 @@ pub(crate) enum Volume {
 impl Volume {
     pub(crate) fn of(inspected: &Value) -> Self {
         let [kind, device, options] = ["type", "device", "o"].map(|key| text(&inspected["Options"][key]));
-        let (driver, directory) = (text(&inspected["Driver"]), text(&inspected["Mountpoint"]));
+        let driver = text(&inspected["Driver"]);
+        let directory = text(&inspected["Mountpoint"]);
         if driver != "local" || !directory.starts_with('/') {
             Self::Elsewhere(format!("the volume plugin {driver}"))
         } else if device.starts_with('/') && options.split(',').any(|option| ["bind", "rbind"].contains(&option)) {

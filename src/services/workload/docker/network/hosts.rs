@@ -24,7 +24,8 @@ pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Resu
         return Err("its /etc/hosts is 1 MiB or larger".to_owned());
     }
     let text = String::from_utf8_lossy(&bytes);
-    let (mut lines, mut result) = (Vec::new(), Ok(()));
+    let mut lines = Vec::new();
+    let mut result = Ok(());
     for name in names {
         let address = links::address_of(name);
         match address_of(&text, name) {

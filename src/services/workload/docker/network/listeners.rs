@@ -49,7 +49,8 @@ impl Listeners {
         namespaces: impl Iterator<Item = &'a NetworkNamespace>,
         links: &ReplicaLinks,
     ) -> Vec<String> {
-        let (mut before, mut failures) = (mem::take(&mut self.0), Vec::new());
+        let mut before = mem::take(&mut self.0);
+        let mut failures = Vec::new();
         let Some(gateway) = &links.gateway else { return failures };
         // Services of a project may share a namespace.
         let namespaces: BTreeMap<u64, _> = namespaces.map(|namespace| (namespace.id(), namespace)).collect_map();

@@ -46,7 +46,9 @@ fn name(container: &Value) -> &str {
 
 /// Whether a keeper can take the container over as it is now. This applies to the containers of a project too.
 pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool) {
-    let (name, labels, host) = (name(container), &container["Config"]["Labels"], &container["HostConfig"]);
+    let name = name(container);
+    let labels = &container["Config"]["Labels"];
+    let host = &container["HostConfig"];
     match text(&container["State"]["Status"]) {
         "running" => {}
         "paused" => found.refuse(NOT_RUNNING, format!("{name} is paused"), format!("Run: docker unpause {name}")),
@@ -85,7 +87,8 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
 
 /// Whether a single container could be made again (AV-3).
 pub(crate) fn settings(found: &mut Description, container: &Value) {
-    let (name, host) = (name(container), &container["HostConfig"]);
+    let name = name(container);
+    let host = &container["HostConfig"];
     for mount in
         items(&container["Mounts"]).iter().filter(|it| !["bind", "tmpfs", "volume"].contains(&text(&it["Type"])))
     {

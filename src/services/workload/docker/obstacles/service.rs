@@ -112,7 +112,9 @@ pub(crate) fn pulls(service: &Object) -> Option<bool> {
 }
 
 fn judge_volume(found: &mut Description, place: &str, volume: &Value) {
-    let (kind, path, bind) = (text(&volume["type"]), text(&volume["target"]), &volume["bind"]);
+    let kind = text(&volume["type"]);
+    let path = text(&volume["target"]);
+    let bind = &volume["bind"];
     let unknown = others(volume, "bind consistency read_only source target tmpfs type volume")
         .chain(others(bind, "create_host_path propagation selinux").filter(|key| bind[*key] != "enabled"))
         .chain(others(&volume["volume"], "labels nocopy subpath"))
@@ -153,7 +155,8 @@ fn names_container(value: &Value) -> bool {
 /// A duration as Go writes it, such as `1h2m3.5s` or `500ms`.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let (mut seconds, mut rest) = (0.0, Some(text).filter(|text| !text.is_empty())?);
+    let mut seconds = 0.0;
+    let mut rest = Some(text).filter(|text| !text.is_empty())?;
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|letter| !is_digit(letter))?);
         let (unit, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
