@@ -413,7 +413,9 @@ impl BalancerHandle {
     fn agree(&self, epochs: &KnownEpochs) {
         let changed = core::mem::replace(&mut *lock(&self.shared.agreed), epochs.clone()) != *epochs;
         // An actor that is restarted begins with them.
-        if let Some(database) = self.database().filter(|_| changed) {
+        if let Some(database) = self.database()
+            && changed
+        {
             let _ = database.send(Event::Agreed { epochs: epochs.clone() });
         }
     }

@@ -223,7 +223,9 @@ impl NodeIdentity {
 
     /// Takes other roles, and a certificate that has them. A node that is no control node keeps no key of one.
     pub(crate) fn set_roles(&mut self, roles: BTreeSet<Role>, chain: Vec<Vec<u8>>) {
-        self.issuing.take_if(|_| !roles.contains(&Role::Control));
+        if !roles.contains(&Role::Control) {
+            self.issuing = None;
+        }
         self.roles = roles;
         self.chain = chain;
     }

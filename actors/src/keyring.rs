@@ -80,8 +80,10 @@ impl Keyring {
             let writes = new.iter().map(|key| row(key.id(), Some(key.wrap(&node_key, &*self.entropy)))).collect();
             let keys = Arc::clone(&self.keys);
             let done = move |written: Result<(), StoreError>| {
-                for key in new.iter().filter(|_| written.is_ok()) {
-                    lock(&keys).entry(key.id()).and_modify(|held| held.is_stored = true);
+                if written.is_ok() {
+                    for key in &new {
+                        lock(&keys).entry(key.id()).and_modify(|held| held.is_stored = true);
+                    }
                 }
                 let _ = sender.send(written.map_err(|error| error.to_string()));
             };
@@ -94,7 +96,9 @@ impl Keyring {
     /// Writes all keys again, for a node that has got a new key of its own.
     pub(crate) fn store_under(&self, node_key: SigningKey) -> impl Future<Output = Result<(), String>> + use<> {
         *lock(&self.node_key) = node_key;
-        lock(&self.keys).values_mut().for_each(|held| held.is_stored = false);
+        for held in lock(&self.keys).values_mut() {
+            held.is_stored = false;
+        }
         self.store()
     }
 

@@ -91,7 +91,9 @@ impl Component for Updates {
             }));
         }
         // RP-47: a protected relay takes no order that touches its host.
-        if let Some(store) = self.store.clone().filter(|_| !self.node.settings.is_protected) {
+        if let Some(store) = self.store.clone()
+            && !self.node.settings.is_protected
+        {
             let updates = Arc::clone(self);
             children.push(ChildSpec::actor("installer", Restart::Permanent, move |_| {
                 let installer = Installer::new(updates.node.settings.release.version.clone(), store.architecture());

@@ -430,9 +430,9 @@ impl Component for Workloads {
     }
 
     async fn detach(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
-        match self.change_under_way().filter(|_| stragglers == Stragglers::Defer) {
-            Some(change) => Err(Deferred(change)),
-            None => Ok(Detached::default()),
+        match self.change_under_way() {
+            Some(change) if stragglers == Stragglers::Defer => Err(Deferred(change)),
+            _ => Ok(Detached::default()),
         }
     }
 

@@ -91,7 +91,9 @@ impl Capability for Update {
                 Ok(run.map_or(Applied::Unchanged, |run| rules::advance(run, entry, transitions, cluster)))
             }
         }?;
-        if let Some(run) = records.run.as_mut().filter(|_| applied != Applied::Unchanged) {
+        if let Some(run) = records.run.as_mut()
+            && applied != Applied::Unchanged
+        {
             run.changed = entry.version;
         }
         Ok(applied)

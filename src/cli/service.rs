@@ -145,7 +145,7 @@ impl Target {
 
     /// The package's unit, if it applies whenever this unit's file is absent.
     fn fallback(&self) -> Option<&Installed> {
-        self.packaged.as_ref().filter(|_| self.balancer.is_none() && self.units == Path::new(UNITS))
+        if self.balancer.is_none() && self.units == Path::new(UNITS) { self.packaged.as_ref() } else { None }
     }
 
     /// The user of a new unit.
@@ -314,7 +314,7 @@ fn remove(place: &Place, target: &Target, yes: bool) -> Result<Output, Failure> 
 }
 
 fn drop_in_directory(file: &Path) -> Option<&Path> {
-    file.parent().filter(|_| file.extension().is_some_and(|extension| extension == "conf"))
+    if file.extension().is_some_and(|extension| extension == "conf") { file.parent() } else { None }
 }
 
 fn remove_files(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {

@@ -45,7 +45,9 @@ pub(crate) async fn exchange(
         let failure = match sent {
             Ok(Ok(response)) => {
                 let is_closing = response.headers().get(header::CONNECTION).is_some_and(|value| value == "close");
-                if let Some((remote, login)) = remote.filter(|_| !is_closing) {
+                if let Some((remote, login)) = remote
+                    && !is_closing
+                {
                     remote.keep(stream, login);
                 }
                 break response;

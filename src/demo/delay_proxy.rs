@@ -112,7 +112,9 @@ async fn pass(from: &Socket, duration: Duration, mut route: impl FnMut(SocketAdd
         let now = Instant::now();
         for (buffer, meta) in buffers.iter().zip(&meta).take(count) {
             let bytes = buffer[..meta.len].to_vec();
-            if let Some((by, to)) = route(meta.addr).filter(|_| waiting_bytes + bytes.len() <= WAITING_BYTES_MAX) {
+            if let Some((by, to)) = route(meta.addr)
+                && waiting_bytes + bytes.len() <= WAITING_BYTES_MAX
+            {
                 waiting_bytes += bytes.len();
                 waiting.push_back(Parcel { due: now + duration, by, to, bytes, meta: *meta });
             }

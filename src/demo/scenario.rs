@@ -60,7 +60,9 @@ impl RunningTraffic {
 
 impl Drop for RunningTraffic {
     fn drop(&mut self) {
-        self.helpers.iter().for_each(AbortHandle::abort);
+        for helper in &self.helpers {
+            helper.abort();
+        }
     }
 }
 

@@ -258,7 +258,9 @@ impl Traffic {
 
     /// Begins a new window on every meter.
     pub fn begin_window(&self) {
-        self.gauges().for_each(StallMeter::begin_window);
+        for gauge in self.gauges() {
+            gauge.begin_window();
+        }
     }
 
     /// The longest pause of any flow in this window.

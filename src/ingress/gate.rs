@@ -121,7 +121,9 @@ fn decide(
         return Err(redirect_to_tls(origin.host(), client.policy.tls_port, &head.uri));
     }
     // This comes second, so that a browser learns the HSTS policy of the name that it leaves.
-    if let Some(to) = address.redirect.as_ref().filter(|_| !target.routed.starts_with(CHALLENGE_PATH)) {
+    if let Some(to) = address.redirect.as_ref()
+        && !target.routed.starts_with(CHALLENGE_PATH)
+    {
         let path = target.for_program(address);
         let rest = path.strip_prefix(&address.path).unwrap_or(&path);
         let location = route::location(view, to, client.policy.tls_port, rest, head.uri.query());

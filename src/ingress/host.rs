@@ -40,7 +40,7 @@ impl Host {
 
     fn parse(written: &HeaderValue) -> Result<Self, &'static str> {
         let text = written.to_str().map_err(|_| INVALID)?;
-        let colon = text.rfind(':').filter(|_| !text.ends_with(']'));
+        let colon = if text.ends_with(']') { None } else { text.rfind(':') };
         let (full_name, port) = text.split_at(colon.unwrap_or(text.len()));
         let name = full_name.strip_suffix('.').unwrap_or(full_name);
         if !is_name(name) || !port.bytes().skip(1).all(|byte| byte.is_ascii_digit()) {

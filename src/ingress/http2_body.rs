@@ -67,7 +67,9 @@ impl Body for Received {
 /// Keeps fields out of the table by which a connection compresses later ones (RFC 7541, 6.2.3). A replica's fields share
 /// their memory with all that was read with them, and the table would hold up to 64 KiB for each while the client is idle.
 pub(super) fn keep_out_of_table(fields: &mut HeaderMap) {
-    fields.values_mut().for_each(|value| value.set_sensitive(true));
+    for value in fields.values_mut() {
+        value.set_sensitive(true);
+    }
 }
 
 /// Sends a body as fast as the other end takes it. If the body fails, the stream is reset, so that a part is not taken

@@ -103,7 +103,9 @@ impl Supervisor {
         // The name would be the number of the descriptor through which the program was executed.
         let _ = rustix::thread::set_name(c"postroad");
         inherit::notice_children();
-        state.current.log.iter().for_each(logging::follow);
+        if let Some(log) = &state.current.log {
+            logging::follow(log);
+        }
         Ok(Self {
             signals: SignalFd::with_flags(&block_signals()?, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
             now: Duration::ZERO,
@@ -237,7 +239,9 @@ impl Supervisor {
 
     /// Lets the worker, which has passed its check, open its data and its sockets.
     pub(super) fn release_worker(&mut self) {
-        self.state.current.log.iter().for_each(logging::follow);
+        if let Some(log) = &self.state.current.log {
+            logging::follow(log);
+        }
         self.publish();
         let Some(worker) = &mut self.state.worker else { return };
         worker.stage = Stage::Starting;

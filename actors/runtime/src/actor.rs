@@ -164,7 +164,9 @@ impl Running {
 
     /// Tells the mailbox that the last turn has ended, where no next event is taken at once.
     fn report_finished(&mut self) {
-        if let Some(finished) = self.finished.filter(|_| std::mem::take(&mut self.unreported)) {
+        if let Some(finished) = self.finished
+            && std::mem::take(&mut self.unreported)
+        {
             self.entry.end_turn(finished);
         }
     }
@@ -326,7 +328,9 @@ impl Drop for Running {
         self.parts.on_failure();
         // Whoever ended normally or failed has been closed by now.
         let late = self.entry.close(self.incarnation, Exit::Killed);
-        if let Some(supervisor) = self.supervisor.take().filter(|_| late) {
+        if let Some(supervisor) = self.supervisor.take()
+            && late
+        {
             // Fails only for a supervisor that is ending.
             let _ = supervisor.send_message(Message::Children);
         }

@@ -346,7 +346,9 @@ impl Connections {
 
     /// Ends every connection at once, with a reset: the balancer stops.
     pub(super) fn abort(&self) {
-        lock(&self.inner).slots.all.iter_mut().flatten().for_each(Open::end);
+        for open in lock(&self.inner).slots.all.iter_mut().flatten() {
+            open.end();
+        }
     }
 }
 

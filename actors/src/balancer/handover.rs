@@ -40,7 +40,10 @@ impl Shared {
             Ok(predecessor) => predecessor,
             Err(error) => {
                 tracing::warn!(%error, "the balancer's connections were reset: their primary is unknown");
-                return connections.for_each(|(_, path)| path.reset());
+                for (_, path) in connections {
+                    path.reset();
+                }
+                return;
             }
         };
         let successor = self.behavior(nodes.clone()).succeed(self.clock.now(), &predecessor);

@@ -83,7 +83,7 @@ fn describe(
     let records = situation.records;
     let obstacle = situation.obstacle(host);
     // The failures of a name that is no longer ordered say nothing.
-    let record = records.hosts.get(host).filter(|_| matches!(obstacle, None | Some(Obstacle::Unreported)));
+    let record = if matches!(obstacle, None | Some(Obstacle::Unreported)) { records.hosts.get(host) } else { None };
     let order = records.order.as_ref().filter(|order| order.host == host);
     let mut status = CertificateStatus {
         name: host.to_owned(),

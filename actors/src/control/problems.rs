@@ -268,7 +268,9 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
         if *node != input.me && !report.unreadable.is_empty() {
             collector.unreadable_parts(&name, report.unreadable.iter().cloned(), false);
         }
-        if let Some(reason) = report.store_failure.as_ref().filter(|_| *node != input.me) {
+        if let Some(reason) = report.store_failure.as_ref()
+            && *node != input.me
+        {
             collector.store_failure(&name, reason, false);
         }
         if let Some(release) = release.filter(|release| release.level < state.level) {

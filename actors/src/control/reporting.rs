@@ -51,7 +51,9 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
         is_owed |= now >= due;
         let report = (is_owed || watched.is_some()).then(|| reporter.report());
         let urgency = report.as_ref().zip(watched.as_ref()).and_then(|(report, it)| urgency(report, &it.content));
-        if let Some(report) = report.filter(|_| is_owed || urgency.is_some()) {
+        if let Some(report) = report
+            && (is_owed || urgency.is_some())
+        {
             match send(context, connection, &mut encoder, report).await {
                 Ok(true) => {
                     *lock(&context.last_delivery) = Some((connection.node(), now));

@@ -98,7 +98,9 @@ pub(crate) async fn serve(context: Arc<ControlContext>, connection: Connection) 
         let context = Arc::clone(&of);
         let peer = peer.get().clone();
         async move {
-            if let Some(address) = request.advertised.filter(|_| peer.roles.contains(&Role::Control)) {
+            if let Some(address) = request.advertised
+                && peer.roles.contains(&Role::Control)
+            {
                 try_control(&context, peer.node, &address).await;
             }
             let mut known = context.node.stored_identity().controls;

@@ -22,7 +22,10 @@ use crate::{
 };
 
 pub(super) fn find(status: &HealthSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-    let Some(state) = input.agreed.as_ref().filter(|_| status.servers > 0) else { return };
+    let Some(state) = input.agreed.as_ref() else { return };
+    if status.servers == 0 {
+        return;
+    }
     for (name, record) in &state.health.servers {
         server(name, record, input, collector);
     }

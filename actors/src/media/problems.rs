@@ -19,7 +19,7 @@ const SEE_ALL: &str = "See media relays and balancers: postroad media status";
 
 /// Those of the fleet where that is known, else those of this node's balancer.
 pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-    let agreed = input.agreed.as_ref().filter(|_| input.knows_fleet());
+    let agreed = if input.knows_fleet() { input.agreed.as_ref() } else { None };
     let Some((published, table)) = agreed.and_then(|state| state.media.current()) else {
         let name = input.name(input.me);
         if let Some((kind, message, hint)) = own.and_then(|report| of_balancer(&name, report)) {

@@ -51,7 +51,9 @@ impl Patience {
 
     /// Gives peers all the grace that there is, in a process that has no pings to judge by.
     pub(crate) fn assume_late(&self) {
-        (0..LATENESS_PINGS).for_each(|_| self.note(GRACE_MAX));
+        for _ in 0..LATENESS_PINGS {
+            self.note(GRACE_MAX);
+        }
     }
 
     fn change(&self, change: impl FnOnce(&mut Lateness, MonotonicTime)) {

@@ -44,7 +44,7 @@ const CREDIT_SINCE: Level = Level(4);
 
 /// The relay that carries a circuit now.
 pub(crate) fn current_relay(status: &CircuitStatus) -> Option<NodeId> {
-    status.relay.filter(|_| !status.stranded)
+    if status.stranded { None } else { status.relay }
 }
 
 /// The round trips over relays that could carry these circuits of a pair.

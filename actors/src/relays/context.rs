@@ -237,7 +237,10 @@ impl RelaysContext {
     /// wait is not renewed, so a consumer that was removed and hears no control node resets its connections after it.
     pub(super) fn doubt_route(&self, link: LinkId, generation: Generation) {
         // The next connection to a workload goes to another replica.
-        let Some(accepted) = self.node.snapshot().filter(|_| !link.leads_to_replica()) else { return };
+        let Some(accepted) = self.node.snapshot() else { return };
+        if link.leads_to_replica() {
+            return;
+        }
         let mut doubted = lock(&self.link_ends.doubted);
         let is_present = |link: &LinkId, generation| {
             accepted.content.links.get(link).is_some_and(|view| view.generation == generation)

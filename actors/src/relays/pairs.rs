@@ -45,7 +45,9 @@ impl Pairs {
     }
 
     pub(super) fn retry_failed(&self, now: MonotonicTime) {
-        lock(&self.assignments).values_mut().for_each(|assignment| assignment.retry_failed(now));
+        for assignment in lock(&self.assignments).values_mut() {
+            assignment.retry_failed(now);
+        }
     }
 
     /// The role of each relay for a peer; empty unless this node dials it.

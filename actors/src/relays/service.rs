@@ -313,9 +313,11 @@ impl Drop for RelayHandler {
         // A restarted relay service knows no session: nodes must reconnect.
         for number in self.context.served(std::mem::take).into_keys() {
             // By this code the nodes know that the relay has not died.
-            match self.context.node.connections.get(number).filter(|_| self.context.is_stopping()) {
-                Some(connection) => connection.close(CloseCode::Stopping, crate::context::STOPPING_REASON),
-                None => self.close(number, "the relay service restarts"),
+            match self.context.node.connections.get(number) {
+                Some(connection) if self.context.is_stopping() => {
+                    connection.close(CloseCode::Stopping, crate::context::STOPPING_REASON)
+                }
+                _ => self.close(number, "the relay service restarts"),
             }
         }
     }

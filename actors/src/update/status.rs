@@ -69,7 +69,9 @@ pub fn add_releases(run: &mut RunStatus, reports: &BTreeMap<NodeId, FleetReport>
 }
 
 pub(super) fn problems(run: &RunStatus, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-    if let Some(message) = run.failure().filter(|_| run.state == RunState::Failed) {
+    if let Some(message) = run.failure()
+        && run.state == RunState::Failed
+    {
         let hint = format!("{}; to give up: postroad update abandon", run.advice().unwrap_or_default());
         collector.add(at_once(Severity::AtRisk, "UPDATE_FAILED"), "update", message, hint);
     }

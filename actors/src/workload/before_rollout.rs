@@ -122,7 +122,9 @@ impl Workloads {
         runs.retain(|workload, run| view.commands.get(workload).is_some_and(|command| command.id == run.id));
         for (workload, command) in &view.commands {
             let run = runs.entry(workload.clone()).or_insert_with(|| self.begin_command(workload, command));
-            run.wanted.take_if(|_| command.order.is_none());
+            if command.order.is_none() {
+                run.wanted = None;
+            }
         }
     }
 
@@ -130,7 +132,7 @@ impl Workloads {
         let (wanted, unwanted) = oneshot::channel();
         let task = Arc::new(());
         let run = Run { id: command.id, outcome: Arc::default(), wanted: Some(wanted), task: Arc::downgrade(&task) };
-        let order = command.order.clone().filter(|_| command.started == self.commands.started);
+        let order = if command.started == self.commands.started { command.order.clone() } else { None };
         if let (Some(order), Some(node)) = (order, addresses::node(&self.node.registry)) {
             let this = Arc::clone(self);
             let workload = workload.clone();
@@ -276,7 +278,9 @@ impl Workloads {
             // Beside an earlier revision, the command may be what mends a service that has failed.
             let first = wanted.filter(|wanted| wanted.awaits_command).map(|wanted| wanted.version);
             let replica = self.replicas.get(workload).filter(|replica| !replica.is_ending);
-            if let Some(replica) = replica.filter(|_| !follows_lease || self.replicas.has_deadline(workload)) {
+            if let Some(replica) = replica
+                && (!follows_lease || self.replicas.has_deadline(workload))
+            {
                 let containers = replica.handle.containers().map(ContainerHandle::inspect);
                 let Some(containers) = containers else { return Ok(replica) };
                 let exists = containers.await.is_ok_and(|containers| !containers.is_empty());

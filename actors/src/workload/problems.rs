@@ -30,7 +30,10 @@ pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut 
 
 /// A failed rollout stays a problem after its rollback, because the operator may believe that the new version runs.
 fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
-    let rollout = workload.failed_rollout().filter(|_| workload.state != WorkloadState::Stopped)?;
+    let rollout = workload.failed_rollout()?;
+    if workload.state == WorkloadState::Stopped {
+        return None;
+    }
     let name = &workload.name;
     let target = rollout.target();
     let message = format!("a rollout of workload {name} has failed: {}", rollout.summary());
@@ -81,7 +84,11 @@ fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 
 /// What is wrong with the engine of a host that runs a replica.
 fn engine_problem<'a>(workload: &WorkloadStatus, host: &'a CandidateStatus) -> Option<&'a str> {
-    host.engine_problem.as_deref().filter(|_| workload.replicas.iter().any(|replica| replica.node == host.node))
+    if workload.replicas.iter().any(|replica| replica.node == host.node) {
+        host.engine_problem.as_deref()
+    } else {
+        None
+    }
 }
 
 /// An engine that fails under a running replica. This is more than a risk, since updates and commands wait already.
@@ -159,7 +166,10 @@ fn differing_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 }
 
 fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
-    let hint = workload.way_to_standby().filter(|_| workload.state == WorkloadState::Running)?;
+    let hint = workload.way_to_standby()?;
+    if workload.state != WorkloadState::Running {
+        return None;
+    }
     let message = format!("workload {} has no standby, so its data is not copied", workload.name);
     Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }

@@ -211,7 +211,10 @@ impl Workloads {
     }
 
     fn follow_placements(self: &Arc<Self>, view: &WorkloadView) {
-        for (workload, view) in view.placements.iter().filter(|_| self.replicas.is_host()) {
+        if !self.replicas.is_host() {
+            return;
+        }
+        for (workload, view) in &view.placements {
             self.place(workload, view);
         }
     }

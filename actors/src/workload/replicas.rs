@@ -251,9 +251,9 @@ impl Replicas {
     /// A stop is for the present replica, and any other order for both slots.
     pub(super) fn order(&self, workload: &Name, order: Order) {
         if let Order::Extend(deadline) = order {
-            lock(&self.running)
-                .both_mut(workload)
-                .for_each(|replica| replica.until = replica.until.max(deadline.until));
+            for replica in lock(&self.running).both_mut(workload) {
+                replica.until = replica.until.max(deadline.until);
+            }
             self.extend_one_offs(workload, deadline);
         }
         if !matches!(order, Order::Stop | Order::Kill) {
@@ -324,7 +324,9 @@ impl Replicas {
 
     /// Stops a replica that has failed its health check.
     pub(super) fn stop_unhealthy(&self, workload: &Name, replica: &RunningReplica, reason: &str, remedy: Remedy) {
-        if let Some(project) = replica.project().filter(|_| remedy == Remedy::Restart) {
+        if let Some(project) = replica.project()
+            && remedy == Remedy::Restart
+        {
             // The other services go on. An update that has come meanwhile has made the verdict void.
             if self.get(workload).is_some_and(|present| (present.epoch, present.run) == (replica.epoch, replica.run)) {
                 project.heal();
@@ -360,7 +362,9 @@ impl Replicas {
         let why = end.failure.as_deref().unwrap_or("it was told to");
         tracing::info!(%workload, epoch = epoch.0, why, "a replica of the workload has stopped");
         // That of the other slot would hide a failure of the newer version.
-        if let Some(failure) = end.failure.filter(|_| !was_former) {
+        if let Some(failure) = end.failure
+            && !was_former
+        {
             let version = ended.as_ref().map(|replica| replica.version).unwrap_or_default();
             let failure = (version, self.node.wall(), shortened(&failure, END_BYTES_MAX));
             lock(&self.failures).insert(workload.clone(), failure);
@@ -373,9 +377,11 @@ impl Replicas {
         }
         // Of one that hung, the failed check says more.
         let is_unhealthy = self.both(workload).iter().any(|replica| replica.epoch == epoch && replica.remedy.is_some());
-        match kill.filter(|_| !is_unhealthy) {
-            Some(kill) => lock(&self.kills).insert(workload.clone(), (self.node.wall(), kill.to_string())),
-            None => lock(&self.kills).remove(workload),
+        match kill {
+            Some(kill) if !is_unhealthy => {
+                lock(&self.kills).insert(workload.clone(), (self.node.wall(), kill.to_string()))
+            }
+            _ => lock(&self.kills).remove(workload),
         };
     }
 

@@ -136,7 +136,9 @@ impl View<'_> {
         if status.reason.is_none() && record.is_wanted() && record.unconfirmed().is_some() {
             status.reason = Some(describe_unconfirmed_lease(&status));
         }
-        if let Some(silent) = self.silent_host(record).filter(|_| status.state == WorkloadState::Down) {
+        if let Some(silent) = self.silent_host(record)
+            && status.state == WorkloadState::Down
+        {
             status.state = WorkloadState::Unknown;
             status.reason = Some(format!("{silent} is unreachable; any replica there keeps running"));
         }

@@ -57,14 +57,20 @@ fn make_printable(value: &mut Value) {
                 *text = clean;
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(make_printable),
+        Value::Array(items) => {
+            for item in items {
+                make_printable(item);
+            }
+        }
         Value::Object(fields) => {
             // Names of nodes and links are keys, too.
             if fields.keys().any(|key| matches!(printable(key), Cow::Owned(_))) {
                 let all = std::mem::take(fields).into_iter();
                 *fields = all.map(|(key, value)| (printable(&key).into_owned(), value)).collect();
             }
-            fields.values_mut().for_each(make_printable);
+            for field in fields.values_mut() {
+                make_printable(field);
+            }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }

@@ -161,7 +161,9 @@ impl Changes {
             if let Some(item) = change.item {
                 batches.push(Operation::Put(key.clone(), item, Seen::default()));
             }
-            change.blocks.into_values().for_each(|block| batches.push_block(&key, block, &[]));
+            for block in change.blocks.into_values() {
+                batches.push_block(&key, block, &[]);
+            }
         }
         batches.finish()
     }

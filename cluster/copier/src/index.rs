@@ -202,7 +202,9 @@ impl Index {
 
     /// Trusts only stamps of which this holds, from this epoch on.
     pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&Seen) -> Option<i64>) {
-        self.entries.values_mut().for_each(|entry| entry.seen.until = entry.seen.until.min(until(&entry.seen)));
+        for entry in self.entries.values_mut() {
+            entry.seen.until = entry.seen.until.min(until(&entry.seen));
+        }
         self.epoch = epoch;
         self.is_changed = true;
     }

@@ -45,12 +45,12 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
         let mut store = Store::default();
         let mut writer = Writer::default();
         let read = stored::read_operations(disk, JOURNAL, &mut |operations| {
-            match store.load(disk, operations)?.filter(|_| is_whole) {
-                Some(batch) => batch.operations.iter().try_for_each(|operation| {
+            match store.load(disk, operations)? {
+                Some(batch) if is_whole => batch.operations.iter().try_for_each(|operation| {
                     index.apply(operation);
                     writer.apply(disk, operation, &batch.bytes)
                 })?,
-                None => is_whole = false,
+                _ => is_whole = false,
             }
             Ok(())
         })?;

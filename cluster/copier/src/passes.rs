@@ -154,7 +154,9 @@ impl Passes<'_, '_> {
             }
             if self.is_first && number == 0 {
                 let mut sizes = vec![0; self.work.roots().len()];
-                survey.tasks.iter().for_each(|task| sizes[task.found.key.root] += task.bytes());
+                for task in &survey.tasks {
+                    sizes[task.found.key.root] += task.bytes();
+                }
                 self.wire.send(Frame::Expect(sizes)).await?;
             }
             let cost = survey.cost();

@@ -129,6 +129,6 @@ impl State {
     }
 
     pub(crate) fn shown(&self) -> Record {
-        Record { copy: self.record.copy.filter(|_| !self.is_damaged), ..self.record.clone() }
+        Record { copy: if self.is_damaged { None } else { self.record.copy }, ..self.record.clone() }
     }
 }

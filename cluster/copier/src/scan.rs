@@ -108,7 +108,9 @@ pub(crate) struct Survey {
 impl Survey {
     pub(crate) fn new(disk: &Disk, index: &mut Index, walk: Walk, rules: Rules) -> Result<Self, Error> {
         let losses = losses(index, &walk);
-        losses.iter().flat_map(|batch| &batch.operations).for_each(|operation| index.apply(operation));
+        for operation in losses.iter().flat_map(|batch| &batch.operations) {
+            index.apply(operation);
+        }
         let mut tasks = VecDeque::new();
         let mut is_unchanged = losses.is_empty();
         for found in walk.found {
@@ -372,7 +374,9 @@ impl<'a> Scan<'a> {
 
     fn note(&mut self, batches: &[Batch], outcomes: Vec<(Task, Outcome)>) {
         let mut index = self.index.lock();
-        batches.iter().flat_map(|batch| &batch.operations).for_each(|operation| index.apply(operation));
+        for operation in batches.iter().flat_map(|batch| &batch.operations) {
+            index.apply(operation);
+        }
         for (task, outcome) in outcomes {
             self.bytes_done += task.bytes();
             self.cost_done += task.cost();
@@ -382,7 +386,7 @@ impl<'a> Scan<'a> {
                 let has_gone = mem::take(&mut self.has_gone);
                 index.see(
                     &task.found.key,
-                    Seen { stamp: task.found.about.stamp, until: task.until.filter(|_| !has_gone) },
+                    Seen { stamp: task.found.about.stamp, until: if has_gone { None } else { task.until } },
                 );
                 self.surprises += u64::from(mem::take(&mut self.has_surprised));
             }

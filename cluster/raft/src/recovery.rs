@@ -129,7 +129,7 @@ impl StoppedMember {
         let mut left = Vec::new();
         for node in lost {
             let refused = self.state.apply(next(), command(Action::NodeRemove { node })).refusal().cloned();
-            let refused = refused.filter(|_| self.state.nodes.contains_key(&node));
+            let refused = if self.state.nodes.contains_key(&node) { refused } else { None };
             if refused.is_some() {
                 self.state.leave_behind(self.me, next(), wall, node);
             }

@@ -394,7 +394,9 @@ fn changes(node: &str, before: Option<&Said>, answer: &ProbeAnswer, refusal: Opt
         return vec![LogEvent::Restored { node, role, epoch }];
     };
     let mut lines = Vec::new();
-    if let Some(failure) = refusal.filter(|_| !refuses) {
+    if let Some(failure) = refusal
+        && !refuses
+    {
         lines.push(LogEvent::Refuses { node: node.clone(), failure: failure.clone() });
     }
     if *was != role {

@@ -195,7 +195,10 @@ impl Parser {
             }
         }
         let proxied = bytes.get(12) == Some(&PROXY);
-        let Some(family) = bytes.get(13).filter(|_| proxied) else { return Ok(()) };
+        let Some(family) = bytes.get(13) else { return Ok(()) };
+        if !proxied {
+            return Ok(());
+        }
         let min = match *family {
             UNSPECIFIED => 0,
             TCP_OVER_V4 => V4_BYTES,

@@ -43,7 +43,7 @@ impl CertificateRecords {
     /// The authority, if the cluster may contact it.
     #[must_use]
     pub fn enabled(&self) -> Option<&Authority> {
-        self.authority.as_ref().filter(|_| self.is_enabled)
+        if self.is_enabled { self.authority.as_ref() } else { None }
     }
 
     /// Everything that is encrypted: the account's key, and each certificate with its key.
@@ -124,7 +124,7 @@ pub struct HostRecord {
 
 impl HostRecord {
     pub(super) fn due(&self) -> WallTime {
-        let current = self.issued.as_ref().filter(|_| !self.is_outdated);
+        let current = if self.is_outdated { None } else { self.issued.as_ref() };
         current.map_or(WallTime(0), |issued| issued.validity.renewal()).max(self.retry_at)
     }
 

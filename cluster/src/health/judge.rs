@@ -221,7 +221,9 @@ impl Judge {
             && self.agreed.servers.iter().zip(&agreed.servers).all(same_specs);
         self.agreed = agreed;
         self.probers.retain(|node, _| self.agreed.nodes.contains_key(node));
-        self.probers.values_mut().for_each(|memory| memory.was_asked &= same_samples);
+        for memory in self.probers.values_mut() {
+            memory.was_asked &= same_samples;
+        }
     }
 
     fn hear(&mut self, now: MonotonicTime, from: NodeId, mut report: HealthReport, sessions: BTreeSet<NodeId>) {

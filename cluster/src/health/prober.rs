@@ -215,7 +215,7 @@ impl Prober {
             run: self.run,
             is_late: self.late_at.is_some_and(|at| now.duration_since(at) <= fresh),
             probes: probes.collect_map(),
-            host: self.host.filter(|_| self.servers.values().any(|server| server.target.is_own)),
+            host: if self.servers.values().any(|server| server.target.is_own) { self.host } else { None },
         }
     }
 
@@ -292,7 +292,7 @@ impl Prober {
         let front_answers = outcome.as_ref().is_ok_and(|success| success.front == Some(Ok(())));
         server.note(if knows_front { outcome.and_then(with_front) } else { outcome });
         if server.target.is_own && server.has_answered && (known.is_none() || front_answers && !knows_front) {
-            let front = server.target.front.clone().filter(|_| front_answers);
+            let front = if front_answers { server.target.front.clone() } else { None };
             self.answered.insert(name.clone(), Target { front, ..server.target.clone() });
             effects.push(Effect::Remember { answered: self.answered.clone() });
         }

@@ -41,7 +41,10 @@ impl Sampler {
     /// nodes of each zone, and then the next ones until there are ten.
     #[must_use]
     pub fn is_prober(&self, node: NodeId, server: &Name, own: Option<NodeId>) -> bool {
-        let Some(zone) = self.nodes.get(&node).filter(|_| own != Some(node)) else { return false };
+        let Some(zone) = self.nodes.get(&node) else { return false };
+        if own == Some(node) {
+            return false;
+        }
         if self.nodes.len() <= EVERYONE_PROBES_MAX {
             return true;
         }

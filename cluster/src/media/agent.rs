@@ -179,7 +179,7 @@ impl Agent {
     }
 
     fn reported(&mut self, now: MonotonicTime, from: NodeId, mut report: BalancerReport) {
-        let agreed = self.agreed.as_ref().filter(|_| self.term.is_some());
+        let agreed = if self.term.is_some() { self.agreed.as_ref() } else { None };
         let Some(balancer) = agreed.and_then(|agreed| agreed.balancers.get(&from)) else { return };
         // Reports come through two control nodes, and may overtake each other; but a forged one must not outlast all true ones.
         let last = self.heard.get(balancer).filter(|last| now.duration_since(last.at) < REPORT_INTERVAL);
@@ -212,7 +212,10 @@ impl Agent {
 
     /// A confirmation, if one is due or something has changed.
     fn decide(&mut self, now: MonotonicTime) -> Option<Confirmation> {
-        let agreed = self.agreed.as_ref().filter(|_| !self.is_proposing)?;
+        let agreed = self.agreed.as_ref()?;
+        if self.is_proposing {
+            return None;
+        }
         let table = &agreed.table;
         let fresh = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table));
         let reports: BTreeMap<_, _> = fresh.map(|(balancer, heard)| (balancer, &heard.report)).collect_map();

@@ -341,7 +341,11 @@ impl Behavior for MediaBalancer {
         let is_report_due = event == Event::ReportTimer;
         match event {
             Event::View(view) => self.activate(turn.now, view),
-            Event::Observed(all) => all.into_iter().for_each(|(relay, observation)| self.observe(relay, observation)),
+            Event::Observed(all) => {
+                for (relay, observation) in all {
+                    self.observe(relay, observation);
+                }
+            }
             Event::ReturnTimer | Event::ReportTimer => {}
         }
         self.time_returns(turn.now);
@@ -354,7 +358,10 @@ impl Behavior for MediaBalancer {
         effects.extend(changed.map(|(relay, health)| Effect::LogRelay(relay.clone(), health.clone())));
         effects.extend(self.returns.values().min().copied().map(Effect::ReturnAt));
         let has_news = is_report_due || !after.places_like(&before, turn.now);
-        if let Some(table) = after.table().filter(|_| has_news && after.source != Source::File) {
+        if let Some(table) = after.table()
+            && has_news
+            && after.source != Source::File
+        {
             let interval = table.max_age() / REPORTS_PER_MAX_AGE;
             effects.push(Effect::Report(Some(interval).filter(|interval| *interval < REPORT_INTERVAL)));
         }

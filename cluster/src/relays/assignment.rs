@@ -57,7 +57,7 @@ impl PairRelay {
 
     /// The round trip, if the relay takes new connections of the pair.
     fn usable(&self) -> Option<Duration> {
-        self.round_trip.filter(|_| self.away.is_none())
+        if self.away.is_none() { self.round_trip } else { None }
     }
 }
 

@@ -104,7 +104,9 @@ impl Link {
 
     fn listen(&mut self, effects: &mut Vec<Effect>) {
         let has_port = self.link.leads_to_replica() || !self.view.has_http_addresses();
-        if let Some(address) = self.view.listen.clone().filter(|_| has_port) {
+        if let Some(address) = self.view.listen.clone()
+            && has_port
+        {
             self.listener = Listener::Opening;
             effects.push(Effect::Listen { address });
         }

@@ -242,7 +242,9 @@ impl Peer {
 
     fn closed(&mut self, turn: Turn, circuit: CircuitId, reason: &str, effects: &mut Vec<Effect>) {
         self.last_error = Some(reason.to_owned());
-        if let Some(known) = self.circuits.get(&circuit).filter(|_| !self.is_dialer()) {
+        if let Some(known) = self.circuits.get(&circuit)
+            && !self.is_dialer()
+        {
             // The dialling end may go on with this circuit: it must learn that its channels are closed.
             for relay in known.added() {
                 effects.push(Effect::ChannelClose { relay, circuit });
@@ -318,7 +320,7 @@ impl Peer {
 
     /// A circuit that the dialling end has given up before it was established leaves nothing here.
     fn forsaken(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
-        let known = self.circuits.get(&circuit).filter(|_| !self.is_dialer());
+        let known = if self.is_dialer() { None } else { self.circuits.get(&circuit) };
         if known.is_some_and(|known| known.connection.is_none() && known.added().next().is_none()) {
             self.remove(circuit, "the peer gave it up", effects);
         }

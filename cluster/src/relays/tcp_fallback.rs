@@ -125,7 +125,10 @@ impl TcpFallback {
     /// Since when everything travels over TCP, if it does and is answered.
     #[must_use]
     pub fn blocked_since(&self) -> Option<MonotonicTime> {
-        let blocked = self.blocked.filter(|_| matches!(self.phase, Phase::Tcp { .. }))?;
+        let blocked = self.blocked?;
+        if !matches!(self.phase, Phase::Tcp { .. }) {
+            return None;
+        }
         blocked.tcp_answered.map(|_| blocked.since)
     }
 
@@ -243,7 +246,10 @@ impl TcpFallback {
 
     /// The first answer shows that the host is awake, so UDP is asked once more.
     fn heard_over_tcp(&mut self, now: MonotonicTime) -> Option<Effect> {
-        let blocked = self.blocked.as_mut().filter(|_| matches!(self.phase, Phase::Tcp { .. }))?;
+        let blocked = self.blocked.as_mut()?;
+        if !matches!(self.phase, Phase::Tcp { .. }) {
+            return None;
+        }
         self.unanswered = None;
         self.failures = 0;
         self.acknowledges_until = now.saturating_add(FALLBACK_ACK_WITHIN);

@@ -81,7 +81,7 @@ impl postroad_core::behavior::Event for Event {
 impl Coordinator {
     fn decide(&self, now: MonotonicTime, wall: WallTime, run: Option<&Run>, fleet: &Fleet) -> Effect {
         let leads_for = now.duration_since(self.leads_since);
-        let run = run.filter(|_| self.term.is_some());
+        let run = if self.term.is_some() { run } else { None };
         match run.map(|run| (run.changed, Situation { run, fleet, wall, leads_for }.decide())) {
             Some((seen, Decision::Advance(transitions))) => {
                 Effect::Propose { action: UpdateAction::Advance { seen, transitions } }

@@ -243,7 +243,9 @@ fn check(target: &Target, fleet: &Fleet, nodes: &[PlannedNode]) -> Result<(), Re
         let name = &control.name;
         let behind = control.program().map_or(1, |program| minors_behind(&program.version, version));
         // RP-64. Control nodes come last, so the run must be able to bring them to the relays' minor version.
-        if let Some(Refusal { message, hint, .. }) = control.obstacle(target).filter(|_| behind > 0) {
+        if let Some(Refusal { message, hint, .. }) = control.obstacle(target)
+            && behind > 0
+        {
             let found =
                 format!("{version} needs control nodes of its minor version, and {name} cannot follow: {message}");
             return Err(Refusal::new(code::UPDATE_CONTROL_BEHIND, found, hint));

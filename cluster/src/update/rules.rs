@@ -173,7 +173,9 @@ pub(super) fn abandon(run: &mut Run, entry: Entry, cluster: &dyn ClusterInfo) ->
     let is_begun = |step: &Step| step.is_changed && !matches!(step.phase, Phase::Failed | Phase::Skipped);
     let is_control = |node: NodeId| cluster.check_role(node, Role::Control).is_ok();
     let begun = run.steps.iter().find(|(node, step)| is_begun(step) && is_control(**node));
-    if let Some((node, _)) = begun.filter(|_| !run.is_restore) {
+    if let Some((node, _)) = begun
+        && !run.is_restore
+    {
         return Err(Refusal::new(
             code::RELAY_UPDATE_COMMITTED,
             format!(
@@ -241,7 +243,9 @@ pub(super) fn advance(
         let may_move = |step: &&mut Step| is_running || step.phase.is_committed() && phase.is_after_replacing();
         let Some(step) = run.steps.get_mut(&node).filter(may_move) else { continue };
         enter(step, entry, phase, &note);
-        if let Some(version) = runs.filter(|_| !step.is_changed) {
+        if let Some(version) = runs
+            && !step.is_changed
+        {
             step.previous = Some(cleaned(&version, RELEASE_CHARS_MAX));
         }
         if phase == Phase::Failed {

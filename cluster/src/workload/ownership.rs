@@ -144,7 +144,10 @@ impl WorkloadRecord {
     }
 
     pub(super) fn data_view(&self, node: NodeId) -> Option<DataView> {
-        let ownership = self.ownership.as_deref().filter(|_| self.data_nodes().contains(&node))?;
+        let ownership = self.ownership.as_deref()?;
+        if !self.data_nodes().contains(&node) {
+            return None;
+        }
         Some(DataView {
             added: self.added,
             revision: ownership.revision.max(self.lease.revision).max(self.changed.0),

@@ -130,7 +130,7 @@ impl WorkloadRecord {
     #[doc(hidden)]
     #[must_use]
     pub fn unconfirmed(&self) -> Option<NodeId> {
-        self.unleased.filter(|_| self.has_lease())
+        if self.has_lease() { self.unleased } else { None }
     }
 
     /// Who decides now where its replicas run. After a change of mode, this lags behind what the mode asks for.

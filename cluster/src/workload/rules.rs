@@ -141,7 +141,9 @@ fn awaits_relays(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> bool {
 
 /// Forgets the other nodes of a workload that is proved to have stopped, so that it starts on its only node alone.
 fn forget_other_nodes(known: &mut WorkloadRecord, cluster: &dyn ClusterInfo) {
-    if let Some(only) = only_node(&known.spec, cluster).filter(|_| known.stopped.is_some()) {
+    if let Some(only) = only_node(&known.spec, cluster)
+        && known.stopped.is_some()
+    {
         known.placements.retain(|node, _| *node == only);
     } else if known.stopped.is_some() && known.placements.len() > 1 && awaits_relays(&known.spec, cluster) {
         known.placements.clear();

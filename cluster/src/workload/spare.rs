@@ -112,7 +112,9 @@ impl SparesView {
     /// The nodes that a majority of the voters names. `named` has a set of each voter that has answered.
     fn by_majority<'a>(&self, named: impl Iterator<Item = &'a BTreeSet<NodeId>>) -> BTreeSet<NodeId> {
         let mut counts = BTreeMap::<NodeId, usize>::new();
-        named.flatten().for_each(|node| *counts.entry(*node).or_default() += 1);
+        for node in named.flatten() {
+            *counts.entry(*node).or_default() += 1;
+        }
         counts.into_iter().filter(|(_, count)| *count >= self.majority()).map(|(node, _)| node).collect_set()
     }
 

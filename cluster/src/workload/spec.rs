@@ -120,7 +120,7 @@ impl WorkloadSpec {
     /// The port that a replica takes on its host. A container has ports of its own.
     #[must_use]
     pub fn host_port(&self) -> Option<u16> {
-        self.port.filter(|_| self.program.uses_host_network())
+        if self.program.uses_host_network() { self.port } else { None }
     }
 
     /// How long a replica must be healthy to prove its revision.

@@ -29,7 +29,9 @@ impl Wake for Waiters {
     fn wake(self: Arc<Self>) {
         self.full.store(false, Ordering::Release);
         let waiting = std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner));
-        waiting.into_values().for_each(Waker::wake);
+        for waker in waiting.into_values() {
+            waker.wake();
+        }
     }
 }
 

@@ -168,7 +168,7 @@ impl FleetCache {
             stats: last.stats.as_ref().map(|(_, stats)| stats.clone()),
             age_ms: last.stats.as_ref().map(|(at, _)| now.duration_since(*at).as_millis() as u64),
             silence: last.silence.clone(),
-            forwards: last.forwards.filter(|_| last.silence.is_none()),
+            forwards: if last.silence.is_none() { last.forwards } else { None },
         }
     }
 

@@ -61,7 +61,10 @@ impl ApiState {
         if node == self.context().me {
             return Some(self.own_ingress());
         }
-        let service = self.service().ok().filter(|_| is_alive)?;
+        let service = self.service().ok()?;
+        if !is_alive {
+            return None;
+        }
         let (status, body) = service.get_page(node, endpoint::INGRESS_PAGE.pattern.path_with("")).await.ok()?;
         let mut setup: IngressSetup = serde_json::from_value(exchange::parse(status, &body).ok()?.data).ok()?;
         // A node has one port with TLS and one without, whatever it says.

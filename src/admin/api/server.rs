@@ -166,7 +166,9 @@ async fn handle(
     call.upgrade = parts.extensions.remove().filter(|_| wants_streams);
     let over_ssh = SshChange::of(&core, &call, &parts.headers);
     let response = respond(&core, call, known).await;
-    if let Some(change) = over_ssh.filter(|_| response.status() == StatusCode::OK) {
+    if let Some(change) = over_ssh
+        && response.status() == StatusCode::OK
+    {
         change.note(&core).await;
     }
     if wants_streams && response.status() == StatusCode::OK {

@@ -200,7 +200,9 @@ fn balancer(node: NodeId, definition: Definition<'_>, answers: &Answers<NodeBala
             if let Some(link) = report.and_then(|report| report.ingress.iter().find(|link| link.name == name)) {
                 row.add_ingress(link, workload);
             }
-            if let Some(report) = report.filter(|_| row.state == Condition::Ok) {
+            if let Some(report) = report
+                && row.state == Condition::Ok
+            {
                 row.add_checks(report);
             }
         }
@@ -365,8 +367,8 @@ fn database(node: &NodeStatus) -> Backend {
         role: report.role.map(|role| role.as_str().to_owned()),
         state,
         // The last answer of a failing database says nothing about its present lag.
-        lag_bytes: report.lag_bytes.filter(|_| report.healthy),
-        lag_ms: report.lag_ms.filter(|_| report.healthy),
+        lag_bytes: if report.healthy { report.lag_bytes } else { None },
+        lag_ms: if report.healthy { report.lag_ms } else { None },
         connections: Some(node.open.rw.saturating_add(node.open.ro)),
         why,
     }

@@ -25,7 +25,7 @@ fn session_stats(session: &Session) -> SessionStats {
         up: session.up,
         over_tcp: session.over_tcp_seconds.is_some(),
         round_trip_us: session.round_trip_us,
-        last_error: session.last_error.clone().filter(|_| !session.up),
+        last_error: if session.up { None } else { session.last_error.clone() },
     }
 }
 

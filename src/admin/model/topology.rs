@@ -135,7 +135,7 @@ pub fn topology(overview: &Overview) -> Topology {
                         one,
                         other,
                         circuit: circuit.circuit,
-                        relay: circuit.relay.filter(|_| !circuit.stranded),
+                        relay: if circuit.stranded { None } else { circuit.relay },
                         flows,
                         bytes: circuit.bytes,
                         moves: circuit.moves,

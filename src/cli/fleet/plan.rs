@@ -162,8 +162,11 @@ impl Plan {
 
     pub(super) fn json(&self) -> Value {
         let changes = self.changes.iter().map(|change| {
-            let media =
-                self.files.media.as_ref().map(|(path, _)| path).filter(|_| matches!(change.work, Work::Media(_)));
+            let media = if matches!(change.work, Work::Media(_)) {
+                self.files.media.as_ref().map(|(path, _)| path)
+            } else {
+                None
+            };
             let path = self.files.source(change.kind, &change.name).map(|source| &source.path).or(media);
             json!({
                 "action": word(change.action),

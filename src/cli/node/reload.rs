@@ -60,7 +60,10 @@ pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
 
 /// The node may run all the same, in the directory that its configuration has named until now.
 fn doubt_the_place(failure: Failure) -> Failure {
-    let Some(start) = failure.hint.clone().filter(|_| failure.kind == Kind::Unreachable) else { return failure };
+    let Some(start) = failure.hint.clone() else { return failure };
+    if failure.kind != Kind::Unreachable {
+        return failure;
+    }
     let message = format!("no node was reached where the configuration says ({})", failure.message);
     Failure { message: message.replace("no node runs here: ", ""), ..failure }.hint(format!(
         "A reload cannot apply a change of node.data or api.socket. Undo it, or stop the node and move its directory.\n\

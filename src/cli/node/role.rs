@@ -59,7 +59,7 @@ impl Arguments {
             NewRole::Control => Role::Control,
         };
         // First, so that a wrong passphrase changes nothing.
-        let file = self.authority.as_ref().filter(|_| role == Role::Control);
+        let file = if role == Role::Control { self.authority.as_ref() } else { None };
         let authority = file.map(|file| passphrase::open_authority_file(file, self.passphrase_file.as_deref()));
         let authority = authority.transpose()?;
         let progress = ProgressOutput::new(context.style, context.global.json);

@@ -113,7 +113,9 @@ pub(super) fn forward(
     }
     let token = token.unwrap_or_default();
     let mut ended = run(target, &words, &token)?;
-    if let Some(what) = question(&ended.stderr).filter(|_| passphrase::is_interactive()) {
+    if let Some(what) = question(&ended.stderr)
+        && passphrase::is_interactive()
+    {
         confirm(false, &format!("On {target}, {what}"))?;
         words.push("--yes".to_owned());
         ended = run(target, &words, &token)?;

@@ -61,7 +61,7 @@ pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
     // A build from source calls itself "dev".
     let had_compose =
         !facts.text("compose").is_empty() && facts.version("compose").is_none_or(|it| it >= COMPOSE_OLDEST);
-    let compose = compose.filter(|_| may_install && !had_compose);
+    let compose = if may_install && !had_compose { compose } else { None };
     install.extend(compose);
     let has_compose = had_compose || compose.is_some();
     let note = (!has_compose).then(|| {

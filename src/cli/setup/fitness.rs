@@ -40,7 +40,9 @@ pub(super) fn check_program(host: &Seen, program: &Program) -> Result<(), Failur
         let has = facts.version("glibc").map_or_else(|| "no glibc".to_owned(), version);
         return Err(unfit(host, &format!("has {has}, and {} needs {}", program.title, version(needed)), static_build));
     }
-    if let Some(loader) = program.loader.as_ref().filter(|_| facts.has("lacks-loader")) {
+    if let Some(loader) = program.loader.as_ref()
+        && facts.has("lacks-loader")
+    {
         return Err(unfit(host, &format!("lacks {loader}, which {} needs", program.title), static_build));
     }
     if program.is_debian_package && !facts.has("apt") {

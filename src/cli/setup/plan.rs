@@ -269,7 +269,7 @@ fn place(
     if role != Role::Node {
         let known = enrolled.and_then(|node| node.address.clone());
         // A host that has taken a lost one's place need not have its address.
-        let known = known.filter(|_| !is_replacement(&host, configuration));
+        let known = if is_replacement(&host, configuration) { None } else { known };
         let address = address(wanted, &host, configuration, known.clone())?;
         if let Some(known) = known.filter(|known| *known != address) {
             let why = format!("is known to the cluster at {known} already");
@@ -358,7 +358,9 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
         host.site = Some(edits.fill("domain.power", host.name.as_str()));
         edits.fill("domain.network", host.name.as_str());
     }
-    if let Some(address) = host.address.clone().filter(|_| is_new || is_replacement(host, configuration)) {
+    if let Some(address) = host.address.clone()
+        && (is_new || is_replacement(host, configuration))
+    {
         let port = split(&address).map_or(CLUSTER_PORT, |(_, port)| port);
         edits.set("relay.advertised", address);
         if uses_ipv6 || port != CLUSTER_PORT {
@@ -425,7 +427,9 @@ fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
     let present = ports.map(|(key, _)| edits.configuration.get(key).and_then(|it| Some(split(&it)?.1)));
     let busy = |(_, port): &(&str, u16)| Some(format!("{} listens on port {port}", facts.holder("tcp", *port)?));
     let is_configured = present.iter().any(Option::is_some);
-    if let Some(busy) = ports.iter().find_map(busy).filter(|_| !is_configured) {
+    if let Some(busy) = ports.iter().find_map(busy)
+        && !is_configured
+    {
         host.notes.push(format!(
             "no ingress, since {busy}. To hand the ports over, stop that program or move it to other ports, and run \
              this command again"

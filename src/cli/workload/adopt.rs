@@ -293,12 +293,9 @@ pub(super) fn adopt(
         .map(|note| format!("{} ({})", note.message, note.code));
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mounted = containers.mounts.iter().map(|mount| format!("mount {}", describe(mount)));
-    found
-        .lines(name, &containers, &on)
-        .into_iter()
-        .chain(mounted)
-        .chain(notes)
-        .for_each(|line| progress.line(printable(&line)));
+    for line in found.lines(name, &containers, &on).into_iter().chain(mounted).chain(notes) {
+        progress.line(printable(&line));
+    }
     confirm(
         yes,
         &format!("it becomes the workload {name} without a restart, and its own restart policy is turned off"),

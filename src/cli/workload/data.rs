@@ -188,7 +188,10 @@ pub(super) fn introduction(workload: &Workload) -> Vec<String> {
 
 /// Where the data of a workload that is removed stays.
 pub(super) fn remains(workload: &Workload) -> Vec<String> {
-    let Some(owner) = data::owner(workload).filter(|_| data::has_data(&workload.spec)) else { return Vec::new() };
+    let Some(owner) = data::owner(workload) else { return Vec::new() };
+    if !data::has_data(&workload.spec) {
+        return Vec::new();
+    }
     let mut lines = vec![format!("Its data stays on {owner}: {}", places(&workload.spec))];
     if let Some(data) = data::status(workload) {
         let standbys = data.standby.iter().chain(&data.next_standby);

@@ -60,7 +60,9 @@ pub(super) fn resolve(
             tool.build(&files, &built)?;
         }
         project = Some(description);
-    } else if let Some(image) = flags.image().filter(|_| flags.has("build")) {
+    } else if let Some(image) = flags.image()
+        && flags.has("build")
+    {
         local::build(image, Path::new(""))?;
     }
     let containers = before.and_then(|before| before.spec.containers.as_ref());

@@ -74,7 +74,8 @@ impl Logs {
             }
         }
         // A service that an update has removed may have left lines, so only a name without any can be mistyped.
-        if let Some(service) = self.service.as_ref().filter(|_| parts.iter().all(|part| part.lines.is_empty()))
+        if let Some(service) = self.service.as_ref()
+            && parts.iter().all(|part| part.lines.is_empty())
             && let Ok((workload, _)) = present::workload(&context.client()?, &self.workload)
         {
             check_service(&workload, service)?;

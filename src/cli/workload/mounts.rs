@@ -157,7 +157,10 @@ pub(super) fn settle(
         spec.host_uses.remove(&HostUse::Ports);
         draft.warnings.push(warning);
     }
-    if let Some(node) = node.as_ref().filter(|_| choice.is_some() && spec.host_uses.contains(&HostUse::Ports)) {
+    if let Some(node) = node.as_ref()
+        && choice.is_some()
+        && spec.host_uses.contains(&HostUse::Ports)
+    {
         draft.warnings.push(format!("the project's ports are published on {node}, as Compose would publish them"));
     }
     if let Some(failure) = too_old.take_if(|_| !mounted.mounts.is_empty() || !spec.host_uses.is_empty()) {
@@ -170,9 +173,9 @@ pub(super) fn settle(
     }
 
     let is_open = mounted.mounts.iter().any(|it| it.mount.is_relative() && it.state == SourceState::Open);
-    let directory: String = match node.as_ref().filter(|_| is_open) {
-        Some(node) => ask(&client, node, StorageTask::Directory { workload: name.clone() })?,
-        None => String::new(),
+    let directory: String = match node.as_ref() {
+        Some(node) if is_open => ask(&client, node, StorageTask::Directory { workload: name.clone() })?,
+        _ => String::new(),
     };
     let mut settled = mounts::settle(&mounted, Known { directory: &directory, ..known })?;
     settled.node.clone_from(&node);
@@ -193,7 +196,10 @@ pub(super) fn settle(
         settled.warnings.extend(afar::check(&client, &name, node.as_deref(), &spec, &settled.new)?);
     }
     let is_moved = before.and_then(data::owner).is_some_and(|owner| !draft.spec.on.contains(owner));
-    if let Some(anchor) = earlier.anchor().filter(|_| is_moved && !settled.new.is_empty()) {
+    if let Some(anchor) = earlier.anchor()
+        && is_moved
+        && !settled.new.is_empty()
+    {
         return Err(anchor.holds(&name).into());
     }
     if let Some(node) = &node {

@@ -35,7 +35,9 @@ pub(super) fn wait(
     let Some(status) = &workload.status else { return Ok(output) };
     output.human = text::state(&workload);
     output.warnings.extend(kills(&workload, before, status));
-    if let Some(failed) = status.failed_command().filter(|_| !is_reached) {
+    if let Some(failed) = status.failed_command()
+        && !is_reached
+    {
         let (history, _) = present::history(&context.client()?, name)?;
         let written = history.rollouts.into_iter().find(|it| it.rollout.id == failed.id).and_then(|it| it.output);
         output.exit = Some(Kind::TimedOut);

@@ -65,10 +65,11 @@ impl Draft {
         report: &mut dyn FnMut(Progress<'_>),
     ) -> Result<(), Failure> {
         // Files also change for other reasons than a new image, while --image asks for nothing else.
-        let earlier = before.filter(|_| project.is_some() || self.is_declared);
+        let earlier = if project.is_some() || self.is_declared { before } else { None };
         let pulls = project.as_ref().map(|project| project.pulls.clone()).unwrap_or_default();
         let mut pinned = BTreeMap::new();
-        let images = if let Some(reference) = flags.image().filter(|_| self.spec.kind() == Some(ContainerKind::Compose))
+        let images = if let Some(reference) = flags.image()
+            && self.spec.kind() == Some(ContainerKind::Compose)
         {
             pinned = before.map(|before| before.images.clone()).unwrap_or_default();
             other_versions(reference, &pinned)?
@@ -198,7 +199,9 @@ impl Draft {
         };
         self.definition_base64 = Some(BASE64.encode(bytes));
         self.described = Some(description.clone());
-        if let Some(seconds) = description.stop_timeout_seconds.filter(|_| !flags.has("stop-timeout")) {
+        if let Some(seconds) = description.stop_timeout_seconds
+            && !flags.has("stop-timeout")
+        {
             // An update takes no time away that the operator may have given.
             let seconds = seconds.clamp(1, STOP_TIMEOUT_SECONDS_MAX).max(self.spec.stop_timeout_seconds.unwrap_or(0));
             self.spec.stop_timeout_seconds = (seconds != STOP_TIMEOUT_SECONDS).then_some(seconds);
@@ -360,7 +363,10 @@ fn confirm(
     // Hosts of other platforms get the image from its registry alone.
     let runs_it = |host: &&EngineHost| image.platform.split('/').take(2).eq(host.engine.platform.split('/').take(2));
     let second = hosts.iter().filter(runs_it).filter(|host| host.id != first.id).min_by_key(|host| !host.is_control);
-    let Some(second) = second.filter(|_| image.reference.contains('@') && !first.is_control) else { return Ok(()) };
+    let Some(second) = second else { return Ok(()) };
+    if !image.reference.contains('@') || first.is_control {
+        return Ok(());
+    }
     let found = match pin(second) {
         Ok(other) if other.digest == image.digest => return Ok(()),
         Ok(_) => format!("{} finds other content, or has another kind of image store", second.node),

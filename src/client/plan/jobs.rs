@@ -65,7 +65,9 @@ impl Hosts {
     pub fn ask<T: DeserializeOwned>(&mut self, client: &Client, task: &Task) -> Result<Vec<(EngineHost, T)>, Failure> {
         let results = run_on_all(client, &self.usable, task)?;
         let results: Vec<Result<T, Failure>> = results.into_iter().map(|result| read(&result?)).collect();
-        if let Some(Err(failure)) = results.first().filter(|_| results.iter().all(Result::is_err)) {
+        if let Some(Err(failure)) = results.first()
+            && results.iter().all(Result::is_err)
+        {
             return Err(failure.clone());
         }
         let mut answers = Vec::new();

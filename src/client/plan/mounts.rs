@@ -144,7 +144,7 @@ pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
         } else if is_needed && !settled.mounts.iter().any(has_source) {
             // The engine would make a directory in the place of a socket, which its program then cannot replace.
             let may_be_made = declared != Some(MountKind::Host) && !is_socket(&mount.source);
-            let creation = wanted.creation.clone().filter(|_| may_be_made);
+            let creation = if may_be_made { wanted.creation.clone() } else { None };
             let wanted = WantedMount { mount: mount.clone(), state: wanted.state, creation };
             settled.new.push(NewSource { wanted, local });
         }
@@ -249,12 +249,18 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
         MountOrigin::Bind => {
             // What lies within another mount does so on the node too.
             let within = |other: &Mount| {
-                let rest = mount.name.strip_prefix(&other.name).filter(|_| other.is_relative())?;
+                let rest = mount.name.strip_prefix(&other.name)?;
+                if !other.is_relative() {
+                    return None;
+                }
                 (rest.starts_with('/') && !rest.starts_with("/../")).then(|| format!("{}{rest}", other.source))
             };
             // A copy of a directory that holds live data would look like that data, and never change.
             let around = |other: &Mount| {
-                let rest = other.name.strip_prefix(&mount.name).filter(|_| other.is_relative())?;
+                let rest = other.name.strip_prefix(&mount.name)?;
+                if !other.is_relative() {
+                    return None;
+                }
                 let parent = other.source.strip_suffix(rest).filter(|parent| !parent.is_empty())?;
                 (rest.starts_with('/') && !rest.starts_with("/../")).then(|| parent.to_owned())
             };

@@ -50,7 +50,9 @@ fn read(path: &Path) -> io::Result<String> {
     let bytes = read_bytes(path, BYTES_MAX)?;
     // The lines between the sections may be in any encoding.
     let text = decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
-    if let Some(why) = binary_format(&bytes, path).filter(|_| !text.contains("-----BEGIN ")) {
+    if let Some(why) = binary_format(&bytes, path)
+        && !text.contains("-----BEGIN ")
+    {
         return Err(invalid(why));
     }
     let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");

@@ -118,7 +118,9 @@ impl Sleepers {
             self.arm(&mut queue, first);
             due
         };
-        due.into_values().for_each(Waker::wake);
+        for waker in due.into_values() {
+            waker.wake();
+        }
     }
 
     /// Sets the timerfd; a deadline in the past fires at once.

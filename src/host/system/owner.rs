@@ -86,7 +86,10 @@ pub fn act_as(data: &Path) -> Result<Option<AsOwner>, DiskError> {
 /// When the system refuses the change of user.
 pub fn run_as(data: &Path) -> Result<(), DiskError> {
     // A service runs as the user that its unit names, or not at all.
-    let Some(owner) = Owner::of(data).filter(|_| !systemd::is_service()) else { return Ok(()) };
+    let Some(owner) = Owner::of(data) else { return Ok(()) };
+    if systemd::is_service() {
+        return Ok(());
+    }
     let change = || -> io::Result<()> {
         let kept = capabilities(None)?.permitted & (CapabilitySet::NET_ADMIN | CapabilitySet::NET_BIND_SERVICE);
         set_keep_capabilities(true)?;

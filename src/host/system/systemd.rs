@@ -54,7 +54,10 @@ pub fn stopping() {
 /// How long this process may be silent before systemd kills it; nothing if systemd does not watch it.
 pub fn watchdog_timeout() -> Option<Duration> {
     let ours = std::env::var("WATCHDOG_PID").ok().is_none_or(|pid| pid == std::process::id().to_string());
-    let wanted = std::env::var("WATCHDOG_USEC").ok()?.parse().ok().filter(|_| ours && link().is_none())?;
+    let wanted = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
+    if !ours || link().is_some() {
+        return None;
+    }
     Some(Duration::from_micros(wanted).max(2 * INTERVAL_MIN))
 }
 
@@ -78,7 +81,10 @@ fn socket() -> Option<OsString> {
 }
 
 fn tell(state: &str) {
-    let Some(socket) = socket().filter(|_| link().is_none()) else { return };
+    let Some(socket) = socket() else { return };
+    if link().is_some() {
+        return;
+    }
     if let Err(error) = send(&socket, state) {
         tracing::warn!(%error, socket = %socket.display(), "cannot notify systemd: {state}");
     }

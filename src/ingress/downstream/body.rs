@@ -155,7 +155,8 @@ impl Drop for Arriving {
     fn drop(&mut self) {
         self.client.activity.end_upload(self.is_complete);
         // Over HTTP/1.1 the connection lingers instead.
-        if let Some(Either::Right(mut body)) = self.body.take().filter(|_| !self.is_complete)
+        if let Some(Either::Right(mut body)) = self.body.take()
+            && !self.is_complete
             && let Ok(runtime) = Handle::try_current()
         {
             let discard =

@@ -105,7 +105,9 @@ async fn handshake(
     }
     let stream = tls.accept(tcp).await?;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    if let Some(name) = stream.get_ref().1.server_name().filter(|_| is_http2) {
+    if let Some(name) = stream.get_ref().1.server_name()
+        && is_http2
+    {
         client.server_name.get_or_init(|| name.trim_end_matches('.').into());
     }
     Ok(Some(ClientStream::new(Box::pin(stream), client, is_http2)))

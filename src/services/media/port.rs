@@ -99,7 +99,9 @@ impl MediaPort {
 
     /// Undoes [`MediaPort::pause`].
     pub fn resume(&self) {
-        lock(&self.server).iter().for_each(MediaServer::resume);
+        if let Some(server) = lock(&self.server).as_ref() {
+            server.resume();
+        }
     }
 
     /// Closes the port and its sessions.

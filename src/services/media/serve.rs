@@ -165,7 +165,9 @@ async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStre
                 "this prefix is on several media relays: use SUBSCRIBE_NAMESPACE",
             ));
         }
-        _ if let Some(table) = routing.table().filter(|_| !is_proxy(&routing)) => {
+        _ if let Some(table) = routing.table()
+            && !is_proxy(&routing) =>
+        {
             redirect(client, request, table.relays[&placed?.relay].public_address(), stream).await;
         }
         kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE => {

@@ -280,7 +280,10 @@ impl Setup {
 
     /// Reads the body of a message.
     pub fn read(body: &[u8]) -> Option<Self> {
-        let options = Reader(body).pairs().filter(|_| body.len() <= REQUEST_BYTES_MAX)?;
+        let options = Reader(body).pairs()?;
+        if body.len() > REQUEST_BYTES_MAX {
+            return None;
+        }
         let values = |wanted| options.iter().filter(move |(key, _)| *key == wanted).map(|(_, value)| value.to_vec());
         Some(Self {
             path: values(Self::PATH).next().unwrap_or_default(),

@@ -96,7 +96,10 @@ async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, E
 
 /// Makes a directory and those above it, so that they outlast a power cut.
 fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
+    let Some(parent) = path.parent() else { return Ok(()) };
+    if path.exists() {
+        return Ok(());
+    }
     make_directory(parent, mode)?;
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     // The node's umask would shut a replica's user out.
@@ -192,7 +195,10 @@ impl SystemData {
             let mut found = self.find(workload, root).await?;
             let is_real = !found.path.starts_with(self.node.join(DIRECTORY));
             let overlaps = |other: &&Found| other.path.starts_with(&found.path) || found.path.starts_with(&other.path);
-            if let Some(other) = all.iter().find(overlaps).filter(|_| is_real && found.refusal.is_none()) {
+            if let Some(other) = all.iter().find(overlaps)
+                && is_real
+                && found.refusal.is_none()
+            {
                 let one = name(root);
                 let other = name(&other.root);
                 found.refusal = Some(format!("{one} and {other} share files on this host. Mount them by one name"));
@@ -283,7 +289,9 @@ impl SystemData {
             let running = self.check_users(&workload, &mut all, &[], needs_engine).await?;
             refuse(&all)?;
             platform = self.platform(&program).await?;
-            if let Some(container) = running.filter(|_| purpose != DataPurpose::Send) {
+            if let Some(container) = running
+                && purpose != DataPurpose::Send
+            {
                 return Err(Error::Failed(format!("the container {container} still runs on this host's copy")));
             }
         }
@@ -330,7 +338,9 @@ impl SystemData {
         match estimated {
             Ok(found) => {
                 let fit = measured.roots.iter_mut().filter(|root| root.is_there && root.refusal.is_none());
-                fit.zip(found.roots).for_each(|(root, figures)| (root.files, root.bytes) = figures);
+                for (root, figures) in fit.zip(found.roots) {
+                    (root.files, root.bytes) = figures;
+                }
                 measured.busy_bytes = found.busy_bytes;
                 measured.pause_ms = found.pause.as_millis() as u64;
             }

@@ -99,7 +99,9 @@ impl Enclosure {
     /// killed or finds no gate.
     pub(super) fn kill(&self) -> bool {
         let is_closed = self.close();
-        self.cgroups().for_each(|group| group.kill());
+        for group in self.cgroups() {
+            group.kill();
+        }
         is_closed && self.cgroups().all(|group| group.is_empty())
     }
 

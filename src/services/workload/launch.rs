@@ -70,7 +70,9 @@ impl Launch {
         let Account { identity, entry } = Account::find(settings, setup.allowed_users.as_deref(), own)?;
 
         let mut environment = Variables::new();
-        if let Some(entry) = entry.as_ref().filter(|_| settings.user.is_some()) {
+        if let Some(entry) = entry.as_ref()
+            && settings.user.is_some()
+        {
             let home = entry.dir.to_string_lossy();
             let shell = entry.shell.to_string_lossy();
             let named = [("USER", &*entry.name), ("LOGNAME", &*entry.name), ("HOME", &*home), ("SHELL", &*shell)];
@@ -204,7 +206,10 @@ impl Launch {
 
 /// Finds a program that is named without a directory, as a shell does.
 fn search(program: &Path, variables: &Variables) -> Option<PathBuf> {
-    let path = variables.get("PATH").filter(|_| !program.as_os_str().as_bytes().contains(&b'/'))?;
+    let path = variables.get("PATH")?;
+    if program.as_os_str().as_bytes().contains(&b'/') {
+        return None;
+    }
     let mut found = env::split_paths(path).map(|directory| directory.join(program));
     found.find(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok())
 }

@@ -30,7 +30,6 @@ use super::{
     activation,
     cgroup::Cgroup,
     connection::{Incoming, Outgoing, split},
-    enclosure::Enclosure,
     listeners::Owners,
     message::{
         self, Action, Answer, ContainerRecord, ContainmentKind, KeeperRecord, Pause, ReplicaEnd, ReplicaLabel,
@@ -390,7 +389,9 @@ async fn end_remains(record: &KeeperRecord, directory: &Path) {
             is_gone &= enclosure.kill();
         }
         if is_gone {
-            enclosure.into_iter().for_each(Enclosure::remove_gate);
+            if let Some(enclosure) = enclosure {
+                enclosure.remove_gate();
+            }
             break;
         }
         sleep(KILL_AGAIN).await;

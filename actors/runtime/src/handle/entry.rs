@@ -313,7 +313,9 @@ impl ActorEntry {
         loop {
             let taken = {
                 let mut gate = lock(&self.gate);
-                if let Some(finished) = ended.take().filter(|_| gate.incarnation == incarnation) {
+                if let Some(finished) = ended.take()
+                    && gate.incarnation == incarnation
+                {
                     gate.mailbox.done(finished);
                 }
                 if gate.incarnation != incarnation || gate.cell.is_none() || self.is_halted() {

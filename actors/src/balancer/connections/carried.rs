@@ -109,7 +109,9 @@ impl Connections {
             inner.leaving = Some(Vec::new());
             inner.slots.iter().filter_map(|open| open.task.clone()).collect()
         };
-        tasks.iter().for_each(tokio::task::AbortHandle::abort);
+        for task in &tasks {
+            task.abort();
+        }
         // An aborted task ends at its next turn, whatever it waits for.
         self.until(|inner| inner.slots.len() == 0).await;
         lock(&self.inner).leaving.as_mut().map(mem::take).unwrap_or_default()

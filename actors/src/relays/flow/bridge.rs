@@ -123,7 +123,9 @@ impl Way {
 impl Direct {
     fn carry(self, end: LocalEnd) {
         let Self { context, number, mut stream, guard, position, waiting, .. } = self;
-        waiting.into_iter().flatten().for_each(Waker::wake);
+        for waker in waiting.into_iter().flatten() {
+            waker.wake();
+        }
         let Some(listed) = context.flows.place(number) else { return };
         // The application counts for the list, and this counts for the stream.
         let counters = Arc::new(FlowCounters::resumed(context.node.clock.clone(), Duration::ZERO, position));

@@ -159,5 +159,11 @@ async fn mark_flows(circuit: &Circuit, streams: Vec<u64>, messages: &mut Message
     let marked = streams.into_iter().filter_map(|stream| Some((stream, circuit.mark(stream)?)));
     let (streams, tethers): (Vec<_>, Vec<_>) = marked.unzip();
     messages.write(&DetachMessage::Marked(streams)).await?;
-    (messages.read().await? == DetachMessage::Stop).then(|| tethers.iter().for_each(|tether| tether.stop()))
+    if messages.read().await? != DetachMessage::Stop {
+        return None;
+    }
+    for tether in &tethers {
+        tether.stop();
+    }
+    Some(())
 }

@@ -88,7 +88,9 @@ pub(super) fn take_over(context: &Arc<RelaysContext>) {
             continue;
         };
         let mut counted = None;
-        if let Some(router) = context.flows.router().filter(|_| link.leads_to_replica()) {
+        if let Some(router) = context.flows.router()
+            && link.leads_to_replica()
+        {
             counted = Some(router.count_flow(link, context.node.me));
             path = Suspended { node: router.adopt_here(&view.name, path.node), ..path };
         }

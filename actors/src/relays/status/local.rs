@@ -60,7 +60,7 @@ pub(super) fn sessions(context: &RelaysContext) -> Vec<Session> {
             phase: phase(state.phase).to_owned(),
             failures: state.failures,
             last_error: state.last_error.clone(),
-            round_trip_us: state.round_trip_us.filter(|_| state.is_up()),
+            round_trip_us: if state.is_up() { state.round_trip_us } else { None },
             over_tcp_seconds: context
                 .session(*relay)
                 .and_then(|session| context.socket.over_tcp(session.address))
@@ -220,7 +220,7 @@ pub(super) fn links(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<Lin
             } else {
                 input.name(known.target)
             },
-            target_address: known.target_address.clone().filter(|_| !id.leads_to_replica()),
+            target_address: if id.leads_to_replica() { None } else { known.target_address.clone() },
             spread: known.spread,
             registered_at: if known.target == context.node.me {
                 registered_at(&sessions, input, *id)
@@ -275,7 +275,9 @@ pub(super) fn relay_service(context: &RelaysContext) -> Option<RelayService> {
 
 /// The ends of every link of the fleet where its state is known, else of this node's links.
 pub(super) fn ends(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<LinkEnds> {
-    if let Some(agreed) = input.agreed.as_ref().filter(|_| input.knows_fleet()) {
+    if let Some(agreed) = input.agreed.as_ref()
+        && input.knows_fleet()
+    {
         let links = agreed.links.values().map(|link| LinkEnds {
             name: link.name.to_string(),
             target: link.spec.target,

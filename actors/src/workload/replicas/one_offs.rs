@@ -141,7 +141,9 @@ impl Replicas {
             opened.keeper.order(Order::Kill);
             return Err("the replica has stopped".to_owned());
         }
-        if let Some(latest) = all.deadlines.get(workload).filter(|_| follows_lease) {
+        if let Some(latest) = all.deadlines.get(workload)
+            && follows_lease
+        {
             opened.keeper.order(Order::Extend(*latest));
         }
         let keeper = Arc::clone(&opened.keeper);
@@ -220,7 +222,9 @@ impl Replicas {
 
     /// Adds lines to a workload's output.
     pub(in crate::workload) async fn write_output(&self, workload: &Name, lines: Vec<String>) {
-        if let Some(runner) = self.runner.as_ref().filter(|_| !lines.is_empty()) {
+        if let Some(runner) = self.runner.as_ref()
+            && !lines.is_empty()
+        {
             runner.write_output(workload, lines).await;
         }
     }

@@ -45,7 +45,7 @@ impl RunningReplica {
     pub(super) fn with_services(&self, health: ReplicaHealth) -> ReplicaHealth {
         let Some(standing) = self.project().map(ProjectHandle::standing) else { return health };
         ReplicaHealth {
-            healthy_since: health.healthy_since.filter(|_| standing.renewal.is_none()),
+            healthy_since: if standing.renewal.is_none() { health.healthy_since } else { None },
             has_proved: health.has_proved && standing.may_prove,
             failed_check: health.failed_check.or(standing.renewal),
             services: standing.services,

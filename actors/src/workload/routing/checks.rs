@@ -115,7 +115,10 @@ impl Routing {
     /// Forgets the addresses and the moves that the snapshot no longer has.
     pub(super) fn forget_checks(&self) {
         let mut known = lock(&self.checks.known);
-        let Some(accepted) = self.node.snapshot().filter(|_| !known.is_empty()) else { return };
+        let Some(accepted) = self.node.snapshot() else { return };
+        if known.is_empty() {
+            return;
+        }
         let view = &accepted.content.workloads;
         let mut before = std::mem::take(&mut *known);
         for route in route::all(view) {

@@ -134,7 +134,9 @@ impl LinkGateway for Gateway {
     fn note_failure(&self, reason: Option<String>) {
         let reason = reason.map(|reason| shortened(&reason, REASON_BYTES_MAX));
         let mut known = lock(&self.failure);
-        if let Some(reason) = reason.as_ref().filter(|_| reason != *known) {
+        if reason != *known
+            && let Some(reason) = &reason
+        {
             tracing::warn!(workload = %self.workload, reason, "a container cannot reach all of its links");
         }
         *known = reason;

@@ -93,7 +93,10 @@ impl View<'_> {
     /// Only a node that runs a replica is believed.
     pub(super) fn unlinked(&self, name: &Name, record: &WorkloadRecord) -> Vec<(String, String)> {
         let unlinked = |(node, report): (&NodeId, &WorkloadReport)| {
-            let reason = report.unlinked.get(name).filter(|_| record.targets().any(|target| target == *node))?;
+            let reason = report.unlinked.get(name)?;
+            if !record.targets().any(|target| target == *node) {
+                return None;
+            }
             report.replicas.get(name)?.running.as_ref()?;
             Some((self.input.name(*node), quoted(reason)))
         };

@@ -10,7 +10,10 @@ use super::View;
 impl View<'_> {
     /// The nodes that would have to carry out a change of the workload, and get none.
     pub(super) fn unreached(&self, record: &WorkloadRecord) -> Vec<(String, String)> {
-        let Some(state) = self.input.agreed.as_ref().filter(|_| self.input.knows_fleet()) else { return Vec::new() };
+        let Some(state) = self.input.agreed.as_ref() else { return Vec::new() };
+        if !self.input.knows_fleet() {
+            return Vec::new();
+        }
         let voters = record.lease.voters.iter().map(|voter| voter.relay());
         let nodes: BTreeSet<NodeId> = record.targets().chain(voters).collect_set();
         let why = |node: &NodeId| {

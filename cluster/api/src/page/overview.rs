@@ -67,7 +67,7 @@ impl NodeCard {
 
     /// Its last report, unless it has stopped answering: the figures of then are not those of now.
     pub fn current(&self) -> Option<&NodeStats> {
-        self.heard.stats.as_ref().filter(|_| !self.silent())
+        if self.silent() { None } else { self.heard.stats.as_ref() }
     }
 }
 

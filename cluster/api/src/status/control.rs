@@ -150,7 +150,10 @@ impl LeaderFacts {
     /// ago. One relay that restarts or lies decides nothing, unless it is the only one.
     fn has_lost_relays(&self, node: NodeId, silent_ms: u64) -> bool {
         let after_ms = SESSIONS_LOST_AFTER.as_millis() as u64;
-        let Some(report) = self.reports.get(&node).filter(|_| silent_ms >= after_ms) else { return false };
+        let Some(report) = self.reports.get(&node) else { return false };
+        if silent_ms < after_ms {
+            return false;
+        }
         let relays = report.relays.iter().filter(|(relay, reached)| **relay != node && reached.is_ok());
         let lost_ms = |relay: NodeId| {
             Some(self.reports.get(&relay)?.lost_sessions.get(&node)?.saturating_add(self.fresh_ms(relay)?))

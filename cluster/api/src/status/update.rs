@@ -122,7 +122,10 @@ impl RunStatus {
         if self.can_restore {
             advice.push(format!("{} go back: postroad update restore", to(&advice)));
         }
-        if let Some(level) = self.next_level.filter(|_| self.state == RunState::Finished && self.failed().is_none()) {
+        if let Some(level) = self.next_level
+            && self.state == RunState::Finished
+            && self.failed().is_none()
+        {
             advice.push(format!("{} raise the format level to {level}: postroad update confirm", to(&advice)));
         }
         (!advice.is_empty()).then(|| advice.join("; "))

@@ -138,7 +138,9 @@ impl Deliveries {
     pub(super) fn retry(&mut self, integration: Integration) {
         if let Some(queue) = self.0.get_mut(&integration) {
             queue.is_waiting = false;
-            queue.partial.values_mut().for_each(|partial| partial.is_waiting = false);
+            for partial in queue.partial.values_mut() {
+                partial.is_waiting = false;
+            }
         }
     }
 

@@ -72,7 +72,10 @@ impl Observations {
             *counts.entry(reporter.to_owned()).or_default() += 1;
         }
         problems.retain(|problem| {
-            let Some(reporter) = problem.reporter().filter(|_| !self.has(&problem.key())) else { return true };
+            let Some(reporter) = problem.reporter() else { return true };
+            if self.has(&problem.key()) {
+                return true;
+            }
             let count = counts.entry(reporter.to_owned()).or_default();
             *count += 1;
             *count <= OBSERVED_PER_NODE_MAX

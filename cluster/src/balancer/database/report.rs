@@ -98,6 +98,6 @@ impl NodeReport {
     /// What the node refuses the monitor while it counts as healthy. A change of its role may then go unnoticed.
     #[must_use]
     pub fn refusal(&self) -> Option<&str> {
-        self.probe_error.as_deref().filter(|_| self.healthy && self.failures == 0)
+        if self.healthy && self.failures == 0 { self.probe_error.as_deref() } else { None }
     }
 }

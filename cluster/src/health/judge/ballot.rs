@@ -118,7 +118,10 @@ impl Judge {
             let memory = self.probers.get(node);
             let opinion = |(server, (name, record)): (usize, &(&Name, &ServerRecord))| {
                 // A node's check of its own service is a report and not a vote.
-                let probes = memory?.probes.get(*name).filter(|_| record.spec.node != Some(*node))?;
+                let probes = memory?.probes.get(*name)?;
+                if record.spec.node == Some(*node) {
+                    return None;
+                }
                 let probes = Some(probes).filter(|probes| probes.changed == record.changed)?.probes(turn.now);
                 Some((server, vote::opinion(&probes, record.times_hidden(turn.wall), &self.agreed.rules)?))
             };

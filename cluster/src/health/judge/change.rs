@@ -120,7 +120,7 @@ impl Judge {
                 || self.is_lossy(name, last, &sick);
             // A new leader does not know when the reason of a mark has gone.
             let before = self.marked_at.get(*name).copied().or(record.mark.as_ref().map(|_| self.since));
-            let before = before.filter(|_| !is_new);
+            let before = if is_new { None } else { before };
             let at = if has_reason { Some(now) } else { before };
             if let Some(at) = at.filter(|at| now.duration_since(*at) < MARK_LASTS) {
                 marks.insert((*name).clone(), at);

@@ -311,7 +311,9 @@ impl RelayAssignment {
 
     /// An operator wants the failed moves to be tried again at once.
     pub fn retry_failed(&mut self, now: MonotonicTime) {
-        self.failures.values_mut().for_each(|due| *due = now);
+        for due in self.failures.values_mut() {
+            *due = now;
+        }
     }
 
     /// An operator has moved a circuit to this relay, so it is to stay there.

@@ -103,7 +103,10 @@ impl Circuit {
 
     /// Leaves a relay that drains, or is too small for the circuit's packets, as soon as a regular one is available.
     pub(super) fn leave_last_resort(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        let Some(relay) = self.path.relay.filter(|_| self.connected && !self.has_no_relay) else { return };
+        let Some(relay) = self.path.relay else { return };
+        if !self.connected || self.has_no_relay {
+            return;
+        }
         let Some(current) = self.channels.get(&relay) else { return };
         if !current.avoided && !current.too_small {
             return;

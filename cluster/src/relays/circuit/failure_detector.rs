@@ -64,7 +64,10 @@ impl Circuit {
             self.failure_detector.acknowledged = counters.acknowledged;
             self.failure_detector.patience = 0;
             // No tick follows a keepalive, so its acknowledgement may be older than the loss of the relay.
-            if let Some(relay) = self.path.relay.filter(|_| self.has_no_relay && was_in_flight) {
+            if let Some(relay) = self.path.relay
+                && self.has_no_relay
+                && was_in_flight
+            {
                 self.has_no_relay = false;
                 effects.push(Effect::Resend { relay });
             }
@@ -74,7 +77,10 @@ impl Circuit {
             // Probes that were lost in the silence would condemn the relay, unless a later one clears it. A late node has no
             // round for that, and after the timeout probes are rare.
             let are_probes_rare = !self.grace.is_zero() || has_timed_out;
-            if let Some(relay) = self.path.relay.filter(|_| self.failure_detector.checks > 0 && are_probes_rare) {
+            if let Some(relay) = self.path.relay
+                && self.failure_detector.checks > 0
+                && are_probes_rare
+            {
                 self.probe(now, relay, None, effects);
             }
             self.time_without_acks(now);

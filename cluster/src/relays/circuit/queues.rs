@@ -49,7 +49,9 @@ impl Circuit {
     pub(super) fn apply_graces(&mut self) {
         let grace = self.graces.of_node.max(self.graces.by_probes);
         if std::mem::replace(&mut self.grace, grace) != grace {
-            self.channels.values_mut().for_each(|channel| channel.grace = grace);
+            for channel in self.channels.values_mut() {
+                channel.grace = grace;
+            }
         }
     }
 }

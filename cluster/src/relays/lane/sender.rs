@@ -261,7 +261,10 @@ impl Sender {
                 if self.end.is_none() || offset < self.sealed {
                     self.abort(LaneEnd::Broken, effects);
                 }
-                if let Some(reason) = self.end.filter(|_| offset < self.sealed && self.awaits_ack()) {
+                if let Some(reason) = self.end
+                    && offset < self.sealed
+                    && self.awaits_ack()
+                {
                     effects.push(Effect::Stalled(reason, now.duration_since(self.silent_since)));
                 }
                 self.is_settled = true;

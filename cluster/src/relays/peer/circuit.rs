@@ -107,7 +107,7 @@ impl Peer {
         effects: &mut Vec<Effect>,
     ) {
         let longest = self.channel_retry_max(relay, circuit);
-        let known = self.circuits.get_mut(&circuit).filter(|_| self.relays.contains(&relay));
+        let known = if self.relays.contains(&relay) { self.circuits.get_mut(&circuit) } else { None };
         let Some(channel) = known.and_then(|known| known.channels.get_mut(&relay)) else { return };
         channel.refusals = channel.refusals.saturating_add(1);
         channel.refusal = Some(reason);

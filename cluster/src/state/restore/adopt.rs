@@ -129,9 +129,10 @@ impl ClusterState {
     fn adopt_keys(&mut self, restore: &mut Restore, evidence: &Evidence, findings: &mut Findings) {
         for (node, public) in &evidence.keys {
             let known = restore.keys.get(node).copied().unwrap_or(restore.backup);
-            let Some(record) = self.nodes.get(node).filter(|_| known < evidence.version && *node < restore.node) else {
+            let Some(record) = self.nodes.get(node) else { continue };
+            if known >= evidence.version || *node >= restore.node {
                 continue;
-            };
+            }
             restore.keys.insert(*node, evidence.version);
             if record.public != *public && self.nodes.values().all(|other| other.public != *public) {
                 findings.insert(kept(format!("node {}", record.name), "was re-enrolled, and keeps its new key"));

@@ -223,7 +223,7 @@ impl Checker {
     fn schedule_next_check(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(watch) = &self.watch else { return };
         let is_unproved = matches!(watch.stage, Stage::Healthy { has_proved: false, .. });
-        let trial = watch.replica.prove_after.filter(|_| is_unproved);
+        let trial = if is_unproved { watch.replica.prove_after } else { None };
         let after = match (&watch.replica.check, trial) {
             (Some(check), Some(_)) => check.interval.min(TRIAL_INTERVAL),
             (Some(check), None) => check.interval,
@@ -391,7 +391,9 @@ impl Behavior for Checker {
         }
         self.reload(effects);
         let verdict = self.verdict();
-        if let Some((epoch, serves)) = verdict.filter(|_| tells_again || verdict != verdict_before) {
+        if let Some((epoch, serves)) = verdict
+            && (tells_again || verdict != verdict_before)
+        {
             // Before all else, so that a replica loses its work before it is stopped.
             effects.insert(first, Effect::Tell { epoch, serves });
         }

@@ -51,8 +51,13 @@ impl Placement {
 
     pub(super) fn end_round(&mut self, now: MonotonicTime, answers: &[SpareAnswer], effects: &mut Vec<Effect>) {
         self.watch.is_on = false;
-        let Some(spare) = self.view.spare.as_ref().filter(|_| !self.stands_in()) else { return };
-        if let Some(lost) = self.watch.answered(now, spare, answers).filter(|_| self.could_step_in()) {
+        let Some(spare) = self.view.spare.as_ref() else { return };
+        if self.stands_in() {
+            return;
+        }
+        if let Some(lost) = self.watch.answered(now, spare, answers)
+            && self.could_step_in()
+        {
             effects.push(Effect::SteppedIn { lost });
             self.begin(effects);
         }

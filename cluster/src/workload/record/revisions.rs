@@ -102,7 +102,7 @@ impl WorkloadRecord {
     #[must_use]
     pub fn restart_state(&self) -> Option<&RestartState> {
         let has_begun = !self.history.is_restart_queued && !self.spec.policy.mode().needs_lease();
-        self.history.restart.as_ref().filter(|_| has_begun)
+        if has_begun { self.history.restart.as_ref() } else { None }
     }
 
     /// Whether the command before the rollout has yet to succeed for the current revision. What has run before needs

@@ -196,7 +196,9 @@ pub(crate) fn replace_node(known: &mut WorkloadRecord, old: NodeId, new: NodeId)
     let changes = ownership.change.iter_mut().chain(ownership.outcome.iter_mut().map(|outcome| &mut outcome.change));
     let nodes = ownership.standby.iter_mut().chain(&mut ownership.next_standby).chain([&mut ownership.owner]);
     let nodes = nodes.chain(changes.map(|change| &mut change.to)).chain(&mut known.lease.candidates);
-    nodes.filter(|node| **node == old).for_each(|node| *node = new);
+    for node in nodes.filter(|node| **node == old) {
+        *node = new;
+    }
     if known.lease.wanted == Wanted::OnlyOn(old) {
         known.lease.wanted = Wanted::OnlyOn(new);
     }

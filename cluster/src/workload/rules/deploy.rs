@@ -369,7 +369,9 @@ fn fail(
             let fallback =
                 if crate::mutation::has(crate::mutation::RolloutFault::BlindRollback) { number - 1 } else { fallback };
             let failed = known.history.revisions.iter_mut().filter(|revision| revision.number == number);
-            failed.for_each(|revision| revision.proven = None);
+            for revision in failed {
+                revision.proven = None;
+            }
             roll_back(known, entry, fallback, None);
             Some(format!("rolls back to revision {fallback}: revision {number} failed{place}"))
         }

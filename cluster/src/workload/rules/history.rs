@@ -23,7 +23,9 @@ const FIXED_BYTES: usize = 64;
 pub(super) fn adopt(known: &mut WorkloadRecord) {
     if known.history.revisions.is_empty() {
         known.history = known.history().into_owned();
-        known.placements.values_mut().for_each(|placement| placement.revision = 1);
+        for placement in known.placements.values_mut() {
+            placement.revision = 1;
+        }
     }
 }
 

@@ -101,7 +101,9 @@ impl Ring {
     /// Everything from `offset` on is to be written again. A record must begin there.
     pub(super) fn rewind(&mut self, offset: u64) -> Result<(), Violation> {
         self.release(offset);
-        self.blocks.iter_mut().for_each(|block| block.written = 0);
+        for block in &mut self.blocks {
+            block.written = 0;
+        }
         let Some(first) = self.blocks.front_mut() else { return Ok(()) };
         let mut at = first.begin;
         while at < offset {

@@ -165,7 +165,8 @@ impl NodeSocket {
                     }
                     write += end - start;
                 } else {
-                    let stripped = RecvMeta { dst_ip: original.dst_ip.filter(|_| owner.header_bytes == 0), ..original };
+                    let stripped =
+                        RecvMeta { dst_ip: if owner.header_bytes == 0 { original.dst_ip } else { None }, ..original };
                     let stride = (stride - owner.header_bytes).max(1);
                     if !receiver.queue(&buffer[start..end], stride, &stripped, owner.address) {
                         self.common.queue_full.fetch_add(1, Ordering::Relaxed);

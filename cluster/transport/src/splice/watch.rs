@@ -119,6 +119,8 @@ async fn run(watch: Weak<Inner>) {
         inner.checks.fetch_add(1, Ordering::Relaxed);
         let due: Vec<Waker> = places.wakers.iter_mut().filter_map(Option::take).collect();
         drop(places);
-        due.into_iter().for_each(Waker::wake);
+        for waker in due {
+            waker.wake();
+        }
     }
 }

@@ -166,7 +166,9 @@ impl Assembler {
                     && segments <= socket.send_segments_max()
                     && bytes <= UDP_PAYLOAD_BYTES_MAX
             });
-            if let Some(place) = place.filter(|_| !fits) {
+            if let Some(place) = place
+                && !fits
+            {
                 let assembly = self.open.remove(place);
                 self.flush(socket, shared, assembly);
             }

@@ -72,7 +72,9 @@ impl Streams {
         let Some(stream) = self.open.get_mut(&number).filter(|stream| stream.member.is_none()) else { return };
         stream.member = Some(node);
         let own = self.open.values_mut().rev().filter(|stream| stream.member == Some(node));
-        own.skip(TCP_STREAMS_PER_NODE_MAX).for_each(|stream| stream.member = None);
+        for stream in own.skip(TCP_STREAMS_PER_NODE_MAX) {
+            stream.member = None;
+        }
     }
 
     fn is_of_member(&self, number: u64) -> bool {
@@ -191,7 +193,9 @@ async fn listen(shared: Arc<Shared>, network: Arc<dyn Network>) {
     loop {
         let opened = shared.udp.local_address().and_then(|address| network.tcp_listen_for_nodes(address));
         let failure = opened.as_ref().err().map(ToString::to_string);
-        if let Some(reason) = failure.as_ref().filter(|_| shared.streams().failure.is_none()) {
+        if let Some(reason) = failure.as_ref()
+            && shared.streams().failure.is_none()
+        {
             tracing::warn!(reason, "nodes whose networks block UDP cannot reach this one");
         }
         shared.streams().failure = failure;
@@ -313,7 +317,9 @@ impl UdpSocket for ListeningSocket {
             let count = received.as_ref().map_or(0, |count| *count);
             // Nobody may pose as one of the connections.
             let forged = meta[..count].iter_mut().filter(|meta| number_of(TCP_PEERS, meta.addr).is_some());
-            forged.for_each(|meta| meta.len = 0);
+            for meta in forged {
+                meta.len = 0;
+            }
             return Poll::Ready(received);
         }
         shared.received.poll_receive(context, buffers, meta).map(Ok)

@@ -190,7 +190,9 @@ impl Shared {
             Effect::Repeat => {
                 let contents = &peer.beginning.0[..];
                 let stride = peer.beginning.1;
-                if let Some(outbox) = peer.outbox.as_ref().filter(|_| !contents.is_empty()) {
+                if let Some(outbox) = peer.outbox.as_ref()
+                    && !contents.is_empty()
+                {
                     let segment_size = Some(stride);
                     outbox.put(&Transmit { destination: address, ecn: None, contents, segment_size, src_ip: None });
                 }
@@ -301,7 +303,7 @@ impl UdpSocket for OutboundSocket {
                 peer.beginning.1 = transmit.segment_size.unwrap_or(transmit.contents.len());
             }
             let is_of_channel = packet::is_channel_packet(first);
-            peer.outbox.clone().filter(|_| peer.fallback.uses_tcp(is_of_channel))
+            if peer.fallback.uses_tcp(is_of_channel) { peer.outbox.clone() } else { None }
         });
         drop(peers);
         match outbox {

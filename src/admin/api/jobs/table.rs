@@ -52,7 +52,9 @@ impl Jobs {
             return Err(Failure::refused("HOST_BUSY", message).hint("Try again when one of those commands has ended"));
         }
         let oldest = done().min_by_key(|(_, (number, _))| *number).map(|(id, _)| id.clone());
-        if let Some(oldest) = oldest.filter(|_| done().count() >= RESULTS_MAX) {
+        if let Some(oldest) = oldest
+            && done().count() >= RESULTS_MAX
+        {
             table.jobs.remove(&oldest);
         }
         let outcome = Arc::new(SetOnce::new());

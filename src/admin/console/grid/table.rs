@@ -175,7 +175,9 @@ impl<T: Copy> Columns<T> {
 
     /// Sets what belongs to whole rows.
     pub fn rows(mut self, set: impl Fn(T, &mut Row)) -> Self {
-        self.grid.rows.iter_mut().zip(&self.items).for_each(|(row, item)| set(*item, row));
+        for (row, item) in self.grid.rows.iter_mut().zip(&self.items) {
+            set(*item, row);
+        }
         self
     }
 

@@ -281,7 +281,10 @@ impl Screen {
 
     /// Goes to the previous or next event that can be shown.
     fn travel(&mut self, by: i64) {
-        let Some((first, last)) = self.known.filter(|_| self.page.starts_with("/actor/")) else { return };
+        let Some((first, last)) = self.known else { return };
+        if !self.page.starts_with("/actor/") {
+            return;
+        }
         let at = self.query.number("at").unwrap_or(last);
         let at = at.saturating_add_signed(by).clamp(first, last);
         self.query = self.query.with("at", &if at == last && by > 0 { String::new() } else { at.to_string() });

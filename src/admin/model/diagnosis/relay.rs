@@ -163,9 +163,11 @@ fn identity(facts: &RelayFacts<'_>) -> Finding {
         let advice = format!("Renew it: postroad relay renew-certificate {}", facts.relay.name);
         return failed(format!("its certificate {what}{why}"), advice);
     }
-    match facts.all_fail_with(SessionFailure::is_of_identity).filter(|_| facts.distrust.is_none()) {
-        Some(reason) => failed(format!("nodes refuse its identity: {reason}"), facts.new_identity()),
-        None => facts.problem("STORE_UNWRITABLE").unwrap_or_else(|| facts.passed()),
+    match facts.all_fail_with(SessionFailure::is_of_identity) {
+        Some(reason) if facts.distrust.is_none() => {
+            failed(format!("nodes refuse its identity: {reason}"), facts.new_identity())
+        }
+        _ => facts.problem("STORE_UNWRITABLE").unwrap_or_else(|| facts.passed()),
     }
 }
 

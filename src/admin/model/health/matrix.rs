@@ -153,7 +153,10 @@ pub struct Zone<'a> {
 impl Zone<'_> {
     /// What is wrong between the zone and servers, if anything is.
     pub fn describe(&self) -> Option<String> {
-        let name = self.name.filter(|_| !self.cut_off.is_empty())?;
+        let name = self.name?;
+        if self.cut_off.is_empty() {
+            return None;
+        }
         Some(format!("{name} does not reach {}, which others reach", some(&self.cut_off)))
     }
 }

@@ -175,7 +175,9 @@ impl Printer {
         }
         let Some(change) = &data.change else { return };
         let sending = data.sending.as_ref().filter(|sending| sending.to == change.to && sending.total_bytes > 0);
-        if let Some(sending) = sending.filter(|_| self.output.is_terminal()) {
+        if let Some(sending) = sending
+            && self.output.is_terminal()
+        {
             self.output.progress(sending.read_bytes as f64 / sending.total_bytes as f64, &sending.progress());
         } else if self.printed.elapsed() >= LINE_EVERY {
             self.output

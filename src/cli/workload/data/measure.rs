@@ -116,7 +116,10 @@ pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, repo
     let name = &workload.name;
     let owner = data::owner(workload).map_or("", String::as_str);
     Subject { name, spec: &workload.spec, owner, original: Vec::new() }.check(client, report);
-    let Some(data) = data::status(workload).filter(|_| data::has_standby(&workload.spec)) else { return };
+    let Some(data) = data::status(workload) else { return };
+    if !data::has_standby(&workload.spec) {
+        return;
+    }
     let look = || format!("See more: postroad workload data {name}");
     for trouble in &data.troubles {
         report.found.push(finding(

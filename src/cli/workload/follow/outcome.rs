@@ -75,7 +75,9 @@ fn next_step(outcome: Outcome, workload: &Workload, rollout: Option<&RolloutStat
 /// Which revisions serve on which nodes.
 fn serving(status: &WorkloadStatus) -> String {
     let mut nodes = BTreeMap::<Option<u32>, Vec<&str>>::new();
-    status.serving().for_each(|replica| nodes.entry(replica.revision).or_default().push(&replica.node));
+    for replica in status.serving() {
+        nodes.entry(replica.revision).or_default().push(&replica.node);
+    }
     let places = nodes.into_iter().map(|(revision, nodes)| match revision {
         Some(revision) => format!("revision {revision} on {}", some(nodes)),
         None => format!("the outgoing revision on {}", some(nodes)),

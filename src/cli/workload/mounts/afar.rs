@@ -47,7 +47,10 @@ pub(super) fn check(
             let message = format!("{} is {local} on this machine, which is no path of the hosts", mount.name);
             return Err(refused(&message, "Write the hosts' own absolute path in the Compose file"));
         }
-        let Some(node) = node.filter(|_| mount.kind == MountKind::Data) else { continue };
+        let Some(node) = node else { continue };
+        if mount.kind != MountKind::Data {
+            continue;
+        }
         if mount.origin != MountOrigin::Bind {
             if local::has_volume(local) {
                 warnings.push(format!(
@@ -60,7 +63,10 @@ pub(super) fn check(
             if mount.is_read_only && !path.exists() {
                 warnings.push(format!("this machine lacks {local}, so {place} is empty unless {node} has it already"));
             }
-            if let Some(container) = local::user_of(local).filter(|_| !mount.is_read_only && !is_empty(path)) {
+            if let Some(container) = local::user_of(local)
+                && !mount.is_read_only
+                && !is_empty(path)
+            {
                 let message =
                     format!("the container {container} on this machine uses {local}, so a copy could be torn");
                 return Err(refused(&message, "Stop it first, as with: docker compose stop"));

@@ -154,23 +154,39 @@ impl Flags {
 
         // An automatic promotion has both limits or none.
         if ["promote-after", "max-loss"].iter().any(|flag| self.0.one(flag) == Some("")) {
-            spec.data.promote_after_seconds.take_if(|_| !self.has("promote-after"));
-            spec.data.max_loss_seconds.take_if(|_| !self.has("max-loss"));
+            if !self.has("promote-after") {
+                spec.data.promote_after_seconds = None;
+            }
+            if !self.has("max-loss") {
+                spec.data.max_loss_seconds = None;
+            }
         }
 
         let mut check = spec.check.take().unwrap_or_default();
         // A kind of check replaces the previous kind.
         let has_command = self.0.one("health-command").is_some_and(|command| !command.is_empty());
         if self.has("health") || self.has("health-tcp") || has_command {
-            spec.health.take_if(|_| !self.has("health"));
+            if !self.has("health") {
+                spec.health = None;
+            }
             check.tcp = self.has("health-tcp");
-            check.command.take_if(|_| !has_command);
+            if !has_command {
+                check.command = None;
+            }
         }
         if self.0.one("health") == Some("") {
-            check.interval_seconds.take_if(|_| !self.has("health-interval"));
-            check.timeout_seconds.take_if(|_| !self.has("health-timeout"));
-            check.threshold.take_if(|_| !self.has("health-threshold"));
-            check.start_period_seconds.take_if(|_| !self.has("health-start-period"));
+            if !self.has("health-interval") {
+                check.interval_seconds = None;
+            }
+            if !self.has("health-timeout") {
+                check.timeout_seconds = None;
+            }
+            if !self.has("health-threshold") {
+                check.threshold = None;
+            }
+            if !self.has("health-start-period") {
+                check.start_period_seconds = None;
+            }
         }
         spec.check = (check != CheckSpec::default()).then_some(check);
     }
@@ -178,7 +194,10 @@ impl Flags {
     /// Refuses the flags that do not fit the workload.
     pub fn check(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
         self.check_kind(name, spec.kind())?;
-        let Some(run) = self.0.one("run").filter(|_| spec.containers.is_none()) else { return Ok(()) };
+        let Some(run) = self.0.one("run") else { return Ok(()) };
+        if spec.containers.is_some() {
+            return Ok(());
+        }
         values::command(run)
             .map(drop)
             .map_err(|reason| Failure::usage(format!("the value of --run is invalid: {reason}")))

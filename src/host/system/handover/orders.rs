@@ -142,7 +142,9 @@ impl Orders {
 }
 
 fn on_hangup(files: &impl Refresh) {
-    if let Some(supervisor) = getppid().filter(|_| link().is_some()) {
+    if let Some(supervisor) = getppid()
+        && link().is_some()
+    {
         // The supervisor has every reload in its report, and also looks for a new program.
         _ = kill_process(supervisor, Signal::HUP);
     } else {

@@ -130,7 +130,9 @@ fn length(headers: &mut HeaderMap) -> Result<Option<u64>, Invalid> {
             count += 1;
         }
     }
-    if let Some(length) = length.filter(|_| count > 1) {
+    if let Some(length) = length
+        && count > 1
+    {
         headers.insert(header::CONTENT_LENGTH, length.into());
     }
     Ok(length)

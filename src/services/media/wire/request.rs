@@ -92,7 +92,10 @@ impl Request {
         let fields = if joins { Vec::new() } else { reader.fields()? };
         let track = if has_track && !joins { reader.bytes()?.to_vec() } else { Vec::new() };
         let is_short = fields.iter().map(|field| field.len()).sum::<usize>() + track.len() <= NAME_BYTES_MAX;
-        let namespace = Namespace::from_fields(&fields).ok().filter(|_| is_short)?;
+        let namespace = Namespace::from_fields(&fields).ok()?;
+        if !is_short {
+            return None;
+        }
         let head = behind_id[..behind_id.len() - reader.0.len()].to_vec();
         let reference = if joins || kind == kind::PUBLISH { Some(reader.integer()?) } else { None };
         let range_integers = if joins { 1 } else { 4 * usize::from(has_range) };
@@ -108,7 +111,7 @@ impl Request {
 
     /// The subscription that it joins, if it is such a FETCH.
     pub fn joins(&self) -> Option<u64> {
-        self.reference.filter(|_| self.kind == kind::FETCH)
+        if self.kind == kind::FETCH { self.reference } else { None }
     }
 
     /// Takes over the parameters of a `REQUEST_UPDATE`, for the next relay. Nothing if they cannot be read.

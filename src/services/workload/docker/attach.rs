@@ -48,7 +48,9 @@ pub(super) async fn exit_of(pid: Pid, container: &str) {
     let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return };
     #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
     let process = AsyncFd::with_interest(process, Interest::READABLE);
-    if let Some(process) = process.ok().filter(|_| is_in(pid, container)) {
+    if let Ok(process) = process
+        && is_in(pid, container)
+    {
         let _ = process.readable().await;
     }
 }

@@ -111,6 +111,9 @@ impl Exec {
 }
 
 fn exit_code(inspected: &Value) -> Option<i32> {
-    let code = inspected["ExitCode"].as_i64().filter(|_| inspected["Running"] != true)?;
+    let code = inspected["ExitCode"].as_i64()?;
+    if inspected["Running"] == true {
+        return None;
+    }
     Some(i32::try_from(code).unwrap_or(-1))
 }

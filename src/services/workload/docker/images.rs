@@ -182,7 +182,9 @@ impl Images {
         let info = self.0.store.client.info().await?;
         let is_native = is_same_platform(&image.platform, &info.platform);
         let mut reasons = Vec::new();
-        if let Some(upstream) = upstream_of(image).filter(|_| !lock(&self.0.unsuited).contains(tag)) {
+        if let Some(upstream) = upstream_of(image)
+            && !lock(&self.0.unsuited).contains(tag)
+        {
             match self.fetch_upstream(&upstream, tag, &info, is_native).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {

@@ -264,8 +264,8 @@ impl Control {
     async fn status(&self) -> Result<i32, EngineError> {
         loop {
             let inspected = self.client.get(&format!("/containers/{}/json", escaped(&self.id))).await?;
-            if let Some(code) =
-                inspected["State"]["ExitCode"].as_i64().filter(|_| inspected["State"]["Running"] != true)
+            if let Some(code) = inspected["State"]["ExitCode"].as_i64()
+                && inspected["State"]["Running"] != true
             {
                 return Ok(i32::try_from(code).unwrap_or(-1));
             }

@@ -101,7 +101,7 @@ impl WorkloadStatus {
         let trouble = |node: &str| data.trouble_of(node).filter(lasts).map(|it| format!("{node}: {}", it.reason));
         let obstacle = |host: &CandidateStatus| {
             let is_replaced = data.replaced.iter().any(|replaced| replaced.node == host.node);
-            let own = host.obstacle.as_deref().filter(|_| !host.is_preparing);
+            let own = if host.is_preparing { None } else { host.obstacle.as_deref() };
             let own = own.or_else(|| is_replaced.then_some("it keeps old data"));
             own.map(|why| format!("{}: {why}", host.node)).or_else(|| trouble(&host.node))
         };
@@ -190,7 +190,10 @@ impl WorkloadStatus {
 
     /// The reason for the time between a move's end and the first healthy replica.
     pub(super) fn why_resuming(&self, data: &DataStatus, now: WallTime) -> Option<String> {
-        let outcome = data.outcome.as_ref().filter(|_| self.is_paused_by_move(now))?;
+        let outcome = data.outcome.as_ref()?;
+        if !self.is_paused_by_move(now) {
+            return None;
+        }
         let is_move = matches!(outcome.cause, DataCause::Move | DataCause::Drain);
         is_move.then(|| format!("it is starting on {}; {}", data.owner, outcome.summary()))
     }

@@ -41,14 +41,18 @@ impl WorkloadStatus {
     /// Why it is not in its desired state, if it is not.
     #[doc(hidden)]
     pub fn why(&self, now: WallTime) -> Option<String> {
-        if let Some(adoption) = self.why_adopting().filter(|_| self.state != WorkloadState::Unknown) {
+        if let Some(adoption) = self.why_adopting()
+            && self.state != WorkloadState::Unknown
+        {
             return Some(adoption);
         }
-        let data = self.data.as_ref().filter(|_| self.state != WorkloadState::Unknown);
+        let data = if self.state == WorkloadState::Unknown { None } else { self.data.as_ref() };
         if let Some(reason) = data.and_then(|data| self.why_data(data)) {
             return Some(reason);
         }
-        if let Some(command) = self.why_command().filter(|_| self.state != WorkloadState::Unknown) {
+        if let Some(command) = self.why_command()
+            && self.state != WorkloadState::Unknown
+        {
             return Some(command);
         }
         let slots = self.replicas.iter().filter_map(|it| Some(format!("on {} {}", it.node, it.next_slot.as_ref()?)));

@@ -163,7 +163,9 @@ fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, root
         SYSTEM.split(' ').any(|path| root.contains(&DataRoot::of_path(path)))
             || SYSTEM_TREES.split(' ').any(|path| overlap(root, &DataRoot::of_path(path)))
     };
-    if let Some(root) = roots.iter().find(is_system).filter(|_| is_copied) {
+    if let Some(root) = roots.iter().find(is_system)
+        && is_copied
+    {
         return Err(Refusal::new(
             code::AVAILABILITY_HAS_MOUNTS,
             format!("{root} belongs to each host's own system, so it cannot be copied as data of {name}"),

@@ -150,7 +150,9 @@ impl TcpRead for Pieces {
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let state = &mut *self.outbox.lock();
         let mut filled = 0;
-        while let Some(first) = state.queue.front_mut().filter(|_| filled < buffer.len()) {
+        while let Some(first) = state.queue.front_mut()
+            && filled < buffer.len()
+        {
             let count = first.len().min(buffer.len() - filled);
             first.copy_to_slice(&mut buffer[filled..filled + count]);
             filled += count;

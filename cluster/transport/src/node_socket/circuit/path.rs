@@ -152,9 +152,10 @@ impl Inner {
     fn header(&self, packet_type: PacketType, relay: NodeId, path: Path) -> Option<Header> {
         let token = self.channels.get(&relay)?.token_out;
         let plain = Header { packet_type, flags: 0, generation: 0, mac: [0; 4], token };
-        let Some(key) = self.key.as_ref().filter(|_| path.relay == Some(relay) && path.generation.0 > 0) else {
+        let Some(key) = self.key.as_ref() else { return Some(plain) };
+        if path.relay != Some(relay) || path.generation.0 == 0 {
             return Some(plain);
-        };
+        }
         let flags = if path.after_silence { FLAG_RESEND } else { 0 };
         let mac = key.path_mac(self.spec.me, relay, path.generation, flags);
         Some(Header { flags, generation: path.generation.0 as u16, mac, ..plain })
@@ -222,7 +223,10 @@ impl Inner {
     /// Sends what waits, as much as the time since the last call allows: spread over a round trip, so that a slow path
     /// is not flooded.
     pub(super) fn pump(&mut self, now: MonotonicTime) {
-        let Some(main) = self.main.filter(|_| self.resend_buffer.has_pending() && self.hold <= now) else { return };
+        let Some(main) = self.main else { return };
+        if !self.resend_buffer.has_pending() || self.hold > now {
+            return;
+        }
         let (waiting, _) = self.resend_buffer.pending();
         let beats = now.duration_since(self.pumped).as_millis().clamp(1, 5) as usize;
         self.pumped = now;

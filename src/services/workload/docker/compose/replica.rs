@@ -49,13 +49,17 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
         if !setup.publishes() {
             service.remove("ports");
         }
-        if let Some(signal) = program.settings.stop_signal.filter(|_| main.is_empty() || main == name) {
+        if let Some(signal) = program.settings.stop_signal
+            && (main.is_empty() || main == name)
+        {
             service.insert("stop_signal".to_owned(), json!(signal));
         }
         let network = text(member(stored, "network_mode"));
         let uts = text(member(stored, "uts"));
         let is_single = scale(&stored.clone().into()) == 1;
-        if let Some(host_name) = setup.lasting_host_name(name, network, uts).filter(|_| is_single) {
+        if let Some(host_name) = setup.lasting_host_name(name, network, uts)
+            && is_single
+        {
             service.entry("hostname").or_insert_with(|| json!(host_name));
         }
         add_to_service(setup, name, &mut service, &mut volumes);
@@ -111,8 +115,16 @@ pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate) {
 fn escape(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace('$', "$$"),
-        Value::Array(items) => items.iter_mut().for_each(escape),
-        Value::Object(members) => members.values_mut().for_each(escape),
+        Value::Array(items) => {
+            for item in items {
+                escape(item);
+            }
+        }
+        Value::Object(members) => {
+            for member in members.values_mut() {
+                escape(member);
+            }
+        }
         _ => {}
     }
 }

@@ -206,7 +206,10 @@ pub(super) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineErro
     let host = &created["HostConfig"];
     let service = text(&created["Config"]["Labels"][COMPOSE_SERVICE]);
     mounts::check_created(created, setup, service)?;
-    let Some(gate) = setup.gate.filter(|_| !setup.info.is_podman) else { return Ok(()) };
+    let Some(gate) = setup.gate else { return Ok(()) };
+    if setup.info.is_podman {
+        return Ok(());
+    }
     // A mount that creates its missing source would open a gate that was closed.
     let is_gated = items(&host["Mounts"]).iter().any(|mount| {
         mount["Type"] == "bind"

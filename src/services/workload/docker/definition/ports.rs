@@ -54,7 +54,7 @@ fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
 }
 
 pub(crate) async fn check(plan: &ContainerPlan) -> Result<(), EngineError> {
-    let definition = plan.definition.as_ref().filter(|_| plan.data.is_standby && publishes(plan));
+    let definition = if plan.data.is_standby && publishes(plan) { plan.definition.as_ref() } else { None };
     let ports = definition.and_then(|it| Contents::decode(it).ok()).map(|it| published(&it)).unwrap_or_default();
     if ports.iter().find_map(obstacle).is_none() {
         return Ok(());

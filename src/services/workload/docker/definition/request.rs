@@ -86,9 +86,11 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
 
 /// A fixed address is kept only in the original's place, so that no two containers share it.
 pub(super) fn endpoint(cloned: &Cloned, setup: &Setup<'_>, network: &str, aliases: &[String]) -> Value {
-    match cloned.addresses.get(network).filter(|_| setup.plan.has_original && setup.publishes()) {
-        Some(address) => json!({ "Aliases": aliases, "IPAMConfig": address }),
-        None => json!({ "Aliases": aliases }),
+    match cloned.addresses.get(network) {
+        Some(address) if setup.plan.has_original && setup.publishes() => {
+            json!({ "Aliases": aliases, "IPAMConfig": address })
+        }
+        _ => json!({ "Aliases": aliases }),
     }
 }
 

@@ -240,7 +240,9 @@ impl Containers {
     }
 
     pub(super) fn tie_all(&mut self) {
-        (0..self.held.len()).for_each(|index| self.tie(index));
+        for index in 0..self.held.len() {
+            self.tie(index);
+        }
     }
 
     /// A container that cannot be tied runs all the same, and the record says so.
@@ -257,7 +259,9 @@ impl Containers {
 
     /// Begins to untie all containers. [`Self::look`] completes that.
     pub(super) fn untie_all(&mut self) {
-        self.held.iter_mut().filter_map(|held| held.tie.as_mut()).for_each(Tie::release);
+        for tie in self.held.iter_mut().filter_map(|held| held.tie.as_mut()) {
+            tie.release();
+        }
     }
 
     pub(super) fn is_tied(&self) -> bool {

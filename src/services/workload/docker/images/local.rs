@@ -121,7 +121,8 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
         failed(&format!("could not export {name} on this machine: {why}")).hint(hint)
     })?;
     // Only the containerd store has several platforms under one name, and knows this option.
-    if let Some(wanted) = platforms.first().filter(|_| !platforms.contains(&platform.as_str()))
+    if let Some(wanted) = platforms.first()
+        && !platforms.contains(&platform.as_str())
         && let Ok(other) = save(&[&format!("--platform={wanted}"), id])
     {
         (archive, platform) = other;

@@ -97,7 +97,8 @@ impl Tags {
 
     /// Removes an image that was pulled in vain.
     pub(super) async fn discard(&self, arrival: &Arrival) {
-        if let Some(name) = arrival.pulled_as.as_ref().filter(|_| arrival.is_new)
+        if let Some(name) = arrival.pulled_as.as_ref()
+            && arrival.is_new
             && let Err(error) = self.store.remove(&name.to_string()).await
         {
             tracing::warn!(%name, %error, "an image that is of no use cannot be removed");

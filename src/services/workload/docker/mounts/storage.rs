@@ -119,7 +119,9 @@ impl Storage<'_> {
 
     async fn volume(&self, name: &str, creation: Option<Value>) -> Result<bool, EngineError> {
         let is_there = has_volume(self.client, name).await?;
-        if let Some(Value::Object(mut request)) = creation.filter(|_| !is_there) {
+        if let Some(Value::Object(mut request)) = creation
+            && !is_there
+        {
             // With these labels it could be taken for a scratch volume.
             if let Some(Value::Object(labels)) = request.get_mut("Labels") {
                 labels.retain(|key, _| !key.starts_with("postroad."));

@@ -35,7 +35,10 @@ fn line(text: &str, path: &[&str]) -> Option<usize> {
     let mut open: Vec<(usize, &str)> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let words = line.trim_start();
-        let Some((key, _)) = words.split_once(':').filter(|_| !words.starts_with('#')) else { continue };
+        let Some((key, _)) = words.split_once(':') else { continue };
+        if words.starts_with('#') {
+            continue;
+        }
         let indent = line.len() - words.len();
         open.retain(|(outer, _)| *outer < indent);
         open.push((indent, key.trim_end().trim_matches(['"', '\''])));

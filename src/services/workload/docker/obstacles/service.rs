@@ -37,7 +37,11 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
     for (key, value) in service.iter().filter(|(_, value)| is_set(value)) {
         let remove = || format!("Remove {}", lines.place(name, key));
         match key.as_str() {
-            "volumes" => items(value).iter().for_each(|volume| judge_volume(found, &lines.place(name, key), volume)),
+            "volumes" => {
+                for volume in items(value) {
+                    judge_volume(found, &lines.place(name, key), volume);
+                }
+            }
             "use_api_socket" => {
                 let message = format!("the service {name} gets the engine's socket and your logins by use_api_socket");
                 found.refuse(HAS_MOUNTS, message, format!("{}, and mount the socket under volumes", remove()));
