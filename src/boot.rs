@@ -156,7 +156,7 @@ pub(crate) fn check_advertised(config: &Config, advertised: &str) -> Result<(), 
 }
 
 fn releases(config: &Config) -> Result<SystemReleases, Failure> {
-    let reload = |force| worker::replace(Request { force, tag: "update".to_owned() }).map_err(|it| it.message);
+    let reload = |force| worker::replace(Request { force, tag: "update".to_owned() }).map_err(|error| error.message);
     let keys = TrustedKeys::parse(&config.update.keys)?;
     Ok(SystemReleases::open(&config.node.data, keys, crate::version::version(), Box::new(reload)))
 }

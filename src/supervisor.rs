@@ -74,7 +74,9 @@ impl Plan {
         }
         let choice = data.as_ref().map(|data| choice::for_start(data, &own.path));
         let mut current = Setup::new(own.try_clone().map_err(failed)?, choice, pinned::end());
-        if let Some(installed) = current.choice.as_ref().map(|choice| &choice.program).filter(|it| **it != own.path) {
+        if let Some(installed) =
+            current.choice.as_ref().map(|choice| &choice.program).filter(|installed| **installed != own.path)
+        {
             match Program::open(installed) {
                 Ok(program) => current.program = program,
                 Err(error) => current.why = format!("{} cannot be opened: {error}", installed.display()),

@@ -57,7 +57,12 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
         applied,
         present,
         releases,
-        control_voters: group.iter().flat_map(|it| &it.members).filter(|it| it.votes).map(|it| it.id).collect(),
+        control_voters: group
+            .iter()
+            .flat_map(|group| &group.members)
+            .filter(|member| member.votes)
+            .map(|member| member.id)
+            .collect(),
         seen,
     };
     let mut parts = components.status(&input);
@@ -199,7 +204,7 @@ fn warning(row: &ActorRow, now: WallTime, restarts: &impl Fn(&str) -> Vec<Restar
         return warn("growing", format!("has {} events waiting and handles {:.0} a second", row.depth, row.rate));
     }
     if row.restarts >= STORM as u64 {
-        let lately = |it: &&RestartView| now.since(WallTime(it.wall_ms)) < Duration::from_mins(1);
+        let lately = |restart: &&RestartView| now.since(WallTime(restart.wall_ms)) < Duration::from_mins(1);
         let mut history = restarts(&row.path);
         history.retain(|restart| restart.error != OPERATOR_RESTART);
         let count = history.iter().filter(lately).count();

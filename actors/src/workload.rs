@@ -406,7 +406,8 @@ impl Component for Workloads {
         report.workloads.commands = self.command_reports();
         if self.replicas.is_host() {
             report.workloads.started = self.commands.started;
-            report.workloads.capacity = self.node.settings.resources.as_ref().and_then(|it| Some(it.host()?.rounded()));
+            report.workloads.capacity =
+                self.node.settings.resources.as_ref().and_then(|meter| Some(meter.host()?.rounded()));
         }
         report.workloads.unready =
             self.replicas.running().into_iter().filter(|name| self.is_unready(name)).collect_set();

@@ -64,8 +64,10 @@ impl Capability for Media {
     }
 
     fn check(records: &MediaRecords, _cluster: &dyn ClusterInfo) -> Result<(), String> {
-        for it in &records.history {
-            holds(records.tables.contains_key(&it.table), || format!("{} has no media table", it.version))?;
+        for published in &records.history {
+            holds(records.tables.contains_key(&published.table), || {
+                format!("{} has no media table", published.version)
+            })?;
         }
         records.current().map_or(Ok(()), |(published, table)| view::check(table, &published.findings))
     }

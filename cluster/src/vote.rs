@@ -333,7 +333,7 @@ impl Vote<'_> {
             let count = self.count(subject, undoubted, is_peer);
             count.reaching > count.missing
         };
-        let missed = opinions.iter().filter(|it| !is_steady(it) && is_reached_by_peers(it.0)).count();
+        let missed = opinions.iter().filter(|opinion| !is_steady(opinion) && is_reached_by_peers(opinion.0)).count();
         (missed > 0 && missed >= reached).then_some(Doubt::Contradicted { missed, reached })
     }
 
@@ -401,7 +401,8 @@ impl Vote<'_> {
             return false;
         }
         let claim = |(prober, opinion): &(usize, Opinion)| {
-            let domain = self.probers[*prober].domain.filter(|it| !self.subjects[number].related.contains(it))?;
+            let domain =
+                self.probers[*prober].domain.filter(|domain| !self.subjects[number].related.contains(domain))?;
             (claims_count[*prober] && *opinion == Opinion::Missed).then_some((*prober, domain))
         };
         let claims = || self.about[number].iter().filter_map(claim);

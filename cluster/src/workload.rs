@@ -177,7 +177,8 @@ impl Capability for Workload {
             }
             WorkloadAction::Secret(action) => rules::secret::apply(records, entry, action, cluster),
             WorkloadAction::Define { name, spec, changed, definition, original } => {
-                let definition = rules::definition::Definition { sealed: definition, original: original.map(|it| *it) };
+                let definition =
+                    rules::definition::Definition { sealed: definition, original: original.map(|original| *original) };
                 rules::definition::define(records, entry, name, *spec, changed, definition, cluster)
             }
             WorkloadAction::GiveBack { name } => rules::adoption::give_back(records, entry, &name, cluster),

@@ -30,7 +30,8 @@ impl Refresh for Started {
     type Read = Loaded;
 
     fn read(&self) -> Result<(Loaded, Vec<String>), Failure> {
-        let has_flag = self.loaded.settings.iter().any(|it| matches!(it.origin, Origin::Set(Location::Flag(_))));
+        let has_flag =
+            self.loaded.settings.iter().any(|setting| matches!(setting.origin, Origin::Set(Location::Flag(_))));
         let now = load_config(self.loaded.file.clone(), has_flag.then(|| self.loaded.config.node.data.clone()))?;
         let keys = self.changed_keys(&now)?;
         Ok((now, keys))

@@ -79,7 +79,7 @@ fn list(alerts: &Alerts, style: Style) -> String {
         let worst = &problem.consequences.worst;
         let hidden = problem.consequences.count.saturating_sub(worst.len() as u32);
         let more = (hidden > 0).then(|| format!("and {hidden} more"));
-        for line in worst.iter().map(|it| format!("as a result: {}", it.message)).chain(more) {
+        for line in worst.iter().map(|consequence| format!("as a result: {}", consequence.message)).chain(more) {
             table.row([String::new(), line, String::new(), String::new()]);
         }
     }

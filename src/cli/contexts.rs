@@ -141,8 +141,9 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
     let mut known = if saved.hosts.is_empty() { None } else { Some(ask(saved.targets())?) };
     for target in targets {
         let status = ask(vec![target.clone()])?;
-        if let Some(known) =
-            known.as_ref().filter(|it| (&it.cluster, &it.fingerprint) != (&status.cluster, &status.fingerprint))
+        if let Some(known) = known
+            .as_ref()
+            .filter(|known| (&known.cluster, &known.fingerprint) != (&status.cluster, &status.fingerprint))
         {
             let message = format!(
                 "{target} is in another cluster ({}) than {} ({}), so nothing was saved",

@@ -67,7 +67,8 @@ fn public_key(text: &str) -> Result<String, &'static str> {
     if text.contains("PRIVATE KEY") {
         return Err("it is the private half");
     }
-    let lines: Vec<&str> = text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#')).collect();
+    let lines: Vec<&str> =
+        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let [line] = lines[..] else { return Err("it must have one line with a key") };
     let mut words = line.split_whitespace();
     let (kind, encoded) = words.next().zip(words.next()).ok_or("it has only one word")?;

@@ -62,7 +62,7 @@ impl Command {
             let [checks, _] = grid::diagnosis::diagnosis(&diagnosis);
             grids.push(checks);
             // With the release, the table of nodes would be cut to fit 100 columns; `node list` shows it.
-            grids.extend(grid::overview(&fleet).into_iter().skip(1).map(|it| it.without(&["release"])));
+            grids.extend(grid::overview(&fleet).into_iter().skip(1).map(|grid| grid.without(&["release"])));
             grids.extend(grid::control(&read(&control)?));
             grids.extend(grid::explain(&read(&why)?));
             grids.push(grid::actors(&read(&actors)?));

@@ -31,7 +31,7 @@ pub(super) fn grouped(root: clap::Command) -> clap::Command {
     for (heading, names) in GROUPS {
         // Writing to a string cannot fail.
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
-        for command in names.iter().filter_map(|name| visible(&root).find(|it| it.get_name() == *name)) {
+        for command in names.iter().filter_map(|name| visible(&root).find(|command| command.get_name() == *name)) {
             let name = command.get_name();
             let about = command.get_about().map(ToString::to_string);
             let lines = wrap(&format!("  {literal}{name:width$}{literal:#}  "), &about.unwrap_or_default());

@@ -108,9 +108,12 @@ pub const WITH_ARGUMENT: &[(&str, &str, Reach)] = &[
 /// What the command with these words concerns, unless it has one of [`WITH_ARGUMENT`].
 pub fn of(command: &str) -> Option<Reach> {
     let has = |noun: &str, verbs: &str| {
-        let verb =
-            if command == noun { Some("-") } else { command.strip_prefix(noun).and_then(|it| it.strip_prefix(' ')) };
-        verbs.split(' ').any(|it| Some(it) == verb)
+        let verb = if command == noun {
+            Some("-")
+        } else {
+            command.strip_prefix(noun).and_then(|rest| rest.strip_prefix(' '))
+        };
+        verbs.split(' ').any(|listed| Some(listed) == verb)
     };
     COMMANDS.iter().find(|(_, noun, verbs)| has(noun, verbs)).map(|(reach, ..)| *reach)
 }

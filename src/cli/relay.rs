@@ -230,7 +230,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         context.call(endpoint::RELAY_SHOW.request(segment(name)?))?;
     let place = if relay.local { "on a control node" } else { "off the control nodes" };
     let reason =
-        postroad_admin::model::explain::current_reason(&relay).map_or_else(String::new, |it| format!(", {it}"));
+        postroad_admin::model::explain::current_reason(&relay).map_or_else(String::new, |reason| format!(", {reason}"));
     let mut lines = vec![
         format!("{} ({}) {place}", context.style.heading(&relay.name), relay.id),
         format!("  state    {}{reason}", relay.describe_state()),

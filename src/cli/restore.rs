@@ -190,7 +190,8 @@ fn describe(document: &BackupDocument, backup: &Backup) -> Output {
 /// Adds the verdict of `--check`, and the control nodes whose place a restore can take.
 fn checked(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
     let controls = backup.state.issuers.keys().filter_map(|node| backup.state.nodes.get(node));
-    let controls = controls.map(|it| format!("{} at {}", it.name, it.advertised.as_deref().unwrap_or("no address")));
+    let controls = controls
+        .map(|control| format!("{} at {}", control.name, control.advertised.as_deref().unwrap_or("no address")));
     let authority = if has_authority { "the authority fits it" } else { "no authority was checked (--authority FILE)" };
     let _ = write!(
         output.human,

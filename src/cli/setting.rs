@@ -59,13 +59,13 @@ impl Command {
         match &self.verb {
             Verb::List => {
                 let (types::SettingList { settings }, mut output) = context.call(endpoint::SETTING_LIST.request())?;
-                let described: Vec<String> = settings.iter().map(|it| describe(it, context.style)).collect();
+                let described: Vec<String> = settings.iter().map(|setting| describe(setting, context.style)).collect();
                 output.human = described.join("\n\n");
                 Ok(output)
             }
             Verb::Show { name } => {
-                let (it, mut output) = context.call(endpoint::SETTING_SHOW.request(name_in_path(name)?))?;
-                output.human = describe(&it, context.style);
+                let (setting, mut output) = context.call(endpoint::SETTING_SHOW.request(name_in_path(name)?))?;
+                output.human = describe(&setting, context.style);
                 Ok(output)
             }
             Verb::Set { name, value } => {

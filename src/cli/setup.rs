@@ -139,7 +139,7 @@ impl Hosts {
         let is_control = |name| roster.node(name).is_some_and(|node| node.role == Role::Control && node.is_alive);
         let controls = match (&saved, client.target()) {
             (Some(saved), _) => {
-                saved.hosts.iter().filter(|it| is_control(&it.node)).map(|it| it.target.clone()).collect()
+                saved.hosts.iter().filter(|host| is_control(&host.node)).map(|host| host.target.clone()).collect()
             }
             (None, Some(target)) => vec![target.clone()],
             (None, None) => vec!["localhost".parse()?],
@@ -187,7 +187,8 @@ impl Hosts {
         let Survey { seen, answered, context: name, saved } = survey;
         let (client, roster) = answered.unzip();
         // Also where an interrupted run has created the cluster.
-        let is_setup = roster.as_ref().is_none_or(|it| it.nodes.iter().all(|node| named(&seen, &wanted, &node.name)));
+        let is_setup =
+            roster.as_ref().is_none_or(|roster| roster.nodes.iter().all(|node| named(&seen, &wanted, &node.name)));
         if !self.yes && passphrase::is_interactive() {
             questions::ask(&mut wanted, &seen, roster.as_ref())?;
         }
@@ -231,5 +232,6 @@ impl Hosts {
 
 /// Whether the command names the host of this node.
 fn named(seen: &[Seen], wanted: &Wanted, node: &str) -> bool {
-    seen.iter().any(|seen| seen.is_named && seen.member_of(&wanted.cluster).is_some_and(|it| it.name.as_str() == node))
+    seen.iter()
+        .any(|seen| seen.is_named && seen.member_of(&wanted.cluster).is_some_and(|member| member.name.as_str() == node))
 }

@@ -93,7 +93,8 @@ impl Command {
     }
 
     fn text(&self, status: &Status, fleet: &Result<Fleet, String>, process: Option<&Report>, style: Style) -> String {
-        let is_old = status.control.as_ref().is_some_and(|it| it.leader.is_none() || status.flows.fleet.is_none());
+        let is_old =
+            status.control.as_ref().is_some_and(|control| control.leader.is_none() || status.flows.fleet.is_none());
         let mut head = vec![first_line(status, fleet.as_ref().ok(), is_old, style)];
         head.extend(is_old.then(|| WITHOUT_LEADER.to_owned()));
         let workloads = match fleet {
@@ -106,14 +107,15 @@ impl Command {
             parts.extend(details::internals(status));
             let lines = process.into_iter().flat_map(|report| status_lines(report, status.now));
             parts.extend(lines.enumerate().map(|(at, line)| (if at == 0 { "process" } else { "" }, line)));
-            problems.extend(status.problems.iter().map(|it| {
-                let line = format!("{}. {} ({})", finding(it, status), it.hint, it.code);
-                mark(it.severity, style) + &printable(&line)
+            problems.extend(status.problems.iter().map(|problem| {
+                let line = format!("{}. {} ({})", finding(problem, status), problem.hint, problem.code);
+                mark(problem.severity, style) + &printable(&line)
             }));
         } else {
             let warnings = process.into_iter().flat_map(|report| &report.warnings);
             parts.extend(warnings.map(|warning| ("process", warning.replace('\n', "; "))));
-            problems.extend(incidents::incidents(&status.problems).iter().flat_map(|it| incident(it, status, style)));
+            problems
+                .extend(incidents::incidents(&status.problems).iter().flat_map(|found| incident(found, status, style)));
         }
         let part =
             |(noun, text): &details::Line| format!("{} {}", style.dim(format_args!("{noun:<9}")), printable(text));

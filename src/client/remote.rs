@@ -283,8 +283,9 @@ impl Remote {
 
 /// The user and the host of this command, in the letters that a header allows.
 pub(crate) fn user() -> String {
-    let user =
-        ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| env::var(name).ok().filter(|it| !it.is_empty()));
+    let user = ["SUDO_USER", "USER", "LOGNAME"]
+        .into_iter()
+        .find_map(|name| env::var(name).ok().filter(|user| !user.is_empty()));
     let user = user.unwrap_or_else(|| format!("uid-{}", rustix::process::getuid().as_raw()));
     let host = fs::read_to_string("/proc/sys/kernel/hostname").map(|host| format!("@{}", host.trim()));
     let both = user + &host.unwrap_or_default();

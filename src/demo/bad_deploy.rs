@@ -82,7 +82,7 @@ async fn rolled_back(fleet: &mut Fleet) -> Result<RolloutStatus, Failure> {
     loop {
         let shown = status(&fleet.step(FIRST, &["workload", "show", SERVICE], None)?.run().await?)?;
         let serves = shown.state == WorkloadState::Running;
-        if let Some(rollout) = shown.rollout.filter(|it| serves && it.state == RolloutState::RolledBack) {
+        if let Some(rollout) = shown.rollout.filter(|rollout| serves && rollout.state == RolloutState::RolledBack) {
             return Ok(rollout);
         }
         deadline.pause(fleet).await?;

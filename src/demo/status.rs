@@ -116,7 +116,7 @@ fn flows_of(links: &[Link], relay: &str) -> u64 {
 fn has_spares(circuits: &[Circuit]) -> bool {
     let spare = |circuit: &Circuit| {
         let own = circuit.relay_name.as_deref();
-        circuit.connected && circuit.channels.iter().any(|it| it.candidate && own != Some(&it.name))
+        circuit.connected && circuit.channels.iter().any(|channel| channel.candidate && own != Some(&channel.name))
     };
     !circuits.is_empty() && circuits.iter().all(spare)
 }

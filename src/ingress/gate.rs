@@ -137,7 +137,7 @@ fn decide(
     head.uri = uri;
     headers::pass_on(head, client, origin);
     if snapshot.is_some_and(|accepted| accepted.content.level < Level(3))
-        && let Some(spelling) = head.extensions.remove::<Spelling>().and_then(|it| it.without_framing())
+        && let Some(spelling) = head.extensions.remove::<Spelling>().and_then(|spelling| spelling.without_framing())
     {
         head.extensions.insert(spelling);
     }

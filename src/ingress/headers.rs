@@ -147,7 +147,7 @@ pub(super) fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
     let is_wanted = headers.contains_key(header::UPGRADE)
         && head.version != Version::HTTP_2
         && elements(headers, header::CONNECTION).any(|option| is_one_of(option, &["upgrade"]));
-    let protocols = is_wanted.then(|| elements(headers, header::UPGRADE))?.filter(|it| may_switch_to(it));
+    let protocols = is_wanted.then(|| elements(headers, header::UPGRADE))?.filter(|protocol| may_switch_to(protocol));
     let parts: Vec<&[u8]> = protocols.flat_map(|protocol| [&b", "[..], protocol]).skip(1).collect();
     (!parts.is_empty()).then(|| concatenated(&parts))
 }

@@ -83,7 +83,9 @@ impl Spelling {
     /// A name as the sender has written it, or in lower case if the sender has not.
     pub(crate) fn spell<'a>(spelling: Option<&'a Self>, name: &'a HeaderName) -> &'a [u8] {
         let plain = name.as_str().as_bytes();
-        spelling.and_then(|it| it.names().find(|written| written.eq_ignore_ascii_case(plain))).unwrap_or(plain)
+        spelling
+            .and_then(|spelling| spelling.names().find(|written| written.eq_ignore_ascii_case(plain)))
+            .unwrap_or(plain)
     }
 
     /// The extension that makes hyper write an answer's names like this.
@@ -131,7 +133,7 @@ impl Spelling {
 /// Whether the node writes this field itself, and its case is neither of the two usual ones. A client could otherwise
 /// hide a request's length or its own address from a program that minds the case.
 fn is_evasive(name: &[u8]) -> bool {
-    let begins = |start: &&[u8]| name.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start));
+    let begins = |start: &&[u8]| name.get(..start.len()).is_some_and(|beginning| beginning.eq_ignore_ascii_case(start));
     let is_title = |word: &[u8]| word.iter().enumerate().all(|(at, letter)| letter.is_ascii_uppercase() == (at == 0));
     // Most names are told apart by their first letter.
     name.first().is_some_and(|first| b"cftux".contains(&first.to_ascii_lowercase()))

@@ -26,7 +26,10 @@ impl SystemHandover {
 
 impl Handover for SystemHandover {
     fn deposit(&self, kind: &str, parcels: Vec<Parcel>) -> io::Result<()> {
-        parcels::deposit_connections(kind, parcels.into_iter().map(|it| (it.bytes, it.connections)).collect())
+        parcels::deposit_connections(
+            kind,
+            parcels.into_iter().map(|parcel| (parcel.bytes, parcel.connections)).collect(),
+        )
     }
 
     fn take(&self, kind: &str) -> Vec<Parcel> {

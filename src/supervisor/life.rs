@@ -308,7 +308,9 @@ impl Supervisor {
             Note::Announce if self.stops == 0 && self.reload.is_none() => systemd::ready(),
             Note::Pong => worker.heard_at = self.now,
             Note::Sync(count) => worker.tell(&Order::Synced(count)),
-            Note::Keep { id, key } if self.stops == 0 => store.kept.extend(descriptors.pop().map(|it| (id, (key, it)))),
+            Note::Keep { id, key } if self.stops == 0 => {
+                store.kept.extend(descriptors.pop().map(|descriptor| (id, (key, descriptor))))
+            }
             Note::Close { id } => drop(store.kept.remove(&id)),
             Note::Deposit { kind } => {
                 store.parcels.push((kind, descriptors));

@@ -118,7 +118,10 @@ impl Balancers {
     pub fn views(&self) -> Vec<BalancerRoleStatus> {
         let running: BTreeMap<Name, (Arc<BalancerHandle>, Version)> = {
             let running = lock(&self.running);
-            running.iter().map(|(name, it)| (name.clone(), (Arc::clone(&it.handle), it.changed))).collect()
+            running
+                .iter()
+                .map(|(name, balancer)| (name.clone(), (Arc::clone(&balancer.handle), balancer.changed)))
+                .collect()
         };
         let listed = self.node.snapshot().map(|accepted| accepted.content.balancers.clone()).unwrap_or_default();
         let mut names: Vec<&Name> = self.configs.keys().chain(listed.keys()).chain(running.keys()).collect();

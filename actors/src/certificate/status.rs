@@ -48,7 +48,8 @@ pub(super) fn summary(input: &StatusInput<'_>) -> Summary {
         summary.troubles.extend(trouble.map(|trouble| (format!("certificate {host}"), trouble)));
     }
     for (node, report) in reports.iter().filter(|(_, report)| !report.unusable_files.is_empty()) {
-        let reasons = report.unusable_files.iter().take(REPORTED_FILES_MAX).map(|it| cleaned(it, FAILURE_CHARS_MAX));
+        let reasons =
+            report.unusable_files.iter().take(REPORTED_FILES_MAX).map(|reason| cleaned(reason, FAILURE_CHARS_MAX));
         let node = input.name(*node);
         let trouble = Trouble {
             kind: lasting(Severity::AtRisk, "HTTPS_FILE_UNUSABLE"),
@@ -112,7 +113,8 @@ fn trouble(
     now: WallTime,
 ) -> Option<Trouble> {
     let host = &status.name;
-    let is_first_order = obstacle.is_none() && record.is_none_or(|it| it.issued.is_none() && it.failures == 0);
+    let is_first_order =
+        obstacle.is_none() && record.is_none_or(|record| record.issued.is_none() && record.failures == 0);
     let nodes = |is_meant: &dyn Fn(Shown) -> bool| {
         let meant = shown.iter().filter(|(_, shown)| shown.is_some_and(is_meant));
         Some(some(meant.map(|(node, _)| node))).filter(|nodes| !nodes.is_empty())

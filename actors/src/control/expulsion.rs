@@ -16,7 +16,8 @@ const PAUSE: Duration = Duration::from_secs(3);
 fn revoked_member(consensus: &Consensus) -> Option<NodeId> {
     let state = consensus.state();
     let status = consensus.is_leader().then(|| consensus.status())?;
-    let has_other_role = |member: &NodeId| state.nodes.get(member).is_some_and(|it| !it.roles.contains(&Role::Control));
+    let has_other_role =
+        |member: &NodeId| state.nodes.get(member).is_some_and(|record| !record.roles.contains(&Role::Control));
     let mut members = status.voters.keys().chain(status.learners.keys()).copied();
     members.find(|member| state.revoked_nodes.contains(member) || has_other_role(member))
 }

@@ -94,11 +94,11 @@ fn agreed(state: &ClusterState, consensus: &Consensus) -> Event {
         relays: state
             .nodes
             .iter()
-            .filter(|(_, it)| it.roles.contains(&Role::Relay))
-            .map(|(id, it)| (*id, it.ready))
+            .filter(|(_, record)| record.roles.contains(&Role::Relay))
+            .map(|(id, record)| (*id, record.ready))
             .collect_map(),
         strangers: state.controls().into_iter().filter(|(node, _)| !member(node)).collect_map(),
-        drains: state.nodes.iter().filter_map(|(id, it)| Some((*id, it.drain?))).collect_map(),
+        drains: state.nodes.iter().filter_map(|(id, record)| Some((*id, record.drain?))).collect_map(),
     }
 }
 

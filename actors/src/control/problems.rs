@@ -32,7 +32,9 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
             lost_voters(collector, input);
         }
     }
-    if let Some(restore) = input.agreed.as_ref().and_then(|state| state.restore.as_ref()).filter(|it| !it.is_accepted) {
+    if let Some(restore) =
+        input.agreed.as_ref().and_then(|state| state.restore.as_ref()).filter(|restore| !restore.is_accepted)
+    {
         let found = match restore.findings.len() + restore.held.len() {
             0 => "no node has shown a later change so far".to_owned(),
             count => format!("nodes have shown {} after it", crate::problem::plural(count, "change", "changes")),
@@ -196,7 +198,8 @@ fn promotion(collector: &mut ProblemCollector<'_>, member: &Member, joined: usiz
 /// Nodes of which the leader hears nothing. Control nodes that do not answer it either are known as such already.
 fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &StatusInput<'_>) {
     let members = status.group.iter().flat_map(|group| &group.members);
-    let known: Vec<NodeId> = members.filter(|it| it.live == Some(false) && it.learns).map(|it| it.id).collect();
+    let known: Vec<NodeId> =
+        members.filter(|member| member.live == Some(false) && member.learns).map(|member| member.id).collect();
     let has_leader = status.group.as_ref().is_some_and(|group| group.leader.is_some());
     let silent = status.nodes.iter().filter(|node| input.is_silent(node.id) && !known.contains(&node.id));
     for NodeSummary { id, name, .. } in silent {

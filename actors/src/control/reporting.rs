@@ -47,10 +47,12 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
         }
         let now = node.now();
         let snapshot = node.snapshot();
-        let watched = snapshot.filter(|it| it.content.relays.values().any(|relay| relay.draining || !relay.ready));
+        let watched =
+            snapshot.filter(|snapshot| snapshot.content.relays.values().any(|relay| relay.draining || !relay.ready));
         is_owed |= now >= due;
         let report = (is_owed || watched.is_some()).then(|| reporter.report());
-        let urgency = report.as_ref().zip(watched.as_ref()).and_then(|(report, it)| urgency(report, &it.content));
+        let urgency =
+            report.as_ref().zip(watched.as_ref()).and_then(|(report, snapshot)| urgency(report, &snapshot.content));
         if let Some(report) = report
             && (is_owed || urgency.is_some())
         {

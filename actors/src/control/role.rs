@@ -53,8 +53,10 @@ pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
     let mut pause = RETRY_MIN;
     loop {
         let next_snapshot = node.next_snapshot();
-        let accepted = node.snapshot().filter(|it| it.content.level >= Level(3) && !node.settings.is_protected);
-        let Some(accepted) = accepted.filter(|it| highest_role(&it.content.me.roles) != stored(node)) else {
+        let accepted =
+            node.snapshot().filter(|snapshot| snapshot.content.level >= Level(3) && !node.settings.is_protected);
+        let Some(accepted) = accepted.filter(|snapshot| highest_role(&snapshot.content.me.roles) != stored(node))
+        else {
             *lock(&control.role.obstacle) = None;
             pause = RETRY_MIN;
             next_snapshot.await;

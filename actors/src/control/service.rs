@@ -428,7 +428,7 @@ impl ControlService {
         let Some(group) = self.context.group().filter(|group| group.is_leader()) else { return NO_LEADER };
         let state = group.state();
         for ForwardedReport { from, release, report } in
-            reports.into_iter().filter(|it| state.nodes.contains_key(&it.from))
+            reports.into_iter().filter(|forwarded| state.nodes.contains_key(&forwarded.from))
         {
             match previous.next(from, &report) {
                 Ok(report) => {

@@ -17,7 +17,8 @@ const ATTEMPTS: usize = 3;
 /// Compares each policy with the one before. It wakes up only for a snapshot.
 pub(super) async fn audit(context: Arc<ControlContext>) {
     let node = &context.node;
-    let issued = || node.snapshot().filter(|it| it.content.policy.is_some()).map(|it| it.header.issued);
+    let issued =
+        || node.snapshot().filter(|snapshot| snapshot.content.policy.is_some()).map(|snapshot| snapshot.header.issued);
     let started = node.wall();
     loop {
         let next = node.next_snapshot();

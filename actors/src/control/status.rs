@@ -48,9 +48,9 @@ pub struct Status {
 pub fn known_releases(mut announced: Announcements, facts: Option<&LeaderFacts>) -> BTreeMap<NodeId, Release> {
     if let Some(facts) = facts {
         releases::merge(&mut announced, &facts.releases);
-        announced.retain(|node, it| it.is_fresh() || !facts.hears(*node));
+        announced.retain(|node, announcement| announcement.is_fresh() || !facts.hears(*node));
     }
-    announced.into_iter().map(|(node, it)| (node, it.release)).collect()
+    announced.into_iter().map(|(node, announcement)| (node, announcement.release)).collect()
 }
 
 fn cause(status: &RaftStatus, name: impl Fn(NodeId) -> String) -> Option<String> {
@@ -75,7 +75,7 @@ fn view(consensus: &Consensus, seen: &ProblemAges, now: WallTime) -> ControlView
         let record = state.nodes.get(&id);
         let follower = status.followers.get(&id);
         let live = (leads && id != status.me)
-            .then(|| follower.and_then(|it| it.silent_ms).is_some_and(|silent| silent <= SILENT_MS_MAX));
+            .then(|| follower.and_then(|follower| follower.silent_ms).is_some_and(|silent| silent <= SILENT_MS_MAX));
         let in_group = status.voters.get(&id).or_else(|| status.learners.get(&id));
         Member {
             id,
@@ -85,9 +85,9 @@ fn view(consensus: &Consensus, seen: &ProblemAges, now: WallTime) -> ControlView
             learns: in_group.is_some(),
             certified: state.issuers.contains_key(&id),
             live: if id == status.me { Some(true) } else { live },
-            lag_entries: follower.map(|it| it.lag_entries),
-            reverted_ms: follower.and_then(|it| it.reverted_ms),
-            silent_ms: follower.and_then(|it| it.silent_ms),
+            lag_entries: follower.map(|follower| follower.lag_entries),
+            reverted_ms: follower.and_then(|follower| follower.reverted_ms),
+            silent_ms: follower.and_then(|follower| follower.silent_ms),
         }
     };
     let controls = state.nodes.iter().filter(|(_, record)| record.roles.contains(&Role::Control));

@@ -176,7 +176,8 @@ pub(super) fn moment(state: Option<&ClusterState>, at: WallTime, frame: &Frame) 
     let name = |node: &NodeId| {
         state.and_then(|state| state.nodes.get(node)).map_or_else(|| node.to_string(), |record| record.name.to_string())
     };
-    let named = |opinions: &BTreeMap<NodeId, Opinion>| opinions.iter().map(|(node, it)| (name(node), *it)).collect();
+    let named =
+        |opinions: &BTreeMap<NodeId, Opinion>| opinions.iter().map(|(node, opinion)| (name(node), *opinion)).collect();
     Moment {
         at,
         opinions: frame.opinions.iter().map(|(server, opinions)| (server.to_string(), named(opinions))).collect(),

@@ -124,7 +124,9 @@ impl MediaHandle {
     pub fn observe(&self, relay: &Name, server: &RelaySpec, observation: Observation) {
         let inputs = &mut *lock(&self.inputs);
         let listed = inputs.view.as_ref().and_then(|view| view.table.relays.get(relay));
-        if listed.is_some_and(|it| it.is_same_server(server)) && inputs.observed.get(relay) != Some(&observation) {
+        if listed.is_some_and(|listed| listed.is_same_server(server))
+            && inputs.observed.get(relay) != Some(&observation)
+        {
             inputs.observed.insert(relay.clone(), observation);
             if let Some(actor) = addresses::media(&self.registry) {
                 let _ = actor.send(Event::Observed(inputs.observed.clone()));
@@ -211,7 +213,9 @@ impl EffectHandler<MediaBalancer> for BalancerHandler {
                 if !self.0.routing().places_like(&before, me.now()) {
                     self.0.routing_changed.notify_waiters();
                 }
-                if let Some(version) = version.filter(|it| before.view().is_none_or(|before| before.version != *it)) {
+                if let Some(version) =
+                    version.filter(|version| before.view().is_none_or(|before| before.version != *version))
+                {
                     tracing::info!(%version, "media table activated");
                 }
             }

@@ -24,7 +24,8 @@ const NAMESPACES_MAX: usize = 256;
 
 pub(super) fn collect(records: &MediaRecords, agent: &Agent, now: MonotonicTime, wall: WallTime) -> AgentStatus {
     let Some((current, table)) = records.current() else { return AgentStatus { now: wall, ..AgentStatus::default() } };
-    let fresh: Vec<_> = agent.heard.values().filter(|it| it.is_fresh(now, table)).map(|it| &it.report).collect();
+    let fresh: Vec<_> =
+        agent.heard.values().filter(|heard| heard.is_fresh(now, table)).map(|heard| &heard.report).collect();
     AgentStatus {
         now: wall,
         table: Some(table.clone()),

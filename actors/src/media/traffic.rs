@@ -82,7 +82,8 @@ impl Traffic {
     /// The namespaces with the most subscriptions.
     pub(super) fn namespaces(&self, reason: impl Fn(&Namespace, &Name) -> String) -> Vec<NamespaceLoad> {
         let open = lock(&self.open);
-        let mut listed: Vec<_> = open.iter().filter(|((it, _), _)| it.as_str().len() <= NAMESPACE_BYTES_MAX).collect();
+        let mut listed: Vec<_> =
+            open.iter().filter(|((namespace, _), _)| namespace.as_str().len() <= NAMESPACE_BYTES_MAX).collect();
         listed.stable_sort_by_key(|(_, requests)| Reverse(requests.subscriptions().sum::<u32>()));
         let loads = listed.into_iter().take(NAMESPACES_REPORTED_MAX).map(|((namespace, relay), requests)| {
             let viewers = requests.subscriptions().count() as u32;

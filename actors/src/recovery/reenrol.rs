@@ -37,7 +37,9 @@ use crate::{
 pub fn is_needed(name: &Name, is_heard: bool, problems: &[Problem]) -> bool {
     let subjects = [format!("node {name}"), format!("relay {name}")];
     // An own problem of the control node, such as a session that is down, says little about the other node.
-    let is_broken = |it: &Problem| !it.local && it.severity >= Severity::Degraded && subjects.contains(&it.subject);
+    let is_broken = |problem: &Problem| {
+        !problem.local && problem.severity >= Severity::Degraded && subjects.contains(&problem.subject)
+    };
     !is_heard || problems.iter().any(is_broken)
 }
 

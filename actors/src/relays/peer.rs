@@ -92,7 +92,7 @@ impl PeerHandler {
 
     fn circuit_remove(&mut self, circuit: CircuitId, reason: &str) {
         if let Some(connection) =
-            self.connections.remove(&circuit).and_then(|it| self.context.node.connections.remove(it))
+            self.connections.remove(&circuit).and_then(|number| self.context.node.connections.remove(number))
         {
             connection.close(CloseCode::Done, reason);
         }

@@ -111,7 +111,7 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
     }
     // RP-3
     if relays.independent < 2 {
-        let pairs = relays.shared.iter().map(|it| format!("{} and {}: {}", it.one, it.other, it.what));
+        let pairs = relays.shared.iter().map(|shared| format!("{} and {}: {}", shared.one, shared.other, shared.what));
         let message = format!(
             "{} are ready, but no two are known to be independent, so a single failure might stop every link ({})",
             plural(ready.len(), "relay", "relays"),
@@ -215,7 +215,8 @@ fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
 /// Relays that do not carry the packets of a circuit, each reported once.
 fn too_small(collector: &mut ProblemCollector<'_>, status: &Status) {
     let channels = status.circuits.iter().filter(|circuit| circuit.connected).flat_map(|circuit| &circuit.channels);
-    let relays: BTreeSet<_> = channels.filter(|it| it.candidate && it.too_small).map(|it| &it.name).collect_set();
+    let relays: BTreeSet<_> =
+        channels.filter(|channel| channel.candidate && channel.too_small).map(|channel| &channel.name).collect_set();
     for relay in relays {
         let message = format!("relay {relay} drops full-size packets, so circuits use it only as a last resort");
         let hint = "Raise the MTU of the paths between that relay and both nodes to 1280 or more";

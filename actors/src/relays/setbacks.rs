@@ -33,7 +33,7 @@ pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setback
     });
     let now = node.now();
     let wall = node.wall();
-    let recent = stored.into_iter().filter(|it| wall.since(it.wait_ends) <= PROBATION_FORGOTTEN_AFTER);
+    let recent = stored.into_iter().filter(|setback| wall.since(setback.wait_ends) <= PROBATION_FORGOTTEN_AFTER);
     let restored = recent.map(|StoredSetbacks { relay, count, has_failed, wait_ends }| {
         let ended = MonotonicTime(now.0.saturating_sub(wall.since(wait_ends).as_nanos() as u64));
         (relay, Setbacks { count, has_failed, wait_ends: ended.saturating_add(wait_ends.since(wall)) })

@@ -155,7 +155,7 @@ async fn begin_group(
     })
     .await?;
     consensus.init(address.to_owned()).await?;
-    let _ = consensus.leadership().until(|it| it.leader == Some(NodeId(1))).await;
+    let _ = consensus.leadership().until(|leadership| leadership.leader == Some(NodeId(1))).await;
     let outcome = consensus.propose(command).await;
     consensus.shutdown().await;
     match outcome {

@@ -35,13 +35,15 @@ impl CoordinatorHandler {
         if let Some((leader, _)) = addresses::leader(&self.node.registry).and_then(|leader| leader.published()) {
             let is_fresh =
                 |node: &NodeId| leader.heard.get(node).is_some_and(|at| now.duration_since(*at) <= REPORT_STALE);
-            reports
-                .extend(leader.reports.iter().filter(|(node, _)| is_fresh(node)).map(|(node, it)| (*node, it.clone())));
+            reports.extend(
+                leader.reports.iter().filter(|(node, _)| is_fresh(node)).map(|(node, report)| (*node, report.clone())),
+            );
             heard.clone_from(&leader.heard);
         }
         let follows = |voter: NodeId| {
             let follower = raft.followers.get(&voter);
-            voter == raft.me || follower.is_some_and(|it| update::follows(it.silent_ms, it.lag_entries))
+            voter == raft.me
+                || follower.is_some_and(|follower| update::follows(follower.silent_ms, follower.lag_entries))
         };
         let mut fleet = update::fleet(&state, &reports, self.node.wall());
         for (node, member) in &mut fleet.members {

@@ -54,7 +54,9 @@ impl Component for Workers {
         let others = input.reports.iter().filter(|(node, _)| **node != input.me);
         for (node, restarts) in others.map(|(node, report)| (*node, &report.updates.restarts)).chain([(input.me, own)])
         {
-            let Some(Restarts { count, reason, .. }) = restarts.as_ref().filter(|it| it.count >= RESTARTS_MIN) else {
+            let Some(Restarts { count, reason, .. }) =
+                restarts.as_ref().filter(|restarts| restarts.count >= RESTARTS_MIN)
+            else {
                 continue;
             };
             let name = input.name(node);

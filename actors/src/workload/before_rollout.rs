@@ -110,7 +110,8 @@ impl Lines {
     }
 
     fn close(&mut self) -> Vec<String> {
-        let open: Vec<bool> = [false, true].into_iter().filter(|it| !self.open[usize::from(*it)].is_empty()).collect();
+        let open: Vec<bool> =
+            [false, true].into_iter().filter(|is_error| !self.open[usize::from(*is_error)].is_empty()).collect();
         open.into_iter().flat_map(|is_error| self.add(is_error, b"\n")).collect()
     }
 }
@@ -161,7 +162,7 @@ impl Workloads {
             let mut outcome = run.outcome.get().cloned();
             outputs += usize::from(matches!(outcome, Some(CommandOutcome::Failed(_))));
             // The others follow when the log has these.
-            outcome.take_if(|it| outputs > OUTPUTS_MAX && *it != CommandOutcome::Succeeded);
+            outcome.take_if(|outcome| outputs > OUTPUTS_MAX && *outcome != CommandOutcome::Succeeded);
             (workload.clone(), CommandReport { id: run.id, outcome })
         });
         reports.collect_map()
@@ -274,7 +275,8 @@ impl Workloads {
         let mut seen = self.node.now();
         let mut failure = None;
         while self.node.now().duration_since(seen) < REPLICA_WAIT {
-            let wanted = self.placement(workload).map(|it| it.replica).or_else(|| self.item(workload)?.replica);
+            let wanted =
+                self.placement(workload).map(|placement| placement.replica).or_else(|| self.item(workload)?.replica);
             // Beside an earlier revision, the command may be what mends a service that has failed.
             let first = wanted.filter(|wanted| wanted.awaits_command).map(|wanted| wanted.version);
             let replica = self.replicas.get(workload).filter(|replica| !replica.is_ending);

@@ -140,7 +140,9 @@ impl CheckerHandler {
                 return tell(Err(Miss::Failed(why)));
             }
             let tell_port = |result: Result<Pass, String>| {
-                workloads.replicas.update(&workload, epoch, |it| it.is_redirected = result == Ok(Pass::Redirect));
+                workloads
+                    .replicas
+                    .update(&workload, epoch, |replica| replica.is_redirected = result == Ok(Pass::Redirect));
                 tell(result.map(drop).map_err(Miss::Failed));
             };
             match probe {

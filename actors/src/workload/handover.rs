@@ -99,7 +99,7 @@ impl Workloads {
     /// A workload whose lease could end before the next worker renews it.
     fn short_lease(&self) -> Option<Name> {
         addresses::workloads(&self.node.registry, CLAIMANTS).into_iter().find(|workload| {
-            let claimant = addresses::claimant(&self.node.registry, workload).and_then(|it| it.published());
+            let claimant = addresses::claimant(&self.node.registry, workload).and_then(|handle| handle.published());
             claimant.is_some_and(|(claimant, _)| !claimant.outlasts_reload())
         })
     }

@@ -103,8 +103,9 @@ impl Workloads {
             self.note_failure(workload, replica, reason).await;
         }
         let cause = end.cause;
-        let has_failed =
-            replica.as_ref().is_some_and(|it| it.remedy.is_some() || cause == Cause::Exited && !it.is_ending);
+        let has_failed = replica
+            .as_ref()
+            .is_some_and(|replica| replica.remedy.is_some() || cause == Cause::Exited && !replica.is_ending);
         self.replicas.end_one_offs(workload, watched.epoch, has_failed).await;
         self.replicas.note_end(workload, watched.epoch, end);
         self.report_soon.notify_waiters();
@@ -117,7 +118,8 @@ impl Workloads {
         let Some(containers) = watched.handle.containers() else { return pending().await };
         loop {
             let news = containers.news().await;
-            let present = self.replicas.get(workload).filter(|it| it.epoch == watched.epoch && !it.is_ending);
+            let present =
+                self.replicas.get(workload).filter(|replica| replica.epoch == watched.epoch && !replica.is_ending);
             let Some(replica) = present else { continue };
             // One that does not serve keeps its start period, so that a service that keeps exiting reaches its end.
             if news.has_main_ended && replica.serves {

@@ -43,7 +43,8 @@ impl PlacementHandler {
         let view = workloads.placement(workload).unwrap_or_else(|| first.clone());
         let last = Asked::load(&workloads.node.store, workload)?.epoch;
         let former = workloads.replicas.former(workload);
-        let former = former.map(|it| Former { epoch: it.epoch, version: it.version, stands_by: !it.is_ending });
+        let former =
+            former.map(|former| Former { epoch: former.epoch, version: former.version, stands_by: !former.is_ending });
         Ok((
             Placement { former, is_barred: workloads.replicas.is_barred(workload), ..Placement::new(view, last) },
             Self { workloads: Arc::clone(workloads), workload: workload.clone() },

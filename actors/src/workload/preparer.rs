@@ -52,7 +52,9 @@ impl PreparerHandler {
         let view = &accepted.content.workloads;
         // An original that is given back starts, or may with its engine.
         let is_given_back = |workload| {
-            view.originals.get(workload).is_some_and(|it| matches!(it.order, OriginalOrder::GiveBack { .. }))
+            view.originals
+                .get(workload)
+                .is_some_and(|original| matches!(original.order, OriginalOrder::GiveBack { .. }))
         };
         let _pass = match job {
             Job::Original { workload, .. } if is_given_back(workload) => {

@@ -158,8 +158,8 @@ impl View<'_> {
         // While nothing runs, there is nothing to take over.
         if !status.replicas.is_empty() || record.adoption_under_way().is_some() {
             for (candidate, node) in status.candidates.iter_mut().zip(self.candidates(record)) {
-                let is_free =
-                    candidate.obstacle.is_none() && status.replicas.iter().all(|it| it.node != candidate.node);
+                let is_free = candidate.obstacle.is_none()
+                    && status.replicas.iter().all(|replica| replica.node != candidate.node);
                 candidate.is_pending = is_free && self.is_pending(record, node);
             }
         }
@@ -186,7 +186,7 @@ impl View<'_> {
         let mut found = BTreeMap::<(bool, String), Vec<String>>::new();
         for (node, text) in &record.spec.consumers {
             let http = HttpAddresses::new(text).map(|all| all.parse_each().unwrap_or_default());
-            let urls = http.iter().flatten().filter(|it| it.redirect.is_none()).map(HttpAddress::url);
+            let urls = http.iter().flatten().filter(|address| address.redirect.is_none()).map(HttpAddress::url);
             for address in urls.chain(http.is_none().then(|| text.clone())) {
                 found.entry((http.is_none(), address)).or_default().push(self.input.name(*node));
             }
@@ -279,7 +279,8 @@ impl View<'_> {
             record.hosts().any(|host| host == node) || report.obstacle(&record.spec.program).is_some()
         };
         let unprepared = report.filter(|_| obstacle.is_none()).filter(prepares);
-        let unprepared = unprepared.and_then(|it| containers::unprepared(it, name, record, record.revision_on(node)));
+        let unprepared =
+            unprepared.and_then(|report| containers::unprepared(report, name, record, record.revision_on(node)));
         let engine = report.and_then(|report| report.engine.as_ref()).filter(|_| record.has_containers());
         CandidateStatus {
             node: self.input.name(node),

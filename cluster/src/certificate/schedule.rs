@@ -116,7 +116,8 @@ impl<'a> Situation<'a> {
 
     /// When ACME next takes over from a file. No report changes at that moment, so nothing else would wake the leader.
     fn next_takeover(&self) -> Option<WallTime> {
-        let shown = self.hosts.keys().flat_map(|host| self.serving(host).filter_map(move |it| it.hosts.get(host)));
+        let shown =
+            self.hosts.keys().flat_map(|host| self.serving(host).filter_map(move |report| report.hosts.get(host)));
         let files = shown.filter(|shown| shown.source == Source::File).filter_map(|shown| shown.validity);
         files.map(Validity::takeover).filter(|at| *at > self.now).min()
     }
@@ -186,8 +187,9 @@ impl<'a> Situation<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn silent(&self, host: &str, order: Version) -> Vec<NodeId> {
-        let is_silent =
-            |node: &NodeId| self.reports.get(node).is_none_or(|it| it.accepts_plain && it.answers != Some(order));
+        let is_silent = |node: &NodeId| {
+            self.reports.get(node).is_none_or(|report| report.accepts_plain && report.answers != Some(order))
+        };
         self.hosts.get(host).into_iter().flat_map(|served| &served.nodes).copied().filter(is_silent).collect()
     }
 }

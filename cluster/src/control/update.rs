@@ -88,8 +88,8 @@ fn seen(report: &FleetReport) -> Seen {
         peers: report
             .circuits
             .iter()
-            .filter(|it| it.flows > 0)
-            .filter_map(|it| Some((it.relay?, it.peer)))
+            .filter(|circuit| circuit.flows > 0)
+            .filter_map(|circuit| Some((circuit.relay?, circuit.peer)))
             .collect_set(),
         has_media_balancer: report.media.balancer.is_some(),
         is_protected: report.is_protected,

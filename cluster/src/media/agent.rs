@@ -167,7 +167,8 @@ impl Agent {
         if self.term.is_none() || before.as_ref().is_some_and(|before| before.version == agreed.version) {
             return;
         }
-        let is_known = |relay: &Name| before.as_ref().is_some_and(|it| it.table.shares_relay(&agreed.table, relay));
+        let is_known =
+            |relay: &Name| before.as_ref().is_some_and(|before| before.table.shares_relay(&agreed.table, relay));
         for heard in self.heard.values_mut() {
             heard.report.relays.retain(|relay, _| is_known(relay));
         }
@@ -229,7 +230,9 @@ impl Agent {
         if now >= self.confirmation_due {
             self.confirmation_due = now.saturating_add((table.max_age() / CONFIRMATIONS_PER_MAX_AGE).min(REPORT_STALE));
             load::bound(table, &mut findings, reports.values().flat_map(|report| &report.namespaces));
-        } else if findings != agreed.findings || reports.iter().any(|(balancer, it)| agreed.is_overdue(balancer, it)) {
+        } else if findings != agreed.findings
+            || reports.iter().any(|(balancer, report)| agreed.is_overdue(balancer, report))
+        {
             let budget = if findings.health == agreed.findings.health { &mut self.early } else { &mut self.urgent };
             budget.take(now, EARLY_CONFIRMATIONS_MAX, Duration::from_mins(1)).ok()?;
         } else {
@@ -240,7 +243,11 @@ impl Agent {
             based_on: agreed.version,
             findings,
             reports: self.confirmed_moments(now, table),
-            arrived: self.rollouts.iter().filter_map(|(version, it)| Some((*version, it.slowest()?))).collect_map(),
+            arrived: self
+                .rollouts
+                .iter()
+                .filter_map(|(version, rollout)| Some((*version, rollout.slowest()?)))
+                .collect_map(),
         })
     }
 }

@@ -138,7 +138,7 @@ impl Routing {
     /// Whether every request has the same place as by another routing: a mere confirmation need wake none (CA-8).
     #[must_use]
     pub fn places_like(&self, other: &Self, now: MonotonicTime) -> bool {
-        let summary = |it: &Self| (it.view().map(|view| view.version), it.fresh_table(now).is_ok());
+        let summary = |routing: &Self| (routing.view().map(|view| view.version), routing.fresh_table(now).is_ok());
         summary(self) == summary(other) && self.local == other.local && self.table() == other.table()
     }
 
@@ -313,14 +313,17 @@ impl MediaBalancer {
                 health(RelayState::Draining, "it has sent GOAWAY", to.and_then(|to| table.relay_at(&to).cloned()))
             }
             // Its namespaces stay where its GOAWAY has sent them.
-            Observation::Lost(reason) => health(RelayState::Down, &reason, known.and_then(|it| it.successor.clone())),
+            Observation::Lost(reason) => {
+                health(RelayState::Down, &reason, known.and_then(|known| known.successor.clone()))
+            }
         };
         self.routing.local.insert(relay, health);
     }
 
     fn time_returns(&mut self, now: MonotonicTime) {
         let before = core::mem::take(&mut self.returns);
-        for (relay, health) in self.routing.local.iter_mut().filter(|(_, it)| it.state == RelayState::Returning) {
+        for (relay, health) in self.routing.local.iter_mut().filter(|(_, health)| health.state == RelayState::Returning)
+        {
             let due = before.get(relay).copied().unwrap_or(now.saturating_add(RETURN_AFTER));
             if due <= now {
                 *health = RelayHealth::default();

@@ -65,7 +65,7 @@ impl Handover {
         if !self.is_responsible(generation, subgroup.group) {
             return Verdict::Discard;
         }
-        if let Some(earlier) = self.deliveries.get(&subgroup).filter(|it| it.generation < generation) {
+        if let Some(earlier) = self.deliveries.get(&subgroup).filter(|delivery| delivery.generation < generation) {
             return if earlier.is_complete { Verdict::Discard } else { Verdict::Wait };
         }
         self.deliveries.insert(subgroup, Delivery { generation, is_complete: false });
@@ -77,7 +77,7 @@ impl Handover {
 
     /// A forwarded stream has ended, with its last object or before.
     pub fn end(&mut self, generation: u32, subgroup: Subgroup, is_complete: bool) {
-        match self.deliveries.get_mut(&subgroup).filter(|it| it.generation == generation) {
+        match self.deliveries.get_mut(&subgroup).filter(|delivery| delivery.generation == generation) {
             Some(delivery) if is_complete => delivery.is_complete = true,
             Some(_) => _ = self.deliveries.remove(&subgroup),
             None => {}
@@ -94,6 +94,6 @@ impl Handover {
     pub fn is_done(&self, generation: u32) -> bool {
         self.has_caught_up
             && self.newest.is_some_and(|(newest, _)| newest > generation)
-            && self.deliveries.values().all(|it| it.generation != generation || it.is_complete)
+            && self.deliveries.values().all(|delivery| delivery.generation != generation || delivery.is_complete)
     }
 }

@@ -193,9 +193,10 @@ impl MediaRecords {
         if self.tables.len() > TABLES_KEPT {
             self.tables.pop_first();
         }
-        let mut by_agent = self.history.iter().rev().filter(|it| it.version != it.table);
-        let surplus = by_agent.nth(FINDINGS_KEPT).map(|it| it.version);
-        self.history.retain(|it| self.tables.contains_key(&it.table) && Some(it.version) != surplus);
+        let mut by_agent = self.history.iter().rev().filter(|published| published.version != published.table);
+        let surplus = by_agent.nth(FINDINGS_KEPT).map(|published| published.version);
+        self.history
+            .retain(|published| self.tables.contains_key(&published.table) && Some(published.version) != surplus);
     }
 }
 

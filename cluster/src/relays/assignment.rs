@@ -157,12 +157,13 @@ pub fn assign_relays(before: &[NodeId], paths: &BTreeMap<NodeId, PairRelay>, spr
 /// Adds the nearest of these relays until there are `count`.
 fn fill(chosen: &mut Vec<NodeId>, before: &[NodeId], relays: &[(NodeId, &PairRelay, Duration)], count: usize) {
     let Some(closest) = relays.iter().map(|(.., round_trip)| *round_trip).min() else { return };
-    let stays = |known: &&NodeId| relays.iter().any(|it| it.0 == **known && is_near_enough(it.2, closest));
+    let stays =
+        |known: &&NodeId| relays.iter().any(|candidate| candidate.0 == **known && is_near_enough(candidate.2, closest));
     let room = count.saturating_sub(chosen.len());
     chosen.extend(before.iter().filter(stays).take(room));
     while chosen.len() < count {
         let free = relays.iter().filter(|(relay, _, duration)| !chosen.contains(relay) && is_near(*duration, closest));
-        let shared = |path: &PairRelay| chosen.iter().any(|it| path.shares.contains(it));
+        let shared = |path: &PairRelay| chosen.iter().any(|relay| path.shares.contains(relay));
         let ranked = free.map(|(relay, path, duration)| (shared(path), path.place, !path.carries, *duration, *relay));
         let Some((.., next)) = ranked.min() else { break };
         chosen.push(next);
@@ -240,18 +241,20 @@ impl fmt::Display for CircuitChoiceReason {
 /// and flows that open together share their packets.
 #[must_use]
 pub fn choose_circuit(now: MonotonicTime, candidates: &[CircuitCandidate]) -> Option<CircuitChoice> {
-    let good = |it: &&CircuitCandidate| it.away.is_none();
-    let closest = candidates.iter().filter(good).filter_map(|it| it.round_trip).min();
+    let good = |candidate: &&CircuitCandidate| candidate.away.is_none();
+    let closest = candidates.iter().filter(good).filter_map(|candidate| candidate.round_trip).min();
     // A circuit that was not measured yet, because it has just moved, counts as near.
-    let near = |it: &CircuitCandidate| {
-        it.round_trip.zip(closest).is_none_or(|(duration, closest)| is_near_enough(duration, closest))
+    let near = |candidate: &CircuitCandidate| {
+        candidate.round_trip.zip(closest).is_none_or(|(duration, closest)| is_near_enough(duration, closest))
     };
-    let rank = |it: &&CircuitCandidate| (it.away, !near(it), it.flows, it.round_trip, it.circuit);
+    let rank = |candidate: &&CircuitCandidate| {
+        (candidate.away, !near(candidate), candidate.flows, candidate.round_trip, candidate.circuit)
+    };
     let chosen = candidates.iter().min_by_key(rank)?;
-    let eligible = || candidates.iter().filter(good).filter(|it| near(it));
+    let eligible = || candidates.iter().filter(good).filter(|candidate| near(candidate));
     let of = eligible().count();
     if of > 1
-        && eligible().any(|it| it.has_just_ended_flow)
+        && eligible().any(|candidate| candidate.has_just_ended_flow)
         && let Some(next) = eligible().nth((now.0 / TURN_DURATION.as_nanos() as u64) as usize % of)
         && next.flows <= chosen.flows + TURN_FLOWS_AHEAD_MAX
     {

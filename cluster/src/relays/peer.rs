@@ -202,7 +202,8 @@ impl Peer {
     /// dialler first.
     fn spare(&self, offered: CircuitId) -> Option<CircuitId> {
         let free = self.circuits.iter().filter(|(_, known)| known.connection.is_none());
-        free.map(|(circuit, _)| *circuit).min_by_key(|it| (incarnation_of(*it) == incarnation_of(offered), *it))
+        free.map(|(circuit, _)| *circuit)
+            .min_by_key(|circuit| (incarnation_of(*circuit) == incarnation_of(offered), *circuit))
     }
 
     fn remove(&mut self, circuit: CircuitId, reason: &str, effects: &mut Vec<Effect>) {

@@ -31,32 +31,32 @@ pub struct RankedRelay<'a> {
 pub fn rank(pair: [NodeId; 2], relays: &[RankedRelay<'_>], channels: usize, before: &[NodeId]) -> Vec<NodeId> {
     let held = &before[..channels.min(before.len())];
     let mut left = relays.to_vec();
-    left.stable_sort_by_key(|it| hash(pair, it.relay));
+    left.stable_sort_by_key(|ranked| hash(pair, ranked.relay));
     let mut order = Vec::new();
-    while let Some(closest) = left.iter().filter(|it| it.is_usable).filter_map(|it| it.distance).min() {
-        let is_next = |it: &mut RankedRelay<'_>| {
-            let counts_as_near = if held.contains(&it.relay) { is_near_enough } else { is_near };
-            it.is_usable && it.distance.is_some_and(|distance| counts_as_near(distance, closest))
+    while let Some(closest) = left.iter().filter(|ranked| ranked.is_usable).filter_map(|ranked| ranked.distance).min() {
+        let is_next = |ranked: &mut RankedRelay<'_>| {
+            let counts_as_near = if held.contains(&ranked.relay) { is_near_enough } else { is_near };
+            ranked.is_usable && ranked.distance.is_some_and(|distance| counts_as_near(distance, closest))
         };
         order.extend(left.extract_if(.., is_next));
     }
     include_remote(&mut order, channels);
     include_another_domain(&mut order, channels);
-    order.iter().chain(&left).map(|it| it.relay).collect()
+    order.iter().chain(&left).map(|ranked| ranked.relay).collect()
 }
 
 /// Gives the last channel but one to a relay off the control nodes, if none before it is one (RP-15).
 fn include_remote(order: &mut [RankedRelay<'_>], channels: usize) {
     let last = channels.saturating_sub(2);
-    if let Some(place) = order.iter().position(|it| !it.is_local).filter(|place| *place > last) {
+    if let Some(place) = order.iter().position(|ranked| !ranked.is_local).filter(|place| *place > last) {
         order[last..=place].rotate_right(1);
     }
 }
 
 /// Gives the last channel to a relay that would outlive the first one, if none of the others would (RP-11).
 fn include_another_domain(order: &mut [RankedRelay<'_>], channels: usize) {
-    let Some(first) = order.first().map(|it| it.domain) else { return };
-    let is_apart = |it: &RankedRelay<'_>| !matches!(first.independence(it.domain), Independence::Shares(_));
+    let Some(first) = order.first().map(|ranked| ranked.domain) else { return };
+    let is_apart = |ranked: &RankedRelay<'_>| !matches!(first.independence(ranked.domain), Independence::Shares(_));
     if let Some(place) = order.iter().position(is_apart).filter(|place| channels > 1 && *place >= channels) {
         order[channels - 1..=place].rotate_right(1);
     }

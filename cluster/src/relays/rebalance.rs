@@ -91,7 +91,7 @@ pub fn plan(circuits: &[CircuitLoad], relays: &RelayTopology) -> Vec<CircuitMove
         }
         let Some((at, next)) = best(&circuits, relays, &loads) else { break };
         // One circuit moves once: a second move would only correct the plan itself.
-        let name = |it: &CircuitLoad| (it.node, it.peer, it.circuit);
+        let name = |load: &CircuitLoad| (load.node, load.peer, load.circuit);
         if moves.iter().any(|known| name(&known.circuit) == name(&next.circuit)) {
             break;
         }
@@ -126,7 +126,7 @@ fn best(
         Some(((from_weight, std::cmp::Reverse((larger, to_round_trip_us, at, to))), (at, next)))
     };
     let all = circuits.iter().enumerate();
-    let candidates = all.flat_map(|it| relays.usable.iter().filter_map(move |to| candidate(it, *to)));
+    let candidates = all.flat_map(|circuit| relays.usable.iter().filter_map(move |to| candidate(circuit, *to)));
     candidates.max_by_key(|(rank, _)| *rank).map(|(_, found)| found)
 }
 

@@ -113,7 +113,8 @@ impl Shortage {
             (Resource::Memory, resources.memory_bytes.shortage(SHORTAGE_MEMORY_BYTES_MAX)),
             (Resource::Descriptors, resources.descriptors.shortage(SHORTAGE_DESCRIPTORS_MAX)),
         ];
-        let (is_severe, resource) = found.into_iter().filter_map(|(it, is_severe)| Some((is_severe?, it))).max()?;
+        let (is_severe, resource) =
+            found.into_iter().filter_map(|(resource, is_severe)| Some((is_severe?, resource))).max()?;
         Some(Self { resource, is_severe, measured: now })
     }
 

@@ -58,7 +58,8 @@ impl ClusterState {
     }
 
     pub(super) fn keys_pinned(&self, relay: NodeId, signer: Option<NodeId>) -> Result<Change, Refusal> {
-        let named = |signer| self.nodes.get(&signer).map_or_else(|| signer.to_string(), |it| it.name.to_string());
+        let named =
+            |signer| self.nodes.get(&signer).map_or_else(|| signer.to_string(), |record| record.name.to_string());
         Ok(Change::made(format!(
             "relay {} refused a policy of {} that falsely revokes control nodes, and pinned their keys again",
             self.node(relay)?.name,
@@ -140,7 +141,8 @@ impl ClusterState {
     /// `RELAY_LAST_PATH`.
     #[doc(hidden)]
     pub fn check_orphans(&self, relay: NodeId, reports: &BTreeMap<NodeId, FleetReport>) -> Result<(), Refusal> {
-        let others = self.nodes.iter().filter(|(other, it)| **other != relay && it.ready && it.drain.is_none());
+        let others =
+            self.nodes.iter().filter(|(other, record)| **other != relay && record.ready && record.drain.is_none());
         let others: Vec<NodeId> = others.map(|(other, _)| *other).collect();
         // A node that does not report counts as reaching the relays that do.
         let reaches = |node: NodeId, other: NodeId| match reports.get(&node) {

@@ -32,7 +32,8 @@ impl ClusterState {
             let message = "an operator's certificate belongs to a person, so no node gains or loses that role";
             return Err(Refusal::new(code::ROLES_INVALID, message, "Choose node, relay or control, for a node"));
         }
-        let controls = self.nodes.iter().filter(|(other, it)| **other != node && it.roles.contains(&Role::Control));
+        let controls =
+            self.nodes.iter().filter(|(other, record)| **other != node && record.roles.contains(&Role::Control));
         if role != Role::Control {
             self.check_not_last(node)?;
         } else if controls.count() >= CONTROLS_MAX {
@@ -53,7 +54,7 @@ impl ClusterState {
     pub fn leases_of(&self, relay: NodeId) -> Vec<&str> {
         let workloads = self.workloads.workloads.iter();
         workloads
-            .filter(|(_, it)| it.lease.voters.contains(&VoterId::of(relay)))
+            .filter(|(_, record)| record.lease.voters.contains(&VoterId::of(relay)))
             .map(|(name, _)| name.as_str())
             .collect()
     }

@@ -168,7 +168,7 @@ impl ClusterState {
         let TokenHolder::Again { node, .. } = ended.holder else { return ended.make_another() };
         let Some(NodeRecord { name, .. }) = self.nodes.get(&node) else { return ended.make_another() };
         let is_for_node =
-            |it: &TokenRecord| matches!(it.holder, TokenHolder::Again { node: other, .. } if other == node);
+            |token: &TokenRecord| matches!(token.holder, TokenHolder::Again { node: other, .. } if other == node);
         if self.tokens.values().any(|other| is_for_node(other) && other.is_open(now)) {
             return format!("Use the newer command for {name}, or replace that too: postroad node re-enroll {name}");
         }

@@ -155,7 +155,8 @@ impl Member {
 
 impl Fleet {
     fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
-        let name = |node: NodeId| self.members.get(&node).map_or_else(|| node.to_string(), |it| it.name.to_string());
+        let name =
+            |node: NodeId| self.members.get(&node).map_or_else(|| node.to_string(), |member| member.name.to_string());
         some(nodes.into_iter().map(name))
     }
 
@@ -202,7 +203,7 @@ impl Fleet {
                 ));
             }
             let is_away = |other: &NodeId| self.members.get(other).is_some_and(|member| member.seen.is_none());
-            let away = self.names(lease.candidates.iter().copied().filter(|it| is_away(it) && !is_skipped(*it)));
+            let away = self.names(lease.candidates.iter().copied().filter(|node| is_away(node) && !is_skipped(*node)));
             (!away.is_empty())
                 .then(|| format!("the lease of {workload} lacks a candidate; waiting for {away} to report"))
         })
@@ -232,7 +233,7 @@ impl Fleet {
     fn parted_pair(&self, relay: NodeId, others: &[(NodeId, &Member)]) -> Option<String> {
         self.members.values().find_map(|one| {
             let peers = one.seen.as_ref()?.peers.iter().filter(|(carrier, _)| *carrier == relay);
-            let mut peers = peers.filter_map(|(_, peer)| self.members.get(peer).filter(|it| it.seen.is_some()));
+            let mut peers = peers.filter_map(|(_, peer)| self.members.get(peer).filter(|member| member.seen.is_some()));
             let is_shared = |peer: &Member, other| [one, peer].iter().all(|end| end.reaches(other) == Some(true));
             let peer = peers.find(|peer| !others.iter().any(|(other, _)| is_shared(peer, *other)))?;
             Some(format!("no other relay is reachable from both {} and {}", one.name, peer.name))
@@ -261,12 +262,16 @@ impl Fleet {
         if self.control_voters.get(&relay) == Some(&false) {
             return Some("it does not follow the leader".to_owned());
         }
-        let mut diallers = self.present().filter(|(node, it)| *node != relay && it.reaches(relay).is_some()).peekable();
+        let mut diallers =
+            self.present().filter(|(node, member)| *node != relay && member.reaches(relay).is_some()).peekable();
         let is_dialled = member.is_ready && diallers.peek().is_some();
-        if is_dialled && !diallers.any(|(_, it)| it.has_reported_after(entry) && it.reaches(relay) == Some(true)) {
+        if is_dialled
+            && !diallers.any(|(_, member)| member.has_reported_after(entry) && member.reaches(relay) == Some(true))
+        {
             return Some("no other node reaches its relay".to_owned());
         }
-        let is_outdated = |holder: NodeId| self.members.get(&holder).is_some_and(|it| !it.has_reported_after(entry));
+        let is_outdated =
+            |holder: NodeId| self.members.get(&holder).is_some_and(|member| !member.has_reported_after(entry));
         let lacks_vote = |lease: &Lease| {
             lease.voters.get(&relay).is_some_and(|votes| !votes || lease.holder.is_some_and(is_outdated))
         };

@@ -113,7 +113,8 @@ impl<'a> Latest<'a> {
     fn of(run: &'a Run, fleet: &Fleet, level: Level) -> Self {
         let changed = run.steps.iter().filter(|(_, step)| step.is_changed);
         let members = changed.filter_map(|(node, _)| fleet.members.get(node));
-        let changed = some(members.filter(|it| it.runs(&run.target.version)).map(|it| it.name.as_str()));
+        let changed =
+            some(members.filter(|member| member.runs(&run.target.version)).map(|member| member.name.as_str()));
         let is_over = run.is_confirmed || run.is_restore && run.state == RunState::Finished;
         Self { run, changed, can_restore: !is_over && level == run.level_before }
     }
@@ -215,10 +216,15 @@ fn next_minor(own: &ReleaseVersion, target: &str) -> String {
 
 fn check(target: &Target, fleet: &Fleet, nodes: &[PlannedNode]) -> Result<(), Refusal> {
     let version = &target.version;
-    let outdated =
-        || fleet.in_order().into_iter().map(|(_, it)| it).filter(|it| it.seen.is_some() && !it.runs(version));
+    let outdated = || {
+        fleet
+            .in_order()
+            .into_iter()
+            .map(|(_, member)| member)
+            .filter(|member| member.seen.is_some() && !member.runs(version))
+    };
     if !nodes.iter().any(|node| node.action.replaces()) {
-        let Some((member, obstacle)) = outdated().find_map(|it| Some((it, it.obstacle(target)?))) else {
+        let Some((member, obstacle)) = outdated().find_map(|member| Some((member, member.obstacle(target)?))) else {
             return Ok(());
         };
         let message = format!("no node can be updated to {version}; {}: {}", member.name, obstacle.message);

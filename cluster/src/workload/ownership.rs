@@ -30,9 +30,9 @@ impl DataRoot {
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Path(outer), Self::Path(inner)) => {
-                inner.strip_prefix(outer.trim_end_matches('/')).is_some_and(|it| it.is_empty() || it.starts_with('/'))
-            }
+            (Self::Path(outer), Self::Path(inner)) => inner
+                .strip_prefix(outer.trim_end_matches('/'))
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
             _ => self == other,
         }
     }
@@ -133,8 +133,10 @@ impl WorkloadRecord {
 
     /// Whether the list and the log allow a node to get copies.
     pub(super) fn may_get_copies(&self, node: NodeId) -> bool {
-        let is_free = |it: &Ownership| !it.replaced.contains_key(&node) && !it.discarding.contains(&node);
-        self.spec.on.contains(&node) && self.ownership.as_deref().is_some_and(|it| it.owner != node && is_free(it))
+        let is_free =
+            |ownership: &Ownership| !ownership.replaced.contains_key(&node) && !ownership.discarding.contains(&node);
+        self.spec.on.contains(&node)
+            && self.ownership.as_deref().is_some_and(|ownership| ownership.owner != node && is_free(ownership))
     }
 
     /// The nodes that have its data or may get it. After a restore, the lease may name an owner that the backup lacks.

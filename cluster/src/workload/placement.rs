@@ -415,7 +415,8 @@ impl Behavior for Placement {
             }
             Event::Renewed { epoch, version } => {
                 self.prepared = Some(version);
-                if matches!(self.phase, Phase::Running(it) if it.epoch == epoch && it.version < version) {
+                if matches!(self.phase, Phase::Running(running) if running.epoch == epoch && running.version < version)
+                {
                     self.run(turn.now, epoch, version, false, effects);
                 }
                 self.follow(effects);

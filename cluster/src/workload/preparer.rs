@@ -186,7 +186,8 @@ impl Preparer {
     }
 
     fn follow(&mut self, now: MonotonicTime, duties: Duties) {
-        let mut known: BTreeMap<Job, Scheduled> = self.schedule.drain(..).map(|it| (it.job.clone(), it)).collect_map();
+        let mut known: BTreeMap<Job, Scheduled> =
+            self.schedule.drain(..).map(|scheduled| (scheduled.job.clone(), scheduled)).collect_map();
         let plan = |job: Job| known.remove(&job).unwrap_or(Scheduled { job, due: now, must_pull: false, errors: 0 });
         self.schedule = duties.jobs().map(plan).collect();
         self.findings.follow(&duties);
@@ -250,7 +251,7 @@ impl Preparer {
         if order == Some(OriginalOrder::TakeOver) {
             // The original keeps its restart policy until this host could replace it.
             let revisions = || preparations.get(workload).into_iter().flat_map(|report| report.revisions.values());
-            let is_ready = revisions().next().is_some() && revisions().all(|it| *it == Prepared::Ready);
+            let is_ready = revisions().next().is_some() && revisions().all(|prepared| *prepared == Prepared::Ready);
             return is_ready && self.findings.has_engine();
         }
         // What its owner does with it from then on is no concern of this node.

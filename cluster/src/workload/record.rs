@@ -180,8 +180,11 @@ impl WorkloadRecord {
 
     /// A node's placement. A spare counts as one that is leaving: it is not told to run a replica, and may have one.
     pub(crate) fn placement_on(&self, node: NodeId) -> Option<PlacementRecord> {
-        let of_spare =
-            |it: &SpareRecord| PlacementRecord { replica_version: it.version, is_leaving: true, revision: it.revision };
+        let of_spare = |spare: &SpareRecord| PlacementRecord {
+            replica_version: spare.version,
+            is_leaving: true,
+            revision: spare.revision,
+        };
         self.placements.get(&node).copied().or_else(|| self.spare(node).map(of_spare))
     }
 }

@@ -417,7 +417,8 @@ pub(super) fn remove(
         return Err(Refusal::new(code::AVAILABILITY_NOT_STOPPED, found, hint));
     }
     let vouched = if known.stopped.is_none() { ", by the word of who did it that nothing of it runs" } else { "" };
-    let kept = known.ownership.as_ref().map(|it| format!("; its data stays on {}", name_of(it.owner, cluster)));
+    let kept =
+        known.ownership.as_ref().map(|ownership| format!("; its data stays on {}", name_of(ownership.owner, cluster)));
     records.workloads.remove(name);
     Ok(Applied::audited(format!("workload {name} removed{vouched}{}", kept.unwrap_or_default())))
 }
@@ -452,7 +453,8 @@ pub(super) fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Res
         holds(newest <= cluster.version(), || format!("workload {name} is newer than the state"))?;
         holds(record.stopped.is_none() || !record.is_wanted(), || format!("{name} is stopped and wanted"))?;
         holds(record.standbys.is_empty() || voters == 0, || format!("{name} has standbys beside its candidates"))?;
-        let is_apart = record.spares.nodes.iter().all(|it| voters == 0 && !record.placements.contains_key(&it.node));
+        let is_apart =
+            record.spares.nodes.iter().all(|spare| voters == 0 && !record.placements.contains_key(&spare.node));
         holds(is_apart, || format!("{name} has a spare beside a lease or a placement"))?;
         history::check(name, record)?;
         data::check(name, record, cluster)?;

@@ -234,16 +234,24 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
     let workloads: BTreeMap<_, WorkloadItem> = workloads.collect_map();
     let placements: BTreeMap<_, PlacementView> = placements.collect_map();
     let with_lease = workloads.values().filter_map(|item| item.replica.as_ref());
-    let may_run = placements.values().filter(|it| it.is_wanted || it.spare.is_some());
-    let may_start = with_lease.chain(may_run.map(|it| &it.replica));
-    let spares = all().filter_map(|(name, it)| Some((name.clone(), spares::all(it, node, connects(name, it))?)));
+    let may_run = placements.values().filter(|placement| placement.is_wanted || placement.spare.is_some());
+    let may_start = with_lease.chain(may_run.map(|placement| &placement.replica));
+    let spares =
+        all().filter_map(|(name, record)| Some((name.clone(), spares::all(record, node, connects(name, record))?)));
     let preparations: BTreeMap<Name, PreparationView> =
         all().filter_map(|(name, record)| Some((name.clone(), record.preparation(node)?))).collect_map();
     let mut secrets = records.secrets.view(may_start.flat_map(|replica| &replica.program.secrets));
     let commands: BTreeMap<Name, CommandView> =
         all().filter_map(|(name, record)| Some((name.clone(), record.command_on(node)?))).collect_map();
-    secrets.extend(records.secrets.view(commands.values().flat_map(|it| &it.order).flat_map(|it| &it.program.secrets)));
-    let definitions = preparations.values().flat_map(|it| it.revisions.values()).filter_map(ProgramSpec::definition);
+    secrets.extend(
+        records
+            .secrets
+            .view(commands.values().flat_map(|command| &command.order).flat_map(|order| &order.program.secrets)),
+    );
+    let definitions = preparations
+        .values()
+        .flat_map(|preparation| preparation.revisions.values())
+        .filter_map(ProgramSpec::definition);
     secrets.extend(definitions.filter_map(|at| Some((at, records.definitions.get(&at)?.clone()))));
     WorkloadView {
         workloads,

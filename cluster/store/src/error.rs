@@ -126,7 +126,8 @@ impl fmt::Display for StoreError {
                  this file away if the node is new"
             ),
             Self::Newer { file, level, release } => {
-                let needs = release.as_ref().map_or_else(|| level.releases(), |it| format!("release {it} or later"));
+                let needs =
+                    release.as_ref().map_or_else(|| level.releases(), |release| format!("release {release} or later"));
                 write!(
                     f,
                     "{file}: has format level {level}, which this program does not read; the data is intact and was not \

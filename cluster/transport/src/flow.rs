@@ -272,7 +272,9 @@ async fn on_stream(
         tokio::select! {
             biased;
             code = &mut stopped => return Err(stopped_by(code?)),
-            opened = poll_fn(|context| opening.as_mut().map_or(Poll::Pending, |it| Pin::new(it).poll(context))) => {
+            opened = poll_fn(|context| {
+                opening.as_mut().map_or(Poll::Pending, |opening| Pin::new(opening).poll(context))
+            }) => {
                 if let Ok(Some(lane)) = opened {
                     return Ok(Some(lane));
                 }

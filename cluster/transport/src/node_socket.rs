@@ -92,7 +92,9 @@ impl Table {
     /// Removes the channel of a circuit through one relay, or all of them; false if there was none.
     fn remove_channels(&mut self, circuit: &Arc<SocketCircuit>, relay: Option<NodeId>) -> bool {
         let before = self.by_token.len();
-        let is_meant = |it: &Incoming| Arc::ptr_eq(&it.circuit, circuit) && relay.is_none_or(|relay| relay == it.relay);
+        let is_meant = |incoming: &Incoming| {
+            Arc::ptr_eq(&incoming.circuit, circuit) && relay.is_none_or(|relay| relay == incoming.relay)
+        };
         for (_, removed) in self.by_token.extract_if(.., |_, incoming| is_meant(incoming)) {
             self.icmp_tokens.remove(&(removed.token_out, removed.relay));
         }
@@ -242,7 +244,7 @@ impl NodeSocket {
         if table
             .by_token
             .get(&spec.token_in)
-            .is_some_and(|it| !Arc::ptr_eq(&it.circuit, &circuit) || it.relay != spec.relay)
+            .is_some_and(|incoming| !Arc::ptr_eq(&incoming.circuit, &circuit) || incoming.relay != spec.relay)
         {
             return Err(CircuitError::TokenTaken);
         }
@@ -348,7 +350,10 @@ impl NodeSocket {
         let table = self.read();
         let key = |circuit| CircuitKey { peer, circuit: CircuitId(circuit) };
         let each = table.by_key.range(key(0)..=key(u64::MAX)).map(|(_, circuit)| circuit.feedback().messages());
-        each.fold(Messages::default(), |sum, it| Messages { all: sum.all + it.all, delayed: sum.delayed + it.delayed })
+        each.fold(Messages::default(), |sum, messages| Messages {
+            all: sum.all + messages.all,
+            delayed: sum.delayed + messages.delayed,
+        })
     }
 
     /// The round trip of the session with a relay has changed: circuits compare their relays again, also those at rest.

@@ -38,7 +38,7 @@ fn runner(
 ) -> types::BalancerNode {
     let report = reports.get(&node).and_then(|report| report.balancers.get(name));
     types::BalancerNode {
-        node: state.nodes.get(&node).map_or_else(|| node.to_string(), |it| it.name.to_string()),
+        node: state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string()),
         runs: report.map(|report| report.changed.is_some()),
         current: report.and_then(|report| report.changed).map(|changed| changed == record.changed),
         primary: report.and_then(|report| report.primary.clone()),
@@ -109,7 +109,8 @@ impl ApiState {
         let name = call.parameter.as_str();
         let (balancers, warnings) = self.balancers().await?;
         let found = balancers.iter().find(|balancer| balancer.name == name);
-        let balancer = found.ok_or_else(|| missing(name, balancers.iter().map(|it| it.name.as_str())))?.clone();
+        let balancer =
+            found.ok_or_else(|| missing(name, balancers.iter().map(|balancer| balancer.name.as_str())))?.clone();
         let here = self.roles().into_iter().find(|role| role.name == name);
         Ok(endpoint::BALANCER_SHOW.answer(&types::BalancerDetails { balancer, here }).warn(warnings))
     }
@@ -141,7 +142,7 @@ impl ApiState {
         spec.databases.extend(wanted.to);
         for node in nodes(&state, &wanted.off)? {
             if !spec.on.remove(&node) {
-                let node = state.nodes.get(&node).map_or_else(|| node.to_string(), |it| it.name.to_string());
+                let node = state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string());
                 return Err(Failure::refused("BALANCER_NOT_ASSIGNED", format!("{node} does not run {name}"))
                     .hint(format!("See which nodes do: postroad balancer show {name}")));
             }

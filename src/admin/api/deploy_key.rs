@@ -135,7 +135,7 @@ impl ApiState {
         } else if route == endpoint::WORKLOAD_ROLLBACK.pattern {
             let history = record.history();
             let number = call.read(endpoint::WORKLOAD_ROLLBACK)?.revision.or_else(|| history.rollback_target());
-            let Some(revision) = history.revisions.iter().find(|it| Some(it.number) == number) else {
+            let Some(revision) = history.revisions.iter().find(|revision| Some(revision.number) == number) else {
                 let message = format!("workload {name} has no such earlier revision");
                 let hint = format!("See its revisions: postroad workload history {name}");
                 return Err(Failure::refused(code::WORKLOAD_NO_PROVEN_REVISION.as_str(), message).hint(hint));
@@ -148,7 +148,11 @@ impl ApiState {
             )
         } else if route == endpoint::WORKLOAD_PUSH.pattern {
             let image = call.read(endpoint::WORKLOAD_PUSH)?.image;
-            if !present.containers.as_ref().is_some_and(|it| rules::is_version_of_own(&image.reference, it)) {
+            if !present
+                .containers
+                .as_ref()
+                .is_some_and(|containers| rules::is_version_of_own(&image.reference, containers))
+            {
                 return Err(refusal(key, &format!("may only push versions of the images of {name}"), BY_AN_OPERATOR));
             }
             (present.clone(), format!("push {} for {name}", image.reference))

@@ -41,8 +41,8 @@ impl ApiState {
                 id: *id,
                 node: record.name.to_string(),
                 advertised: record.advertised.clone(),
-                takes_workloads: report.is_some_and(|it| it.is_host) && !state.workloads.drained.contains(id),
-                capacity: report.and_then(|it| it.capacity),
+                takes_workloads: report.is_some_and(|report| report.is_host) && !state.workloads.drained.contains(id),
+                capacity: report.and_then(|report| report.capacity),
                 ingress: None,
             });
         }

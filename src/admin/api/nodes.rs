@@ -66,7 +66,7 @@ impl ApiState {
         let mut releases = known_releases(control.announced(), facts.as_ref());
         // An older leader keeps no releases, so each of the other control nodes knows only some.
         let is_missing =
-            |node: &NodeId| !releases.contains_key(node) && facts.as_ref().is_some_and(|it| it.hears(*node));
+            |node: &NodeId| !releases.contains_key(node) && facts.as_ref().is_some_and(|facts| facts.hears(*node));
         if state.nodes.keys().any(is_missing) {
             releases = known_releases(control.client.announcements(control).await, facts.as_ref());
         }

@@ -60,8 +60,9 @@ fn report(state: &ClusterState, restore: &Restore, facts: Option<&LeaderFacts>) 
     };
     let is_not_compared = |node: NodeId| node < restore.node && !restore.heard.contains_key(&node);
     // A node gets a snapshot of the restored cluster only after it has shown its last one.
-    let follows =
-        |node| facts.and_then(|facts| facts.reports.get(&node)).is_some_and(|it| it.snapshot >= restore.version);
+    let follows = |node| {
+        facts.and_then(|facts| facts.reports.get(&node)).is_some_and(|report| report.snapshot >= restore.version)
+    };
     RestoreReport {
         at: restore.at,
         backup_time: restore.backup_time,

@@ -206,7 +206,9 @@ impl ApiState {
             let service = self.service()?;
             let keys = service.keys_to_certify()?;
             // Once the cluster has the keys, only this node's log is missing.
-            let agreed = me.snapshot().and_then(|it| it.content.issuers.get(&me.me).map(|issuer| issuer.snapshot_key));
+            let agreed = me
+                .snapshot()
+                .and_then(|snapshot| snapshot.content.issuers.get(&me.me).map(|issuer| issuer.snapshot_key));
             match wanted.certificate {
                 _ if agreed == Some(keys.snapshot.0) => {}
                 Some(issuer) => service.certify(issuer).await?,

@@ -58,8 +58,10 @@ impl ApiState {
             // The rollout may have failed by now, and one of an earlier command may still be under way.
             let own = record.history.rollout_of(set.entry).filter(|_| set.is_new);
             let uses = version_used(record, &name).is_some();
-            let latest =
-                record.history.rollout().filter(|it| uses && (it.state.is_under_way() || it.entry == set.entry));
+            let latest = record
+                .history
+                .rollout()
+                .filter(|rollout| uses && (rollout.state.is_under_way() || rollout.entry == set.entry));
             match own.or(latest) {
                 Some(_) if !record.is_wanted() => stopped.push(workload.clone()),
                 Some(rollout) => rollouts.push(SecretRollout { workload: workload.clone(), entry: rollout.entry.0 }),

@@ -180,7 +180,7 @@ impl ApiState {
         loop {
             let facts = self.facts().await;
             let is_late = began.elapsed() >= REPORTS_TIMEOUT;
-            if facts.as_ref().map_or(is_late, |it| is_settled(it) && (is_late || is_complete(it))) {
+            if facts.as_ref().map_or(is_late, |facts| is_settled(facts) && (is_late || is_complete(facts))) {
                 return facts;
             }
             sleep(LOOK_INTERVAL).await;

@@ -123,7 +123,10 @@ impl ApiState {
         let revisions: Vec<WorkloadRevision> = revisions.collect();
         // A rollback is refused if a secret's value is no longer kept.
         let can_run = |number: &u32| {
-            let mut uses = revisions.iter().filter(|it| it.number == *number).flat_map(|it| &it.spec.secrets);
+            let mut uses = revisions
+                .iter()
+                .filter(|revision| revision.number == *number)
+                .flat_map(|revision| &revision.spec.secrets);
             uses.all(|used| state.workloads.secrets.of(used).is_some())
         };
         let rollback_target = history.rollback_target().filter(can_run);

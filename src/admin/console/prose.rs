@@ -8,7 +8,7 @@ use postroad_host::output::table::COLUMNS_MAX;
 pub fn wrap(mark: &str, text: &str) -> Vec<String> {
     // Every escape code of a style ends with `m`.
     let shown = |(at, part): (usize, &str)| {
-        if at == 0 { part } else { part.split_once('m').map_or("", |it| it.1) }.chars().count()
+        if at == 0 { part } else { part.split_once('m').map_or("", |halves| halves.1) }.chars().count()
     };
     let indent: usize = mark.split('\x1b').enumerate().map(shown).sum();
     let mut lines = Vec::new();

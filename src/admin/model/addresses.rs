@@ -69,31 +69,33 @@ pub struct Findings<'a> {
 impl Findings<'_> {
     /// The page for a query.
     pub fn page(&self, mut definitions: Vec<Definition<'_>>, query: &Query) -> Addresses {
-        definitions.stable_sort_by_key(|it| (it.address.host.clone(), it.address.path.clone(), it.node, it.is_link));
+        definitions.stable_sort_by_key(|definition| {
+            (definition.address.host.clone(), definition.address.path.clone(), definition.node, definition.is_link)
+        });
         let same = definitions.chunk_by(|a, b| a.node == b.node && a.address.conflicts(&b.address));
         let rows = same.map(|same| match same {
             [workload, .., link] if !workload.is_link && link.is_link => self.moving(link, workload),
             _ => self.row(&same[0]),
         });
         let mut all: Vec<Address> = rows.collect();
-        all.stable_sort_by_key(|it| it.state);
-        let has_text = |it: &Address, text: &str| {
-            [&it.url, &it.node, &it.name].iter().any(|word| word.to_lowercase().contains(text))
+        all.stable_sort_by_key(|address| address.state);
+        let has_text = |address: &Address, text: &str| {
+            [&address.url, &address.node, &address.name].iter().any(|word| word.to_lowercase().contains(text))
         };
-        let excerpt = Excerpt::take(&mut all, query, LIMIT, |it| it.state, has_text);
+        let excerpt = Excerpt::take(&mut all, query, LIMIT, |address| address.state, has_text);
         Addresses { excerpt, now: self.now, addresses: all }
     }
 
     fn report(&self, of: &Definition<'_>) -> Option<&AddressReport> {
         let url = of.address.url();
         let reports = self.answers.report(of.node)?.addresses.as_ref()?;
-        reports.iter().find(|it| it.address == url && it.name == of.name && it.is_link == of.is_link)
+        reports.iter().find(|report| report.address == url && report.name == of.name && report.is_link == of.is_link)
     }
 
     /// The row of whichever gets the requests.
     fn moving(&self, link: &Definition<'_>, workload: &Definition<'_>) -> Address {
         let next = self.row(workload);
-        let (mut row, note) = if self.report(workload).is_some_and(|it| !it.is_moving) {
+        let (mut row, note) = if self.report(workload).is_some_and(|report| !report.is_moving) {
             (next, format!("it has moved from link {}, which no longer needs it", link.name))
         } else {
             (self.row(link), format!("it moves to workload {} once that is online ({})", next.name, next.why))
@@ -105,8 +107,8 @@ impl Findings<'_> {
     fn row(&self, of: &Definition<'_>) -> Address {
         let node = self.answers.name(of.node);
         let host = of.address.host.as_deref().unwrap_or("*");
-        let status = self.certificates.into_iter().flatten().find(|it| of.address.is_secure && it.name == host);
-        let certificate = status.and_then(|status| status.nodes.iter().find(|it| it.node == node));
+        let status = self.certificates.into_iter().flatten().find(|status| of.address.is_secure && status.name == host);
+        let certificate = status.and_then(|status| status.nodes.iter().find(|shown| shown.node == node));
         let (state, why) = match (self.answers.gap(of.node), self.answers.report(of.node)) {
             (None, Some(report)) => report.fault(self.report(of)),
             (Some(gap), _) if !self.answers.by_node.contains_key(&of.node) => Some((Condition::Pending, gap)),

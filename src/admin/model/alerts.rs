@@ -24,7 +24,8 @@ impl RecentProblems {
         let fleet = || known.iter().filter(|problem| !problem.local);
         self.0.retain_mut(|(age, old)| {
             *age += 1;
-            *age <= REMEMBERED_CHECKS && !fleet().any(|it| it.code == old.code && it.subject == old.subject)
+            *age <= REMEMBERED_CHECKS
+                && !fleet().any(|problem| problem.code == old.code && problem.subject == old.subject)
         });
         self.0.extend(fleet().map(|problem| (0, problem.clone())));
         self.0.iter().map(|(_, problem)| problem.clone()).collect()
@@ -89,13 +90,16 @@ pub fn own_severity(stats: Option<&NodeStats>, known: &[Problem]) -> Severity {
 
 /// Whether `known` has the same problem, or its cause.
 fn is_said(alert: &Problem, known: &[Problem]) -> bool {
-    let by = |it: &Problem| it.code == alert.code || (alert.code == "SESSION_DOWN" && it.code.starts_with("RELAY_"));
-    alert.code == SAID_OF_ALL || known.iter().any(|it| !it.local && it.subject == alert.subject && by(it))
+    let by = |problem: &Problem| {
+        problem.code == alert.code || (alert.code == "SESSION_DOWN" && problem.code.starts_with("RELAY_"))
+    };
+    alert.code == SAID_OF_ALL
+        || known.iter().any(|problem| !problem.local && problem.subject == alert.subject && by(problem))
 }
 
 /// The same for an alert of a known node, which `known` may name.
 fn is_said_of(alert: &Problem, node: &str, known: &[Problem]) -> bool {
-    is_said(alert, known) || known.iter().any(|it| !it.local && it.covers(alert, node))
+    is_said(alert, known) || known.iter().any(|problem| !problem.local && problem.covers(alert, node))
 }
 
 fn of(alert: Problem, nodes: &[&str]) -> Problem {

@@ -26,14 +26,14 @@ pub fn assignment(overview: &Overview, circuits: &mut [CircuitExplanation]) -> V
         let rated = |relay: &Relay| ratings.iter().find(|rated| rated.relay == relay.id);
         rows.extend(overview.relays.list.iter().map(|relay| row(ends, relay, rated(relay))));
     }
-    rows.stable_sort_by_key(|it| (it.node.clone(), it.peer.clone(), it.role, it.path_us));
+    rows.stable_sort_by_key(|row| (row.node.clone(), row.peer.clone(), row.role, row.path_us));
     rows
 }
 
 fn row(ends: [(&str, Option<&NodeCard>); 2], relay: &Relay, rated: Option<&RatedRelay>) -> AssignedRelay {
     let sessions = ends.map(|(_, card)| card?.current()?.ways.iter().find(|session| session.relay == relay.id));
-    let [node_us, peer_us] = sessions.map(|session| session.filter(|it| it.up)?.round_trip_us);
-    let missing = ends.iter().zip(sessions).filter(|(_, session)| session.is_some_and(|it| !it.up));
+    let [node_us, peer_us] = sessions.map(|session| session.filter(|session| session.up)?.round_trip_us);
+    let missing = ends.iter().zip(sessions).filter(|(_, session)| session.is_some_and(|session| !session.up));
     let missing: Vec<&str> = missing.map(|((name, _), _)| *name).collect();
     let (role, why) = match rated {
         // RP-66: every node must reach each relay that it may be assigned.

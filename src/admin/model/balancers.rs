@@ -153,9 +153,10 @@ pub fn balancers(
     answers: &Answers<NodeBalancers>,
     query: &Query,
 ) -> Balancers {
-    let mut all: Vec<Balancer> = definitions.iter().map(|(node, it)| balancer(*node, *it, answers)).collect();
+    let mut all: Vec<Balancer> =
+        definitions.iter().map(|(node, definition)| balancer(*node, *definition, answers)).collect();
     all.stable_sort_by(|a, b| (a.state, a.kind, &a.name, &a.node).cmp(&(b.state, b.kind, &b.name, &b.node)));
-    let excerpt = Excerpt::take(&mut all, query, LIMIT, |it| it.state, Balancer::has_text);
+    let excerpt = Excerpt::take(&mut all, query, LIMIT, |balancer| balancer.state, Balancer::has_text);
     Balancers { excerpt, balancers: all }
 }
 
@@ -218,7 +219,9 @@ impl Balancer {
 
     /// Degraded while some backends fail; otherwise ok.
     fn set_by_backends(&mut self) {
-        let failing = some(self.backends.iter().filter(|it| it.state == Condition::Failing).map(|it| &it.name));
+        let failing = some(
+            self.backends.iter().filter(|backend| backend.state == Condition::Failing).map(|backend| &backend.name),
+        );
         if failing.is_empty() {
             self.set(Condition::Ok, None);
         } else {
@@ -234,13 +237,17 @@ impl Balancer {
         };
         let listeners = status.ports.iter().take(2);
         self.listens = listeners
-            .map(|it| Listener { port: Some(it.port.as_str().to_owned()), address: it.address.to_string() })
+            .map(|listener| Listener {
+                port: Some(listener.port.as_str().to_owned()),
+                address: listener.address.to_string(),
+            })
             .collect();
         self.writes_to.clone_from(&status.primary);
         self.reads_to = readers(status);
         self.backends = status.nodes.iter().map(database).collect();
-        self.connections = Some(self.backends.iter().filter_map(|it| it.connections).fold(0, u64::saturating_add));
-        let is_closed = status.ports.iter().any(|it| it.port == Port::Rw && it.failure.is_some());
+        self.connections =
+            Some(self.backends.iter().filter_map(|backend| backend.connections).fold(0, u64::saturating_add));
+        let is_closed = status.ports.iter().any(|port| port.port == Port::Rw && port.failure.is_some());
         match &role.error {
             Some(error) if is_closed || status.primary.is_none() => self.set(Condition::Failing, Some(error.clone())),
             Some(error) => self.set(Condition::Degraded, Some(error.clone())),
@@ -265,7 +272,7 @@ impl Balancer {
             },
             connections: Some(relay.subscriptions),
             why: relay.reason,
-            ..Backend::unknown(relay.name.to_string(), Some(relay.address).filter(|it| !it.is_empty()))
+            ..Backend::unknown(relay.name.to_string(), Some(relay.address).filter(|address| !address.is_empty()))
         });
         self.backends = backends.collect();
         if let Some(why) = report.unavailable {
@@ -294,7 +301,12 @@ impl Balancer {
         if link.failure.is_some() {
             return self.set(Condition::Failing, link.failure.clone());
         }
-        self.reads_to = self.backends.iter().filter(|it| it.state == Condition::Ok).map(|it| it.name.clone()).collect();
+        self.reads_to = self
+            .backends
+            .iter()
+            .filter(|backend| backend.state == Condition::Ok)
+            .map(|backend| backend.name.clone())
+            .collect();
         let Some(workload) = workload else {
             return self.set(Condition::Unknown, Some("only control nodes know the workload's replicas".to_owned()));
         };
@@ -311,9 +323,9 @@ impl Balancer {
 
     /// Replicas that run say nothing of the path to them.
     fn add_checks(&mut self, report: &NodeBalancers) {
-        let mut own = report.addresses.iter().flatten().filter(|it| !it.is_link && it.name == self.name);
+        let mut own = report.addresses.iter().flatten().filter(|address| !address.is_link && address.name == self.name);
         let first = report.fault(own.next());
-        if let Some((state, why)) = own.filter_map(|it| report.fault(Some(it))).chain(first).min() {
+        if let Some((state, why)) = own.filter_map(|address| report.fault(Some(address))).chain(first).min() {
             self.set(state, Some(format!("an address is not online: {why}")));
         }
     }
@@ -326,7 +338,7 @@ impl Balancer {
         let of_backends = self
             .backends
             .iter_mut()
-            .flat_map(|it| [&mut it.name].into_iter().chain(&mut it.address).chain(&mut it.why));
+            .flat_map(|backend| [&mut backend.name].into_iter().chain(&mut backend.address).chain(&mut backend.why));
         for text in of_backends.chain(&mut self.reads_to).chain(&mut self.writes_to).chain(&mut self.why) {
             *text = cleaned(text, 2 * REASON_BYTES_MAX);
         }
@@ -334,20 +346,22 @@ impl Balancer {
     }
 
     fn has_text(&self, text: &str) -> bool {
-        let of_backends = self.backends.iter().flat_map(|it| [&it.name].into_iter().chain(&it.address));
-        let mut words =
-            [&self.name, &self.node].into_iter().chain(self.listens.iter().map(|it| &it.address)).chain(of_backends);
+        let of_backends = self.backends.iter().flat_map(|backend| [&backend.name].into_iter().chain(&backend.address));
+        let mut words = [&self.name, &self.node]
+            .into_iter()
+            .chain(self.listens.iter().map(|listener| &listener.address))
+            .chain(of_backends);
         self.kind.as_str() == text || words.any(|word| word.to_lowercase().contains(text))
     }
 }
 
 /// The databases that get reads: the read replicas that may, or else the primary.
 fn readers(status: &BalancerStatus) -> Vec<String> {
-    if !status.ports.iter().any(|it| it.port == Port::Ro) {
+    if !status.ports.iter().any(|port| port.port == Port::Ro) {
         return Vec::new();
     }
     let replicas: Vec<String> =
-        status.nodes.iter().filter(|it| it.report.reads).map(|it| it.report.node.clone()).collect();
+        status.nodes.iter().filter(|node| node.report.reads).map(|node| node.report.node.clone()).collect();
     if replicas.is_empty() { status.primary.iter().cloned().collect() } else { replicas }
 }
 

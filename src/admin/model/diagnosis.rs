@@ -75,7 +75,7 @@ pub fn diagnose(overview: &Overview) -> Diagnosis {
     let explained = diagnosis.check_relays(overview);
     let has_relay_steps = !explained.is_empty();
     diagnosis.check_fleet(overview);
-    let mut steps: Vec<(Severity, String)> = diagnosis.steps.drain(..).map(|it| (Severity::Degraded, it)).collect();
+    let mut steps: Vec<(Severity, String)> = diagnosis.steps.drain(..).map(|step| (Severity::Degraded, step)).collect();
     let step = |problem: &Problem| format!("{}. {}", problem.message, problem.hint);
     for incident in incidents(&overview.problems) {
         let severity = incident.severity();
@@ -114,7 +114,8 @@ impl Diagnosis {
 
     /// Only the first check that a relay fails gives a step, because the later ones fail by it. Returns those relays.
     fn check_relays(&mut self, overview: &Overview) -> Vec<String> {
-        let relays: Vec<RelayFacts<'_>> = overview.relays.list.iter().map(|it| RelayFacts::of(overview, it)).collect();
+        let relays: Vec<RelayFacts<'_>> =
+            overview.relays.list.iter().map(|relay| RelayFacts::of(overview, relay)).collect();
         let mut explained = Vec::new();
         for (check, run) in CHECKS {
             let before = self.checks.len();
@@ -145,10 +146,13 @@ impl Diagnosis {
             BY_PROBLEMS.iter().find(|(_, codes)| is_its(codes)).map_or("warnings", |(check, _)| check)
         };
         for check in BY_PROBLEMS.iter().map(|(check, _)| *check).chain(["warnings"]) {
-            let problems = || overview.problems.iter().filter(|it| it.severity > Severity::Ok && check_of(it) == check);
+            let problems = || {
+                overview.problems.iter().filter(|problem| problem.severity > Severity::Ok && check_of(problem) == check)
+            };
             let mut codes: Vec<&str> = problems().map(|problem| problem.code.as_str()).collect();
             codes.dedup();
-            let (verdict, finding) = match (at_once(overview, check), problems().map(|it| it.severity).max()) {
+            let (verdict, finding) = match (at_once(overview, check), problems().map(|problem| problem.severity).max())
+            {
                 (Some(found), _) => (Verdict::Failed, found),
                 (None, Some(Severity::Degraded | Severity::Failing)) => (Verdict::Failed, some(codes)),
                 (None, Some(_)) => (Verdict::Warning, some(codes)),
@@ -163,7 +167,7 @@ impl Diagnosis {
 fn at_once(overview: &Overview, check: &str) -> Option<String> {
     let (is_affected, what): (fn(&NodeCard) -> bool, _) = match check {
         "reconnects" => (
-            |card| card.silent() || card.current().is_some_and(|it| it.ways.iter().any(|session| !session.up)),
+            |card| card.silent() || card.current().is_some_and(|stats| stats.ways.iter().any(|session| !session.up)),
             "sessions with a relay or a control node are down on",
         ),
         "flows" => (

@@ -16,12 +16,15 @@ pub struct Incident<'a> {
 impl<'a> Incident<'a> {
     /// That of its worst part.
     pub fn severity(&self) -> Severity {
-        self.consequences.iter().map(|it| it.severity).fold(self.cause.severity, Severity::max)
+        self.consequences.iter().map(|problem| problem.severity).fold(self.cause.severity, Severity::max)
     }
 
     /// The consequences that clients notice, which are never hidden.
     pub fn outages(&self) -> impl Iterator<Item = &'a Problem> {
-        self.consequences.iter().copied().filter(|it| it.severity == Severity::Failing || it.code == "LINK_DOWN")
+        self.consequences
+            .iter()
+            .copied()
+            .filter(|problem| problem.severity == Severity::Failing || problem.code == "LINK_DOWN")
     }
 }
 
@@ -38,7 +41,7 @@ pub fn is_loss(problem: &Problem) -> bool {
 /// The problems that need attention, the worst first.
 pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
     let (losses, others): (Vec<&Problem>, Vec<&Problem>) =
-        problems.iter().filter(|it| it.severity > Severity::Ok).partition(|it| is_loss(it));
+        problems.iter().filter(|problem| problem.severity > Severity::Ok).partition(|problem| is_loss(problem));
     let alone = |cause| Incident { cause, consequences: Vec::new() };
     let mut found: Vec<Incident<'_>> = losses.iter().copied().map(alone).collect();
     for problem in others {
@@ -47,7 +50,7 @@ pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
             None => found.push(alone(problem)),
         }
     }
-    found.stable_sort_by_key(|it| std::cmp::Reverse(it.severity()));
+    found.stable_sort_by_key(|incident| std::cmp::Reverse(incident.severity()));
     found
 }
 

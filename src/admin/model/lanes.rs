@@ -20,7 +20,11 @@ pub fn rows(lanes: &Lanes) -> impl Iterator<Item = [String; 3]> {
         [peer, path.relay.clone(), format!("{} open, {} so far", path.lanes, format::bytes(path.bytes))]
     });
     let avoided = lanes.avoided.iter();
-    used.chain(avoided.map(|it| [format!("to {}", it.peer), it.relay.clone(), format!("avoided: {}", it.reason)]))
+    used.chain(
+        avoided.map(|avoided| {
+            [format!("to {}", avoided.peer), avoided.relay.clone(), format!("avoided: {}", avoided.reason)]
+        }),
+    )
 }
 
 /// The same of all nodes that answer, each behind the node's name.

@@ -101,17 +101,18 @@ pub fn links(definitions: &[Definition<'_>], answers: &Answers<LinkReport>, quer
         Assessed { is_idle: seen.connections().unwrap_or(0) == 0, seen, state, why }
     };
     let mut all: Vec<Assessed<'_>> = definitions.iter().map(assess).collect();
-    all.stable_sort_by_key(|it| (it.state, it.is_idle, it.seen.link.name));
+    all.stable_sort_by_key(|assessed| (assessed.state, assessed.is_idle, assessed.seen.link.name));
     let causes = causes(&all);
-    let excerpt = Excerpt::take(&mut all, query, LIMIT, |it| it.state, |it, text| it.seen.has_text(text));
+    let excerpt =
+        Excerpt::take(&mut all, query, LIMIT, |assessed| assessed.state, |assessed, text| assessed.seen.has_text(text));
     Links { excerpt, causes, links: all.into_iter().map(Assessed::row).collect() }
 }
 
 fn causes(all: &[Assessed<'_>]) -> Vec<Cause> {
     let mut by_cause = BTreeMap::<&str, (Condition, Vec<&str>)>::new();
-    for it in all {
-        if let Some(why) = &it.why {
-            by_cause.entry(why).or_insert((it.state, Vec::new())).1.push(it.seen.link.name);
+    for assessed in all {
+        if let Some(why) = &assessed.why {
+            by_cause.entry(why).or_insert((assessed.state, Vec::new())).1.push(assessed.seen.link.name);
         }
     }
     let mut causes = Vec::from_iter(by_cause);
@@ -178,7 +179,8 @@ impl<'a> Seen<'a> {
         if let Some(why) = self.target_fault() {
             return (Condition::Failing, Some(why));
         }
-        let mut faults: Vec<String> = self.link.consumers.iter().filter_map(|it| self.consumer_fault(*it)).collect();
+        let mut faults: Vec<String> =
+            self.link.consumers.iter().filter_map(|consumer| self.consumer_fault(*consumer)).collect();
         if !faults.is_empty() {
             let state =
                 if faults.len() == self.link.consumers.len() { Condition::Failing } else { Condition::Degraded };

@@ -32,7 +32,10 @@ pub fn relays(report: &BalancerReport, table: Option<&Table>) -> Vec<RelayStatus
         let loads = report.namespaces.iter().filter(|load| load.relay == *name);
         RelayStatus {
             name: name.clone(),
-            address: table.and_then(|table| table.relays.get(name)).map(|it| it.address.clone()).unwrap_or_default(),
+            address: table
+                .and_then(|table| table.relays.get(name))
+                .map(|relay| relay.address.clone())
+                .unwrap_or_default(),
             state: Some(health.state),
             reason: Some(health.reason.clone()).filter(|reason| !reason.is_empty()),
             subscriptions: loads.map(|load| u64::from(load.subscriptions)).sum(),

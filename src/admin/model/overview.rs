@@ -83,7 +83,8 @@ pub fn overview(
     cards.stable_sort_by_key(|card| (rank(&card.roles), card.id));
     let mut problems = alerts::alerts(status.problems, &cards, status.node.id);
     let own = format!("node {}", status.node.name);
-    let known: Vec<(String, String)> = problems.iter().map(|it| (it.code.clone(), it.subject.clone())).collect();
+    let known: Vec<(String, String)> =
+        problems.iter().map(|problem| (problem.code.clone(), problem.subject.clone())).collect();
     let is_known = |lint: &Problem| {
         known.iter().any(|(code, about)| *code == lint.code && (*about == lint.subject || lint.subject == own))
     };

@@ -71,8 +71,10 @@ pub(super) fn write_without_node(context: &Context, path: &Path, mut failure: Fa
 /// This node, the relays that have failed a check, and then the other nodes with a problem.
 fn affected<'a>(fleet: &'a Overview, diagnosis: &Diagnosis) -> impl Iterator<Item = &'a NodeCard> {
     let rank = |card: &NodeCard| {
-        let has_failed =
-            diagnosis.checks.iter().any(|it| it.verdict == Verdict::Failed && it.relay.as_ref() == Some(&card.name));
+        let has_failed = diagnosis
+            .checks
+            .iter()
+            .any(|check| check.verdict == Verdict::Failed && check.relay.as_ref() == Some(&card.name));
         let has_problem =
             card.current().is_none_or(|own| !own.alerts.is_empty() || own.ways.iter().any(|session| !session.up));
         [card.name == fleet.node, has_failed, has_problem].into_iter().position(|is| is)
@@ -90,7 +92,8 @@ pub(super) fn of_this_host(context: &Context) -> Value {
     match context.load_config() {
         Ok(loaded) => {
             let settings = loaded.settings.into_iter();
-            let shown = settings.filter(|it| SECTIONS.contains(&it.key.section) && !it.key.kind.is_secret());
+            let shown =
+                settings.filter(|setting| SECTIONS.contains(&setting.key.section) && !setting.key.kind.is_secret());
             let values = shown.filter_map(|setting| Some((setting.key.path(), json!(setting.value?.to_string()))));
             bundle["configuration"] = values.collect::<Map<_, _>>().into();
             bundle["data_directory"] =
@@ -136,7 +139,12 @@ fn files(directory: &Path) -> io::Result<Value> {
     let mut found = Map::from_iter([(".".to_owned(), describe(fs::metadata(directory)?))]);
     for entry in fs::read_dir(directory)?.flatten() {
         // A temporary file may be gone by now.
-        found.extend(entry.metadata().ok().map(|it| (entry.file_name().to_string_lossy().into_owned(), describe(it))));
+        found.extend(
+            entry
+                .metadata()
+                .ok()
+                .map(|metadata| (entry.file_name().to_string_lossy().into_owned(), describe(metadata))),
+        );
     }
     Ok(found.into())
 }
@@ -144,8 +152,11 @@ fn files(directory: &Path) -> io::Result<Value> {
 /// The service's log, which also has the runs of the node that have ended.
 fn journal() -> io::Result<Value> {
     let directories = env::var_os("PATH").unwrap_or_default();
-    let mut programs = env::split_paths(&directories).filter(|it| it.is_absolute()).map(|it| it.join("journalctl"));
-    let program = programs.find(|it| it.is_file()).ok_or_else(|| io::Error::other("journalctl is not on the PATH"))?;
+    let mut programs = env::split_paths(&directories)
+        .filter(|directory| directory.is_absolute())
+        .map(|directory| directory.join("journalctl"));
+    let program =
+        programs.find(|path| path.is_file()).ok_or_else(|| io::Error::other("journalctl is not on the PATH"))?;
     let arguments = ["--unit", "postroad", "--lines", JOURNAL_LINES, "--output", "short-iso", "--no-pager"];
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output()?;
     if !output.status.success() {

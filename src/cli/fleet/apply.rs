@@ -85,9 +85,9 @@ impl Command {
                 let details = json!({ "applied": done, "cause": failure.details });
                 Failure { message: printable(&message).into_owned(), details, ..failure }
             })?;
-            output
-                .warnings
-                .extend(result.warnings.iter().map(|it| printable(&format!("{}: {it}", change.title())).into_owned()));
+            output.warnings.extend(
+                result.warnings.iter().map(|warning| printable(&format!("{}: {warning}", change.title())).into_owned()),
+            );
             let text = result.human.lines().map(printable).collect::<Vec<_>>().join("\n");
             if result.exit.is_some() {
                 output.data["outcome"] = result.data["outcome"].clone();

@@ -157,7 +157,9 @@ fn missing(files: &Files, cluster: &Cluster) -> Vec<ConfigError> {
                 let step = closest_match(node, nodes())
                     .map_or_else(|| format!("the nodes are {}", some(nodes())), |near| format!("did you mean {near}?"));
                 lacks(format!("{} has no node {node}", cluster.name), step);
-            } else if let Some(secret) = secret.filter(|it| cluster.secrets.iter().all(|known| known.as_str() != *it)) {
+            } else if let Some(secret) =
+                secret.filter(|secret| cluster.secrets.iter().all(|known| known.as_str() != *secret))
+            {
                 lacks(format!("the secret {secret} is not set"), format!("set it: postroad secret set {secret}"));
             } else if said.flag == "compose" && !Path::new(&said.value).is_file() {
                 let step = "put the project there, with its .env and the files that it mounts; or name its place here";
@@ -186,7 +188,8 @@ fn settings(source: &Source, cluster: &Cluster, errors: &mut Vec<ConfigError>) -
         let mut wrong = |message: &str, step: &str| errors.push(source.error(Some(said), message, step));
         let Some(setting) = all.get(name) else {
             let near = closest_match(name, all.keys().map(String::as_str));
-            let step = near.map_or_else(|| "see: postroad setting list".to_owned(), |it| format!("did you mean {it}?"));
+            let step =
+                near.map_or_else(|| "see: postroad setting list".to_owned(), |near| format!("did you mean {near}?"));
             wrong("there is no such setting", &step);
             continue;
         };
@@ -302,7 +305,13 @@ fn resources(files: &Files, cluster: &Cluster) -> Result<Vec<Change>, Failure> {
             Some(before) => Step::ReplaceServer { name: name.clone(), version: before.changed, spec: Box::new(spec) },
             None => Step::AddServer(Box::new(ServerAdd { name: name.to_string(), spec })),
         };
-        note(Kind::Server, name, before.map(|it| forms::of_server(&it.spec)), forms::of_server(wanted), vec![step]);
+        note(
+            Kind::Server,
+            name,
+            before.map(|before| forms::of_server(&before.spec)),
+            forms::of_server(wanted),
+            vec![step],
+        );
     }
     Ok(changes)
 }
@@ -354,7 +363,11 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     let files = source.all("compose").map(|said| fs::read(&said.value).unwrap_or_default());
     let files =
         files.map(|bytes| HEXLOWER.encode(&sha256(&[String::from_utf8_lossy(&bytes).replace('\r', "").as_bytes()])));
-    let images = draft.spec.containers.iter().flat_map(|it| it.images.values().map(|image| image.digest.clone()));
+    let images = draft
+        .spec
+        .containers
+        .iter()
+        .flat_map(|containers| containers.images.values().map(|image| image.digest.clone()));
     let unshown = files.chain(images).collect();
     let name = draft.name.to_string();
     let exists = before.is_some();

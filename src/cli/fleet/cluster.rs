@@ -78,7 +78,8 @@ impl Configuration {
         match kind {
             Kind::Setting => {
                 let settings = client.call(endpoint::SETTING_LIST.request())?.0.settings;
-                self.settings = settings.into_iter().map(|it| (shown_name(&it.name).to_owned(), it)).collect_map();
+                self.settings =
+                    settings.into_iter().map(|setting| (shown_name(&setting.name).to_owned(), setting)).collect_map();
             }
             Kind::Acme => self.acme = client.call(endpoint::CERTIFICATE_PAGE.request())?.0.directory,
             Kind::Link => {
@@ -127,11 +128,13 @@ impl Configuration {
         match kind {
             Kind::Setting => format!("{:?}", self.settings.get(name).map(|setting| setting.value)),
             Kind::Acme => format!("{:?}", self.acme),
-            Kind::Link => format!("{:?}", named.and_then(|it| self.links.get(it)).map(forms::of_link)),
-            Kind::Balancer => format!("{:?}", named.and_then(|it| self.balancers.get(it)).map(forms::of_balancer)),
-            Kind::Server => format!("{:?}", named.and_then(|it| self.servers.get(it)).map(|it| it.changed)),
+            Kind::Link => format!("{:?}", named.and_then(|name| self.links.get(name)).map(forms::of_link)),
+            Kind::Balancer => format!("{:?}", named.and_then(|name| self.balancers.get(name)).map(forms::of_balancer)),
+            Kind::Server => format!("{:?}", named.and_then(|name| self.servers.get(name)).map(|server| server.changed)),
             Kind::Media => format!("{:?}", self.media),
-            Kind::Workload => format!("{:?}", named.and_then(|it| self.workloads.get(it)).map(|it| it.changed)),
+            Kind::Workload => {
+                format!("{:?}", named.and_then(|name| self.workloads.get(name)).map(|workload| workload.changed))
+            }
         }
     }
 }

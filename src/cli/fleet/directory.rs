@@ -183,7 +183,10 @@ impl Files {
     pub(super) fn source(&self, kind: Kind, name: &str) -> Option<&Source> {
         match kind {
             Kind::Setting | Kind::Acme => self.cluster.as_ref(),
-            _ => self.resources().find(|it| it.0 == kind && it.1.as_str() == name).map(|(_, _, source)| source),
+            _ => self
+                .resources()
+                .find(|resource| resource.0 == kind && resource.1.as_str() == name)
+                .map(|(_, _, source)| source),
         }
     }
 }

@@ -150,7 +150,7 @@ impl Export<'_> {
             (None, _) => {}
         }
         for (kind, name, source) in
-            files.resources().filter(|it| present.resources().all(|known| known != (it.0, it.1)))
+            files.resources().filter(|resource| present.resources().all(|known| known != (resource.0, resource.1)))
         {
             let title = kind.title(name.as_str());
             let path = source.path.display();
@@ -185,9 +185,12 @@ impl Export<'_> {
             name.parse()
                 .is_ok_and(|name| self.files.workloads.contains_key(&name) && !present.workloads.contains_key(&name))
         };
-        new.extend(old.iter().filter(|it| it.flag == "adopted" && waits(it.text())).cloned());
+        new.extend(old.iter().filter(|argument| argument.flag == "adopted" && waits(argument.text())).cloned());
         for (name, setting) in &present.settings {
-            let keys = old.iter().filter(|it| it.flag == "settings").filter_map(|it| it.text().split('=').next());
+            let keys = old
+                .iter()
+                .filter(|argument| argument.flag == "settings")
+                .filter_map(|argument| argument.text().split('=').next());
             let written = keys.into_iter().find(|key| shown_name(key) == name);
             if written.is_some() || setting.value != setting.default {
                 new.push(Argument::new("settings", &format!("{}={}", written.unwrap_or(name), setting.value)));
@@ -217,7 +220,7 @@ impl Export<'_> {
         let relative =
             |path: &str| Path::new(path).strip_prefix(folder).unwrap_or(Path::new(path)).display().to_string();
         let mut files: Vec<String> =
-            source.iter().flat_map(|it| it.all("compose")).map(|it| relative(&it.value)).collect();
+            source.iter().flat_map(|source| source.all("compose")).map(|said| relative(&said.value)).collect();
         if let Some(old) = &mut old {
             old.extend(files.iter().map(|file| Argument::new("compose", file)));
         }
@@ -250,8 +253,8 @@ impl Export<'_> {
         } else {
             let folder = self.directory.join(kind.folder());
             // A file of that name may describe another.
-            let mut paths =
-                (1..=u32::MAX).map(|it| if it == 1 { format!("{name}.toml") } else { format!("{name}.{it}.toml") });
+            let mut paths = (1..=u32::MAX)
+                .map(|number| if number == 1 { format!("{name}.toml") } else { format!("{name}.{number}.toml") });
             let path =
                 folder.join(paths.find(|file| folder.join(file).symlink_metadata().is_err()).unwrap_or_default());
             let text = write::text(kind.as_str(), Some(name), new);
@@ -263,7 +266,8 @@ impl Export<'_> {
         for error in read.take(kind, &path, &text).err().unwrap_or_default() {
             self.warnings.push(format!("apply will refuse this until you change it: {error}"));
         }
-        self.nodes.extend(read.sources().flat_map(|it| &it.said).filter_map(|said| said.node().map(str::to_owned)));
+        self.nodes
+            .extend(read.sources().flat_map(|source| &source.said).filter_map(|said| said.node().map(str::to_owned)));
         Ok(())
     }
 

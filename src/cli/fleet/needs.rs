@@ -50,7 +50,9 @@ pub(super) fn data(spec: &WorkloadSpec) -> BTreeSet<String> {
 
 /// Whether it is a single container whose settings are in a stored definition, and so in no file.
 pub(super) fn is_adopted_container(spec: &WorkloadSpec) -> bool {
-    spec.containers.as_ref().is_some_and(|it| it.definition.is_some() && it.kind != ContainerKind::Compose)
+    spec.containers
+        .as_ref()
+        .is_some_and(|containers| containers.definition.is_some() && containers.kind != ContainerKind::Compose)
 }
 
 impl Needs {
@@ -61,8 +63,9 @@ impl Needs {
         for (name, workload) in &present.workloads {
             needs.workload(name, &workload.spec);
             if let Some(Project { files, origin }) = projects.get(name) {
-                let files =
-                    files.iter().map(|it| if it.starts_with('/') { it.clone() } else { format!("workloads/{it}") });
+                let files = files
+                    .iter()
+                    .map(|file| if file.starts_with('/') { file.clone() } else { format!("workloads/{file}") });
                 needs
                     .files
                     .extend(files.map(|file| format!("{name}: {file}, with the .env and env_file that it reads")));
@@ -71,7 +74,9 @@ impl Needs {
                     (!profiles.is_empty()).then(|| format!("{name} needs COMPOSE_PROFILES={profiles} in its .env")),
                 );
                 let services = origin.services.iter();
-                needs.notes.extend(services.map(|it| format!("{name} runs the service {it}, whose profile is off")));
+                needs
+                    .notes
+                    .extend(services.map(|service| format!("{name} runs the service {service}, whose profile is off")));
             }
             if workload.status.as_ref().is_some_and(|status| !status.is_wanted()) {
                 needs.notes.insert(format!("{name} is stopped, and apply starts a workload that it adds"));
@@ -95,7 +100,8 @@ impl Needs {
     fn workload(&mut self, name: &Name, spec: &WorkloadSpec) {
         self.secrets.extend(spec.secrets.iter().map(|used| used.name.to_string()));
         self.data.extend(data(spec).iter().map(|data| format!("{name}: {data}")));
-        self.files.extend(mounts(spec, MountKind::Config).map(|it| format!("{name}: {}, which it mounts", it.name)));
+        self.files
+            .extend(mounts(spec, MountKind::Config).map(|mount| format!("{name}: {}, which it mounts", mount.name)));
         let mut on_hosts: Vec<String> = mounts(spec, MountKind::Host).map(Mount::storage).collect();
         on_hosts.extend(spec.process.env_file.clone().filter(|file| !file.starts_with('-')));
         match &spec.containers {

@@ -73,7 +73,7 @@ impl Command {
         }
         let of_workloads = plan.changes.iter().flat_map(|change| match &change.work {
             Work::Workload(prepared) => {
-                prepared.draft.warnings.iter().map(|it| format!("{}: {it}", change.title())).collect()
+                prepared.draft.warnings.iter().map(|warning| format!("{}: {warning}", change.title())).collect()
             }
             _ => Vec::new(),
         });
@@ -106,14 +106,14 @@ impl Plan {
             changes.append(&mut kept);
         }
         let changes = rehearsal::order(changes, &files, &cluster)?;
-        let facts = changes.iter().map(|it| {
+        let facts = changes.iter().map(|change| {
             json!([
-                it.kind.as_str(),
-                it.name,
-                word(it.action),
-                it.lines,
-                it.unshown,
-                cluster.configuration.stamp(it.kind, &it.name)
+                change.kind.as_str(),
+                change.name,
+                word(change.action),
+                change.lines,
+                change.unshown,
+                cluster.configuration.stamp(change.kind, &change.name)
             ])
         });
         let facts = json!([cluster.name, facts.collect::<Value>()]).to_string();
@@ -132,7 +132,7 @@ impl Plan {
         let counts = [(Action::Add, "addition"), (Action::Change, "change"), (Action::Remove, "removal")]
             .map(|(action, noun)| (self.changes.iter().filter(|change| change.action == action).count() as u64, noun));
         let parts: Vec<String> =
-            counts.iter().filter(|it| it.0 > 0).map(|(count, noun)| plural(*count, noun)).collect();
+            counts.iter().filter(|counted| counted.0 > 0).map(|(count, noun)| plural(*count, noun)).collect();
         match parts.split_last() {
             None => format!("nothing to change in {}", self.cluster.name),
             Some((only, [])) => format!("{only} in {}", self.cluster.name),

@@ -57,8 +57,13 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
             continue;
         }
         // Workloads may link to each other, and then one of them has to begin without its links.
-        let coming = waiting.iter().filter(|it| it.action == Action::Add).map(|it| it.name.clone()).collect_set();
-        let mut halves = waiting.iter().enumerate().filter_map(|(place, it)| Some((place, split(it, &coming)?)));
+        let coming = waiting
+            .iter()
+            .filter(|change| change.action == Action::Add)
+            .map(|change| change.name.clone())
+            .collect_set();
+        let mut halves =
+            waiting.iter().enumerate().filter_map(|(place, change)| Some((place, split(change, &coming)?)));
         let Some((place, (first, second))) = halves.find(|(_, (first, _))| model.rehearse(first, files).is_ok()) else {
             return Err(refusals(&mut model, &waiting, files));
         };
@@ -75,7 +80,7 @@ fn split(change: &Change, coming: &BTreeSet<String>) -> Option<(Change, Change)>
     let whole = &prepared.draft.spec;
     let is_late = |link: &Name| link != name && coming.contains(link.as_str());
     let lines: Vec<String> =
-        whole.links.keys().filter(|it| is_late(it)).map(|it| format!("+ its link to {it}")).collect();
+        whole.links.keys().filter(|target| is_late(target)).map(|target| format!("+ its link to {target}")).collect();
     if lines.is_empty() {
         return None;
     }
@@ -107,7 +112,8 @@ fn refusals(model: &mut Model, waiting: &[Change], files: &Files) -> Failure {
             continue;
         }
         let names_it = |value: &str| value.split(['=', ':']).next() == Some(&change.name);
-        let user = files.sources().find_map(|it| Some((it, it.all("link").find(|said| names_it(&said.value))?)));
+        let user =
+            files.sources().find_map(|source| Some((source, source.all("link").find(|said| names_it(&said.value))?)));
         let Some((source, said)) = user else { return failure };
         let message = format!("{} has no file, so --prune would remove it", change.title());
         errors.push(source.error(Some(said), &message, "remove it here too, or give it a file"));
@@ -274,8 +280,8 @@ impl Model {
     fn workload(&mut self, name: &Name, mut spec: types::WorkloadSpec, is_defined: bool) -> Result<(), Refusal> {
         check_uses(name, &std::mem::take(&mut spec.secrets), &spec.program.environment)?;
         let known = self.state.workloads.workloads.get(name);
-        let changed = known.map(|it| it.changed);
-        let was_defined = known.and_then(|it| it.spec.program.definition());
+        let changed = known.map(|known| known.changed);
+        let was_defined = known.and_then(|known| known.spec.program.definition());
         if let Some(containers) = &mut spec.containers
             && (is_defined || containers.definition.or(was_defined).is_some())
         {

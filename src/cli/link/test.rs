@@ -109,47 +109,47 @@ fn by(relay: Option<&str>) -> String {
     relay.map_or_else(String::new, |relay| format!(" by {relay}"))
 }
 
-fn describe_latency(it: &Latency) -> String {
+fn describe_latency(latency: &Latency) -> String {
     format!(
         "  latency      p50 {}, p99 {}, slowest {}: {} messages of 100 bytes, there and back{}",
-        milliseconds(it.p50_us),
-        milliseconds(it.p99_us),
-        milliseconds(it.max_us),
-        format::count(it.exchanges),
-        by(it.relay.as_deref())
+        milliseconds(latency.p50_us),
+        milliseconds(latency.p99_us),
+        milliseconds(latency.max_us),
+        format::count(latency.exchanges),
+        by(latency.relay.as_deref())
     )
 }
 
-fn describe_throughput(it: &Throughput) -> String {
-    let seconds = it.took_us.max(1) as f64 / 1e6;
+fn describe_throughput(throughput: &Throughput) -> String {
+    let seconds = throughput.took_us.max(1) as f64 / 1e6;
     format!(
         "  throughput   {:.1} MB/s over one flow: {} in {seconds:.1} s{}",
-        it.bytes as f64 / 1e6 / seconds,
-        format::bytes(it.bytes),
-        by(it.relay.as_deref())
+        throughput.bytes as f64 / 1e6 / seconds,
+        format::bytes(throughput.bytes),
+        by(throughput.relay.as_deref())
     )
 }
 
-fn describe_relay_loss(it: &RelayLoss) -> String {
-    let went_on = it.to.as_ref().map_or_else(
+fn describe_relay_loss(loss: &RelayLoss) -> String {
+    let went_on = loss.to.as_ref().map_or_else(
         || "no other relay took over, so the flow waited for this one to return".to_owned(),
         |to| format!("then it continued through {to}"),
     );
     format!(
         "  {} died{}longest wait {}, {went_on}; {} messages, none lost",
-        it.relay,
-        " ".repeat(8_usize.saturating_sub(it.relay.len()).max(2)),
-        milliseconds(it.stall_us),
-        format::count(it.messages)
+        loss.relay,
+        " ".repeat(8_usize.saturating_sub(loss.relay.len()).max(2)),
+        milliseconds(loss.stall_us),
+        format::count(loss.messages)
     )
 }
 
 /// The round trips around the death as bars: the lowest is the shortest, and each step is twice as long.
-fn picture(it: &RelayLoss) -> Vec<String> {
-    let beat = it.interval_us.max(1);
-    let from = it.loss_at.saturating_sub(PICTURE_BEFORE_US / beat) as usize;
-    let end = (it.loss_at + PICTURE_AFTER_US / beat) as usize;
-    let shown = it.round_trips_us.get(from..end.min(it.round_trips_us.len())).unwrap_or_default();
+fn picture(loss: &RelayLoss) -> Vec<String> {
+    let beat = loss.interval_us.max(1);
+    let from = loss.loss_at.saturating_sub(PICTURE_BEFORE_US / beat) as usize;
+    let end = (loss.loss_at + PICTURE_AFTER_US / beat) as usize;
+    let shown = loss.round_trips_us.get(from..end.min(loss.round_trips_us.len())).unwrap_or_default();
     if shown.is_empty() {
         return Vec::new();
     }
@@ -157,9 +157,9 @@ fn picture(it: &RelayLoss) -> Vec<String> {
     let each = shown.len().div_ceil(COLUMNS);
     let bar = |slowest: u64| BARS[((slowest / min).max(1).ilog2() as usize).min(BARS.len() - 1)];
     let bars: String = shown.chunks(each).map(|chunk| bar(chunk.iter().copied().max().unwrap_or(0))).collect();
-    let place = (it.loss_at as usize - from) / each;
+    let place = (loss.loss_at as usize - from) / each;
     let duration = |messages: usize| messages as u64 * beat / 1_000;
-    let after = duration(shown.len()).saturating_sub(duration(it.loss_at as usize - from));
+    let after = duration(shown.len()).saturating_sub(duration(loss.loss_at as usize - from));
     let mark = format!("{}^ it died; the picture ends {after} ms later", " ".repeat(place));
     vec![bars, mark]
 }

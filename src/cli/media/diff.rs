@@ -76,7 +76,8 @@ fn placed(what: &str, old: &BTreeMap<Namespace, Name>, new: &BTreeMap<Namespace,
 fn health(findings: &Findings, relay: &Name) -> String {
     match (findings.health.get(relay), findings.lost_by.get(relay)) {
         (Some(health), _) => {
-            let successor = health.successor.as_ref().map(|it| format!(" in favour of {it}")).unwrap_or_default();
+            let successor =
+                health.successor.as_ref().map(|successor| format!(" in favour of {successor}")).unwrap_or_default();
             format!("{}{successor} ({})", health.state, health.reason)
         }
         (None, Some(by)) => format!("up (not for {})", by.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")),
@@ -100,9 +101,9 @@ pub(super) fn moves(before: &MediaVersion, after: &MediaVersion, in_use: &[Names
     // A prefix that is announced at all relays has none to leave.
     let placed = in_use.iter().filter(|load| load.viewers > 0 || !after.table.splits(&load.namespace));
     let moved = placed.filter_map(|load| {
-        let [old, new] = [before, after].map(|it| it.findings.place(&it.table, &load.namespace));
+        let [old, new] = [before, after].map(|published| published.findings.place(&published.table, &load.namespace));
         let reason = new.as_ref().map_or_else(|| "all media relays are down".to_owned(), ToString::to_string);
-        let [old, to] = [old, new].map(|placement| placement.map(|it| it.relay));
+        let [old, to] = [old, new].map(|placement| placement.map(|placement| placement.relay));
         let namespace = load.namespace.clone();
         let from = load.relay.clone();
         (to != old && to.as_ref() != Some(&from)).then_some(Move { namespace, from, to, viewers: load.viewers, reason })

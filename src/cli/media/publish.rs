@@ -35,7 +35,7 @@ pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, F
     // Afterwards they have moved already.
     let in_use = of_leader(context).map(|status| status.namespaces);
     let (MediaChange { before, after }, mut output) = context.call(endpoint::MEDIA_PUBLISH.with(request))?;
-    let previous = before.as_ref().map(|it| it.version);
+    let previous = before.as_ref().map(|before| before.version);
     let before = before.unwrap_or_default();
     let Some(after) = after else {
         let human = format!("Nothing changes: {} has this table already", before.version);
@@ -79,8 +79,13 @@ fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> im
     let new = &after.table;
     let dropped = some(old.balancers.difference(&new.balancers).map(Name::as_str));
     let untried = some(new.relays.keys().filter(|relay| !new.shares_relay(old, relay)).map(Name::as_str));
-    let starred =
-        some(new.pins.keys().chain(new.prefix_pins.keys()).map(Namespace::as_str).filter(|it| it.ends_with('*')));
+    let starred = some(
+        new.pins
+            .keys()
+            .chain(new.prefix_pins.keys())
+            .map(Namespace::as_str)
+            .filter(|namespace| namespace.ends_with('*')),
+    );
     let all = [
         (
             new.balancers.is_empty(),
@@ -147,13 +152,15 @@ impl Rollout {
                 status
                     .balancers
                     .iter()
-                    .filter(|it| !it.is_silent)
-                    .filter_map(|it| Some((&it.name, it.report.as_ref()?)))
+                    .filter(|balancer| !balancer.is_silent)
+                    .filter_map(|balancer| Some((&balancer.name, balancer.report.as_ref()?)))
             };
             let has_it =
                 |name: &Name| reports().any(|(of, report)| of == name && report.version >= Some(published.version));
             let (arrived, missing): (Vec<_>, Vec<_>) = published.table.balancers.iter().cloned().partition(has_it);
-            let is_ready = |it: &BalancerReport| it.age_ms.is_some() && it.relays.len() == published.table.relays.len();
+            let is_ready = |report: &BalancerReport| {
+                report.age_ms.is_some() && report.relays.len() == published.table.relays.len()
+            };
             let is_done = missing.is_empty() && reports().all(|(_, report)| is_ready(report));
             if is_done || Instant::now() >= deadline {
                 let by_relay: BTreeMap<_, _> = reports().flat_map(|(name, report)| unreached(name, report)).collect();

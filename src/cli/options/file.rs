@@ -130,7 +130,7 @@ impl<R: Default> Form<R> {
                         self.section,
                         key.name,
                         &text,
-                        key.read.map_or_else(|| Ok(vec![text.clone()]), |it| it(&text)),
+                        key.read.map_or_else(|| Ok(vec![text.clone()]), |read| read(&text)),
                     );
                 }
             }

@@ -38,7 +38,8 @@ const SERVICE_PATHS: [&str; 2] = ["/var/lib/postroad", "/etc/postroad"];
 
 /// On the host: runs the command line again through sudo, if the login has no node but the host has one.
 pub(super) fn become_root(line: &[OsString]) -> Result<(), Failure> {
-    if Uid::effective().is_root() || route::has_own_node() || !SERVICE_PATHS.iter().any(|it| Path::new(it).exists()) {
+    if Uid::effective().is_root() || route::has_own_node() || !SERVICE_PATHS.iter().any(|path| Path::new(path).exists())
+    {
         return Ok(());
     }
     let error = match env::current_exe() {

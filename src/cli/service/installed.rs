@@ -59,7 +59,7 @@ impl Installed {
         let Ok(data) = path::absolute(&config.node.data) else { return false };
         let mut mounts = self.values("RequiresMountsFor").flat_map(|value| syntax::words(value, &['%']));
         let has_state = self.values("StateDirectory").next().is_some();
-        let has_data = if has_state { data == Path::new(STATE) } else { mounts.any(|it| Path::new(&it) == data) };
+        let has_data = if has_state { data == Path::new(STATE) } else { mounts.any(|mount| Path::new(&mount) == data) };
         let has_keepers = self.values("Environment").any(|value| value.starts_with(SOCKET_VARIABLE));
         let has_sandbox = self.values("ProtectSystem").next().is_some();
         Path::new(self.flag("--config").as_deref().unwrap_or(CONFIG)) == file.unwrap_or(Path::new(CONFIG))
@@ -111,7 +111,7 @@ pub(super) fn unit_of_balancer(units: &Path, config: &Path) -> String {
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let is_same = |other: String| {
         Path::new(&other) == config
-            || fs::canonicalize(other).is_ok_and(|it| config.canonicalize().is_ok_and(|own| own == it))
+            || fs::canonicalize(other).is_ok_and(|canonical| config.canonicalize().is_ok_and(|own| own == canonical))
     };
     let runs_it = |name: &String| Installed::read(&units.join(name)).flag("--config").is_some_and(is_same);
     if let Some(name) =
@@ -121,7 +121,7 @@ pub(super) fn unit_of_balancer(units: &Path, config: &Path) -> String {
     }
     let stem = config.file_stem().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let stem: String =
-        stem.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' }).take(STEM_MAX).collect();
+        stem.chars().map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).take(STEM_MAX).collect();
     let stem = Some(stem.trim_matches('-')).filter(|stem| stem.parse::<Name>().is_ok()).unwrap_or("other");
     let mut name = FIRST_BALANCER.to_owned();
     let mut number = 0;

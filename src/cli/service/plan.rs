@@ -59,7 +59,8 @@ impl Plan {
         match config::load(&sources) {
             Ok(loaded) => {
                 let data = absolute(&loaded.config.node.data)?;
-                let is_named = loaded.settings.iter().any(|it| it.key.path() == "node.data" && is_set(it));
+                let is_named =
+                    loaded.settings.iter().any(|setting| setting.key.path() == "node.data" && is_set(setting));
                 if !is_named && data != Path::new(STATE) && data.exists() {
                     // The default of the user who installs it is not that of the service.
                     data_flag = Some(data.clone());
@@ -209,12 +210,15 @@ impl Plan {
         let inner = ["/run", "/var/run"].into_iter().find_map(|run| directory.strip_prefix(run).ok()?.to_str());
         let is_plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
         let is_ours = |name: &&str| {
-            name.contains("postroad") || !directory.exists() || self.runtime_directories.iter().any(|it| it == name)
+            name.contains("postroad")
+                || !directory.exists()
+                || self.runtime_directories.iter().any(|known| known == name)
         };
         match inner.filter(is_plain).filter(is_ours) {
             Some(name) => {
                 let names = self.unit.runtime_directory.take();
-                self.unit.runtime_directory = Some(names.map_or_else(|| name.to_owned(), |it| format!("{it} {name}")));
+                self.unit.runtime_directory =
+                    Some(names.map_or_else(|| name.to_owned(), |names| format!("{names} {name}")));
             }
             None => self.unit.writes.extend([directory.to_owned()]),
         }
@@ -250,7 +254,7 @@ impl Plan {
         };
         let is_open = |path: &&Path| {
             let trusted = [0, account.user.uid.as_raw()];
-            fs::metadata(path).is_ok_and(|it| it.mode() & 0o002 != 0 || !trusted.contains(&it.uid()))
+            fs::metadata(path).is_ok_and(|metadata| metadata.mode() & 0o002 != 0 || !trusted.contains(&metadata.uid()))
         };
         let configuration = unit.arguments.iter().skip_while(|word| *word != "--config").nth(1).map(Path::new);
         let configuration = configuration.or_else(|| unit.reads.get(Path::new(CONFIG)).map(PathBuf::as_path));
@@ -261,7 +265,8 @@ impl Plan {
                 warnings.push(format!("whoever may write to {open} could replace {path} and act as {user}: move it"));
             }
         }
-        let is_foreign = |data: &&PathBuf| fs::metadata(data).is_ok_and(|it| it.uid() != account.user.uid.as_raw());
+        let is_foreign =
+            |data: &&PathBuf| fs::metadata(data).is_ok_and(|metadata| metadata.uid() != account.user.uid.as_raw());
         let foreign = data.as_ref().filter(is_foreign);
         if let Some(data) = foreign {
             let data = data.to_string_lossy();

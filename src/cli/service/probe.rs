@@ -53,7 +53,7 @@ pub(super) fn run(ports: &[u16]) -> Result<Output, Failure> {
     let probes = probes.ok_or_else(|| Failure::usage("no list of addresses arrived on standard input"))?;
     let reached: Vec<Reached> = thread::scope(|scope| {
         let tries: Vec<_> = probes.iter().map(|probe| scope.spawn(move || reach(probe))).collect();
-        tries.into_iter().map(|it| it.join().unwrap_or_default()).collect()
+        tries.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
     });
     let _ = writeln!(io::stdout(), "{REACHED}{}", json!(reached));
     let _ = lines.recv_timeout(LIFETIME);

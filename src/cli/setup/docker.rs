@@ -29,7 +29,7 @@ fn packages(facts: &Facts) -> (&'static [&'static str], Option<&'static str>) {
 
 pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
     let system = format!("{} {}", facts.text("distribution"), facts.text("release"));
-    let system = Some(system.trim()).filter(|it| !it.is_empty()).unwrap_or("its distribution");
+    let system = Some(system.trim()).filter(|system| !system.is_empty()).unwrap_or("its distribution");
     let without = |why: String| Docker {
         note: Some(format!(
             "no containers, since {why}. Install Docker 20.10 or later with its Compose plugin \
@@ -60,7 +60,7 @@ pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {
     };
     // A build from source calls itself "dev".
     let had_compose =
-        !facts.text("compose").is_empty() && facts.version("compose").is_none_or(|it| it >= COMPOSE_OLDEST);
+        !facts.text("compose").is_empty() && facts.version("compose").is_none_or(|version| version >= COMPOSE_OLDEST);
     let compose = if may_install && !had_compose { compose } else { None };
     install.extend(compose);
     let has_compose = had_compose || compose.is_some();

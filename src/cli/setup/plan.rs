@@ -125,7 +125,8 @@ pub(super) fn plan(wanted: &Wanted, seen: &[Seen], roster: Option<&Roster>) -> R
         equip(wanted, host, configuration, uses_ipv6)?;
     }
     for seen in seen.iter().filter(|seen| !seen.is_named) {
-        let is_ours = |member: &Membership| plan.roster.as_ref().is_some_and(|it| it.fingerprint == member.fingerprint);
+        let is_ours =
+            |member: &Membership| plan.roster.as_ref().is_some_and(|roster| roster.fingerprint == member.fingerprint);
         let Some(member) = seen.member_of(&wanted.cluster).filter(is_ours) else { continue };
         // The cluster says what a host is. One that was removed or is compromised may call itself a control node.
         let enrolled = plan.roster.as_ref().and_then(|roster| roster.node(&member.name));
@@ -142,7 +143,8 @@ pub(super) fn plan(wanted: &Wanted, seen: &[Seen], roster: Option<&Roster>) -> R
 fn stopped_roster(wanted: &Wanted, seen: &[Seen]) -> Result<Option<Roster>, Failure> {
     let members: Vec<_> = seen.iter().filter_map(|seen| Some((seen, seen.member_of(&wanted.cluster)?))).collect();
     let Some((first, _)) = members.first() else { return Ok(None) };
-    let Some((_, control)) = members.iter().find(|(seen, it)| seen.is_named && highest(&it.roles) == Role::Control)
+    let Some((_, control)) =
+        members.iter().find(|(seen, member)| seen.is_named && highest(&member.roles) == Role::Control)
     else {
         let message = format!("{} belongs to {}, but no control node of it answers", first.target, wanted.cluster);
         return Err(Failure::unreachable(message).hint("Name the hosts of its control nodes too"));
@@ -297,8 +299,8 @@ fn address(
     known: Option<String>,
 ) -> Result<String, Failure> {
     let seen = &host.seen;
-    let port = configuration.get("listen.relay").and_then(|it| Some(split(&it)?.1)).unwrap_or(CLUSTER_PORT);
-    let is_loopback = seen.dialled == "localhost" || seen.dialled.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+    let port = configuration.get("listen.relay").and_then(|listen| Some(split(&listen)?.1)).unwrap_or(CLUSTER_PORT);
+    let is_loopback = seen.dialled == "localhost" || seen.dialled.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let own = || seen.facts.addresses().min_by_key(IpAddr::is_ipv6).map(|address| address.to_string());
     let address = given(&wanted.addresses, &seen.target, Some(&host.name)).cloned().or(known);
     let address = address.or_else(|| configuration.get("relay.advertised"));
@@ -366,7 +368,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
         if uses_ipv6 || port != CLUSTER_PORT {
             edits.fill("listen.relay", &format!("{}:{port}", if uses_ipv6 { "[::]" } else { "0.0.0.0" }));
         }
-        let port = configuration.get("listen.relay").and_then(|it| Some(split(&it)?.1)).unwrap_or(port);
+        let port = configuration.get("listen.relay").and_then(|listen| Some(split(&listen)?.1)).unwrap_or(port);
         fitness::check_port(&seen, port)?;
         host.opens.push(port);
     }
@@ -375,7 +377,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
     }
 
     // The owner of a protected host has refused the cluster all of this.
-    if configuration.get("relay.protected").is_none_or(|it| it != "on") {
+    if configuration.get("relay.protected").is_none_or(|value| value != "on") {
         host.has_workloads = edits.fill("workload.run", "on") == "on";
         ingress(host, &mut edits, is_running);
     }
@@ -424,7 +426,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
 fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
     let facts = &host.seen.facts;
     let ports = [("http.listen", 80), ("http.listen_tls", 443)];
-    let present = ports.map(|(key, _)| edits.configuration.get(key).and_then(|it| Some(split(&it)?.1)));
+    let present = ports.map(|(key, _)| edits.configuration.get(key).and_then(|listen| Some(split(&listen)?.1)));
     let busy = |(_, port): &(&str, u16)| Some(format!("{} listens on port {port}", facts.holder("tcp", *port)?));
     let is_configured = present.iter().any(Option::is_some);
     if let Some(busy) = ports.iter().find_map(busy)

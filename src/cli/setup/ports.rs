@@ -136,9 +136,10 @@ fn exchange<'a>(running: &mut [Prober<'a>], ports: &[Port]) -> Result<Vec<(usize
     }
     let mut answers = Vec::new();
     for (index, prober) in running.iter_mut().enumerate() {
-        let reached: Vec<Reached> = prober.read(REACHED).and_then(|it| serde_json::from_str(&it).ok()).ok_or(index)?;
+        let reached: Vec<Reached> =
+            prober.read(REACHED).and_then(|text| serde_json::from_str(&text).ok()).ok_or(index)?;
         let host = prober.host;
-        answers.extend(tried_by(host).into_iter().zip(reached).map(|(at, it)| (at, host.name.as_str(), it)));
+        answers.extend(tried_by(host).into_iter().zip(reached).map(|(at, reached)| (at, host.name.as_str(), reached)));
     }
     Ok(answers)
 }
@@ -155,7 +156,11 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
     let mut hints = Vec::new();
     for (index, Port { node, host, probe, .. }) in ports.iter().enumerate() {
         let those = |is_meant: fn(Reached) -> bool| {
-            let names: Vec<_> = answers.iter().filter(|it| it.0 == index && is_meant(it.2)).map(|it| it.1).collect();
+            let names: Vec<_> = answers
+                .iter()
+                .filter(|answer| answer.0 == index && is_meant(answer.2))
+                .map(|answer| answer.1)
+                .collect();
             (!names.is_empty()).then(|| some(names))
         };
         let address = &probe.address;
@@ -165,27 +170,27 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
         };
         let new = host.filter(|host| host.is_new());
         let other_address = new.map(|host| {
-            let own = host.seen.facts.addresses().map(|it| it.to_string()).find(|own| own != name);
+            let own = host.seen.facts.addresses().map(|address| address.to_string()).find(|own| own != name);
             format!("--advertise {}={}", host.target().host(), own.as_deref().unwrap_or("ADDRESS"))
         });
         if !probe.with_udp {
-            warnings.extend(those(|it| it.resolves && !it.tcp).map(|from| {
+            warnings.extend(those(|reached| reached.resolves && !reached.tcp).map(|from| {
                 format!("{from} does not reach the ingress of {node} at {address}. On {node}, run: {}", open(&["tcp"]))
             }));
-        } else if let Some(from) = those(|it| !it.resolves) {
+        } else if let Some(from) = those(|reached| !reached.resolves) {
             closed.push(format!("{name}, the address of {node}, is unknown to {from}"));
             hints.push(other_address.map_or_else(
                 || format!("Add {name} to the DNS or to /etc/hosts"),
                 |flag| format!("Give an address that the other hosts know, such as {flag}"),
             ));
-        } else if let Some(from) = those(|it| !it.tcp && !it.udp) {
+        } else if let Some(from) = those(|reached| !reached.tcp && !reached.udp) {
             closed.push(format!("{node} cannot be reached at {address} from {from}, over UDP or TCP"));
             hints.push(format!("On {node}, run: {}", open(&["udp", "tcp"])));
             hints.extend(other_address.map(|flag| format!("If the address is wrong, give another: {flag}")));
         } else {
             for (from, protocol, effect) in [
-                (those(|it| !it.udp), "udp", "nodes use TCP, where a lost packet delays all connections"),
-                (those(|it| !it.tcp), "tcp", "large transfers cost more CPU time"),
+                (those(|reached| !reached.udp), "udp", "nodes use TCP, where a lost packet delays all connections"),
+                (those(|reached| !reached.tcp), "tcp", "large transfers cost more CPU time"),
             ] {
                 warnings.extend(from.map(|from| {
                     let shown = protocol.to_uppercase();

@@ -47,8 +47,8 @@ impl Program {
         let unpacked = unpacked.transpose().map_err(unusable)?;
         let program = unpacked.as_ref().unwrap_or(&file);
         let needs = needs(program).ok_or_else(|| unusable("it holds no program for 64-bit Linux".to_owned()))?;
-        let title =
-            package.map_or_else(|| format!("postroad {}", crate::version::version()), |it| it.display().to_string());
+        let title = package
+            .map_or_else(|| format!("postroad {}", crate::version::version()), |package| package.display().to_string());
         let digest = HEXLOWER.encode(&postroad_trust::sha256(&[program]));
         let described = Self { title, is_debian_package, digest, ..needs };
         Ok((described, unpacked.filter(|_| !is_debian_package).unwrap_or(file)))

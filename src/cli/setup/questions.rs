@@ -49,7 +49,7 @@ pub(super) fn ask(wanted: &mut Wanted, seen: &[Seen], roster: Option<&Roster>) -
         first.hosts.iter().filter(|host| host.steps.iter().any(is_meant)).map(|host| host.name.as_str()).collect()
     };
     let unplaced =
-        names(&|step| matches!(step, Step::Configure(edits) if edits.iter().any(|it| it.key == "domain.power")));
+        names(&|step| matches!(step, Step::Configure(edits) if edits.iter().any(|edit| edit.key == "domain.power")));
     if wanted.sites.is_empty() && !unplaced.is_empty() && first.hosts.len() + first.enrolled().count() > 1 {
         say("\nHosts of one site share power or an uplink, so they may fail together.");
         let mut sites: Vec<&str> = first.enrolled().filter_map(|node| Some(node.site.as_ref()?.as_str())).collect();

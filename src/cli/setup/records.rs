@@ -56,7 +56,7 @@ impl Records {
         let mut hosts = before.as_ref().map(|before| before.hosts.clone()).unwrap_or_default();
         if founds {
             let is_empty = |host: &saved::Host| {
-                seen.iter().any(|it| it.target == host.target && it.facts.membership() == Ok(None))
+                seen.iter().any(|seen| seen.target == host.target && seen.facts.membership() == Ok(None))
             };
             if let Some(lost) = hosts.iter().find(|host| !is_empty(host)) {
                 let message =
@@ -131,7 +131,9 @@ impl Records {
         if let Some(aside) = &self.aside {
             fs::rename(&self.authority, aside).map_err(unwritten)?;
         }
-        if let Some(directory) = saved::directory().ok().filter(|it| self.authority.parent() == Some(it.as_path())) {
+        if let Some(directory) =
+            saved::directory().ok().filter(|directory| self.authority.parent() == Some(directory.as_path()))
+        {
             DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(unwritten)?;
         }
         let authority = remote::open_or_create(cluster, &self.authority, passphrase)?;

@@ -25,7 +25,8 @@ pub(super) fn say(text: &str) {
 
 /// Does the same for each item, several at a time.
 pub(super) fn each<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
-    let finish = |thread: thread::ScopedJoinHandle<T>| thread.join().unwrap_or_else(|it| std::panic::resume_unwind(it));
+    let finish =
+        |thread: thread::ScopedJoinHandle<T>| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     let mut results = Vec::new();
     let work = &work;
     for group in items.chunks(AT_ONCE) {

@@ -32,7 +32,7 @@ pub(super) fn table(plan: &Plan, style: Style) -> String {
             (.., false) => "programs, images",
             _ => "programs, images, Compose",
         };
-        let [address, site] = [&host.address, &host.site].map(|it| it.as_deref().unwrap_or("-"));
+        let [address, site] = [&host.address, &host.site].map(|value| value.as_deref().unwrap_or("-"));
         let ingress = if host.has_ingress { "on" } else { "off" };
         table.row([host.name.as_str(), host.target().as_str(), role(host), address, site, runs, ingress]);
     }

@@ -179,7 +179,7 @@ impl Work<'_> {
             let name = host.name.as_str();
             let node = roster.node(&host.name);
             let relay = status.relays.list.iter().find(|relay| relay.name == name);
-            let engine = engines.hosts.iter().find(|engine| engine.node == name).map(|it| &it.engine.problem);
+            let engine = engines.hosts.iter().find(|engine| engine.node == name).map(|engine| &engine.engine.problem);
             let is_ready = |state| matches!(state, RelayState::Ready | RelayState::Draining);
             let lacks = match engine {
                 _ if !node.is_some_and(|node| node.is_alive) => "it does not report to the control nodes".to_owned(),

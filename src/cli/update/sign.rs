@@ -159,7 +159,7 @@ fn sign(path: &Path, key: &Path, passphrase_file: Option<&Path>) -> Result<Outpu
 fn verify(context: &Context, path: &Path) -> Result<Output, Failure> {
     let keys = TrustedKeys::parse(&context.load_config()?.config.update.keys)?;
     let archive = upload::read_one(path)?.archive;
-    keys.verify(&Signature::parse(&archive.signature)?, &upload::open(path)?).map_err(|it| about(path, it))?;
+    keys.verify(&Signature::parse(&archive.signature)?, &upload::open(path)?).map_err(|error| about(path, error))?;
     let human = format!("{} is {}, signed by key {}", path.display(), release_of(&archive.description), archive.key);
     Ok(Output::new(json!({ "id": archive.id, "key": archive.key, "description": archive.description }), human))
 }

@@ -273,7 +273,7 @@ pub(super) fn adopt(
     urls::spread(context, &mut draft, flags, None)?;
     let node = found.host.node.clone();
     mounts::store_configs(context, &mut found.description, &draft, None, Some(&node))?;
-    let kinds = draft.spec.containers.as_ref().map(|it| it.mount_kinds.clone()).unwrap_or_default();
+    let kinds = draft.spec.containers.as_ref().map(|containers| containers.mount_kinds.clone()).unwrap_or_default();
     let description = &found.description;
     let containers = found.containers(name, &kinds)?;
     mounts::check_anchor(&draft, &containers)

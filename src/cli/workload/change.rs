@@ -63,7 +63,8 @@ fn await_addition(context: &Context, draft: Draft, answer: Output, following: &F
 }
 
 fn replica_warnings(workload: &Workload) -> Vec<String> {
-    let shortage = workload.status.as_ref().and_then(super::room::shortage).map(|it| (it.message, it.hint));
+    let shortage =
+        workload.status.as_ref().and_then(super::room::shortage).map(|shortage| (shortage.message, shortage.hint));
     text::redirected_check(workload)
         .into_iter()
         .chain(shortage)

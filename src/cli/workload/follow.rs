@@ -181,12 +181,14 @@ impl Printer {
 
     fn print_placements(&mut self, workload: &Workload) {
         // Without a leader nobody knows of any replica.
-        let Some(status) = workload.status.as_ref().filter(|it| it.state != WorkloadState::Unknown) else {
+        let Some(status) = workload.status.as_ref().filter(|status| status.state != WorkloadState::Unknown) else {
             return;
         };
         let mut now = status.placements();
         let rollout = status.rollout.as_ref();
-        now.extend(status.replicas.iter().filter_map(|it| Some((it.node.clone(), in_transition(it, rollout)?))));
+        now.extend(
+            status.replicas.iter().filter_map(|replica| Some((replica.node.clone(), in_transition(replica, rollout)?))),
+        );
         // A standby has no replica to report.
         for node in self.placements.keys().filter(|node| !self.preparing.contains(node)) {
             now.entry(node.clone()).or_insert_with(|| "no replica is reported".to_owned());

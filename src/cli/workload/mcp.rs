@@ -156,7 +156,8 @@ impl ServerHandler for Server {
         let call = tools::call(&request.name, request.arguments.unwrap_or_default())
             .ok_or_else(|| ErrorData::invalid_params("there is no such tool", None))?;
         // Since this revision that also holds for arguments that do not fit the tool's schema.
-        let is_older = context.protocol_version().is_none_or(|it| it.as_str() < ProtocolVersion::V_2025_11_25.as_str());
+        let is_older =
+            context.protocol_version().is_none_or(|version| version.as_str() < ProtocolVersion::V_2025_11_25.as_str());
         let call = match call {
             Ok(call) => Ok(call),
             Err(WrongArguments::Schema(failure)) if is_older => {

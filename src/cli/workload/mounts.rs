@@ -77,7 +77,7 @@ pub(super) fn store_configs(
     let Some(spec) = &draft.spec.containers else { return Ok(()) };
     let Some(definition) = &mut description.definition else { return Ok(()) };
     let all = description.mounted.mounts.clone();
-    let before = containers(before).map_or(&[][..], |it| &it.mounts);
+    let before = containers(before).map_or(&[][..], |containers| &containers.mounts);
     for wanted in &mut description.mounted.mounts {
         let Some(is_required) = mounts::is_config(wanted, &all, before, &spec.mount_kinds) else { continue };
         let mount = &wanted.mount;
@@ -124,8 +124,9 @@ pub(super) fn settle(
     let client = context.client()?;
     let name = draft.name.clone();
     let described = draft.described.take();
-    let mut mounted = described.as_ref().map_or_else(|| mounts::recorded(&earlier.mounts), |it| it.mounted.clone());
-    spec.host_uses = match described.as_ref().and_then(|it| it.definition.as_ref()) {
+    let mut mounted =
+        described.as_ref().map_or_else(|| mounts::recorded(&earlier.mounts), |description| description.mounted.clone());
+    spec.host_uses = match described.as_ref().and_then(|description| description.definition.as_ref()) {
         Some(definition) => host_uses(definition),
         None => earlier.host_uses.clone(),
     };
@@ -146,11 +147,12 @@ pub(super) fn settle(
     let node = home(draft, before, has_data);
     let original = before.and_then(|before| before.status.as_ref()?.original.as_ref());
     // In an original's place the ports are published anyway, but with its data it may come to run elsewhere.
-    let is_adopted = draft.original.is_some() || original.is_some_and(|it| Some(&it.node) == node.as_ref());
+    let is_adopted = draft.original.is_some() || original.is_some_and(|original| Some(&original.node) == node.as_ref());
     if node.is_none() || is_adopted && !has_data || too_old.is_some() {
         spec.host_uses.remove(&HostUse::Ports);
     }
-    if let (Some(node), Some(definition)) = (&node, described.as_ref().and_then(|it| it.definition.as_ref()))
+    if let (Some(node), Some(definition)) =
+        (&node, described.as_ref().and_then(|description| description.definition.as_ref()))
         && spec.host_uses.contains(&HostUse::Ports)
         && let Some(warning) = port_of_ingress(&client, node, definition)?
     {
@@ -172,14 +174,14 @@ pub(super) fn settle(
         draft.warnings.retain(|warning| !needless.contains(warning));
     }
 
-    let is_open = mounted.mounts.iter().any(|it| it.mount.is_relative() && it.state == SourceState::Open);
+    let is_open = mounted.mounts.iter().any(|wanted| wanted.mount.is_relative() && wanted.state == SourceState::Open);
     let directory: String = match node.as_ref() {
         Some(node) if is_open => ask(&client, node, StorageTask::Directory { workload: name.clone() })?,
         _ => String::new(),
     };
     let mut settled = mounts::settle(&mounted, Known { directory: &directory, ..known })?;
     settled.node.clone_from(&node);
-    let named: Vec<&Mount> = settled.mounts.iter().chain(mounted.mounts.iter().map(|it| &it.mount)).collect();
+    let named: Vec<&Mount> = settled.mounts.iter().chain(mounted.mounts.iter().map(|wanted| &wanted.mount)).collect();
     let is_unknown = |word: &&String| {
         !earlier.mount_kinds.contains_key(*word) && !named.iter().any(|mount| mounts::is_named(mount, word))
     };
@@ -250,7 +252,9 @@ fn volumes_of_images(
         Err(failure) => return Err(failure),
     };
     // What the last image has declared without getting a mount, its definition covers with a tmpfs.
-    if let Some(kept) = kept.filter(|kept| kept.definition.is_some() && found.values().any(|it| !it.is_empty())) {
+    if let Some(kept) =
+        kept.filter(|kept| kept.definition.is_some() && found.values().any(|volumes| !volumes.is_empty()))
+    {
         for (service, paths) in of(&kept.images)? {
             mounted.covered.extend(paths.into_iter().map(|path| (service.clone(), path)));
         }
@@ -316,9 +320,9 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
     let images = spec.images.values().cloned().collect();
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mut provider = Provider { client: &client, node, workload: &draft.name, images, made: Vec::new(), progress };
-    let unused = || settled.new.iter().map(|new| &new.wanted).filter(|it| it.state != SourceState::Present);
+    let unused = || settled.new.iter().map(|new| &new.wanted).filter(|wanted| wanted.state != SourceState::Present);
     let mut left_behind = Vec::new();
-    for mount in spec.mounts.iter().filter(|mount| unused().any(|it| it.mount.source == mount.source)) {
+    for mount in spec.mounts.iter().filter(|mount| unused().any(|wanted| wanted.mount.source == mount.source)) {
         left_behind.extend(provider.check_writers(mount)?.map(|note| printable(&note).into_owned()));
     }
     if !left_behind.is_empty() && draft.original.is_none() && settled.changed.is_empty() {
@@ -363,7 +367,7 @@ impl Provider<'_> {
         }
         let writers: Vec<Writer> = self.ask(StorageTask::Writers { target: mount.target.clone() })?;
         if let Some(Writer { container, project, .. }) =
-            writers.iter().find(|it| it.is_live && it.source == mount.source)
+            writers.iter().find(|writer| writer.is_live && writer.source == mount.source)
         {
             let message = format!(
                 "the container {container} on {node} uses {}, and a second program could ruin that data",
@@ -379,7 +383,8 @@ impl Provider<'_> {
                 Failure::refused(code::AVAILABILITY_HAS_MOUNTS.as_str(), printable(&message)).hint(printable(&hint))
             );
         }
-        let earlier = writers.iter().find(|it| it.project == self.workload.as_str() && it.source != mount.source);
+        let earlier =
+            writers.iter().find(|writer| writer.project == self.workload.as_str() && writer.source != mount.source);
         Ok(earlier.map(|Writer { container, source, .. }| {
             format!("{} gets {}, and not {source}, in which {container} has its data", mount.place(), mount.storage())
         }))

@@ -75,7 +75,8 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     let request = endpoint::WORKLOAD_REMOVE.request(name).query("vouched", if force { "1" } else { "0" });
     let (mut workload, mut output) = context.call(request)?;
     // A new workload begins with the files of its first node, which must not be an older copy.
-    let owner = plan::data::status(&workload).and_then(|data| workload.spec.on.iter().position(|it| *it == data.owner));
+    let owner =
+        plan::data::status(&workload).and_then(|data| workload.spec.on.iter().position(|node| *node == data.owner));
     if let Some(place) = owner {
         workload.spec.on[..=place].rotate_right(1);
     }
@@ -102,7 +103,8 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
 fn stop_first(context: &Context, name: &Name) -> Result<Vec<String>, Failure> {
     let (before, _) = present::workload(&context.client()?, name)?;
     // A give-back stops the replicas itself, and refuses every order.
-    let is_ending = |status: &WorkloadStatus| status.original.as_ref().is_some_and(|it| it.state.is_ending());
+    let is_ending =
+        |status: &WorkloadStatus| status.original.as_ref().is_some_and(|original| original.state.is_ending());
     if before.status.as_ref().is_none_or(|status| status.replicas.is_empty() || is_ending(status)) {
         return Ok(Vec::new());
     }

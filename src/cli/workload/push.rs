@@ -87,7 +87,9 @@ impl<'a> Push<'a> {
         }
         // A digest in a name is a registry's promise, which only a pull keeps.
         for reference in all.iter().filter(|reference| !reference.contains('@')) {
-            let is_foreign = |it: &Exported| it.is_from_registry && !platforms.iter().any(|host| it.image.fits(host));
+            let is_foreign = |exported: &Exported| {
+                exported.is_from_registry && !platforms.iter().any(|host| exported.image.fits(host))
+            };
             match local::export(reference, &platforms)? {
                 Some(exported) if own.contains(reference) || !is_foreign(&exported) => push.exported.push(exported),
                 None if own.contains(reference) => return Err(missing(reference)),
@@ -112,7 +114,8 @@ impl<'a> Push<'a> {
 
     /// Says whether the host can give the image to others.
     pub(super) fn send(&mut self, host: &EngineHost, image: &PinnedImage) -> Result<bool, Failure> {
-        let exported = self.exported.iter().find(|it| it.image == *image).expect("only these images are offered");
+        let exported =
+            self.exported.iter().find(|exported| exported.image == *image).expect("only these images are offered");
         let node = &host.node;
         let reference = &image.reference;
         let client = self.context.client()?;

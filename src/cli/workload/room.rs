@@ -20,7 +20,7 @@ pub(super) fn capacity(status: &WorkloadStatus, node: &str) -> Option<Capacity> 
 
 pub(super) fn free(host: Capacity) -> String {
     let [(memory, cpu), (all_memory, all_cpu)] =
-        [host.free(), host.total].map(|it| (bytes(it.memory_bytes), cores(it)));
+        [host.free(), host.total].map(|resources| (bytes(resources.memory_bytes), cores(resources)));
     format!("{memory} of {all_memory} and {cpu} of {all_cpu} cores are free for it")
 }
 
@@ -41,11 +41,15 @@ fn note(status: &WorkloadStatus, code: &str, message: String) -> Obstacle {
 
 /// The replicas whose own hosts have too little room.
 pub(super) fn shortage(status: &WorkloadStatus) -> Option<Obstacle> {
-    let runs = |it: &&CandidateStatus| {
-        status.starting.contains(&it.node) || status.replicas.iter().any(|replica| replica.node == it.node)
+    let runs = |candidate: &&CandidateStatus| {
+        status.starting.contains(&candidate.node)
+            || status.replicas.iter().any(|replica| replica.node == candidate.node)
     };
-    let full = |it: &CandidateStatus| {
-        it.capacity.filter(|host| !host.holds(status.need)).map(|host| format!("on {} {}", it.node, free(host)))
+    let full = |candidate: &CandidateStatus| {
+        candidate
+            .capacity
+            .filter(|host| !host.holds(status.need))
+            .map(|host| format!("on {} {}", candidate.node, free(host)))
     };
     let need = need(status)?;
     let hosts = some(status.candidates.iter().filter(runs).filter_map(full));

@@ -54,7 +54,10 @@ pub(super) fn redirected_check(workload: &Workload) -> Option<(String, String)> 
 /// What to do while a takeover or a give-back waits for the original's node. Neither can be cancelled, and the node
 /// cannot be removed before the workload.
 pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {
-    let original = status.original.as_ref().filter(|it| it.state != AdoptionState::Adopted && it.obstacle.is_some())?;
+    let original = status
+        .original
+        .as_ref()
+        .filter(|original| original.state != AdoptionState::Adopted && original.obstacle.is_some())?;
     Some(format!(
         "Bring {} and its engine back, and the rest follows by itself; or, if that host is gone for good, remove the \
          workload and add it anew with --image or --compose: postroad workload remove {} --force",

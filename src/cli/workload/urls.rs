@@ -58,7 +58,7 @@ pub(super) fn spread(
 
 /// Each HTTP address with its node.
 fn addresses(spec: &WorkloadSpec) -> impl Iterator<Item = (&String, HttpAddress)> {
-    let parsed = |text| HttpAddresses::new(text).and_then(|it| it.parse_each().ok()).unwrap_or_default();
+    let parsed = |text| HttpAddresses::new(text).and_then(|addresses| addresses.parse_each().ok()).unwrap_or_default();
     spec.from.iter().flat_map(move |(node, text)| parsed(text).into_iter().map(move |address| (node, address)))
 }
 
@@ -98,7 +98,9 @@ pub(in crate::cli) fn publish(
     if !lines.is_empty() {
         draft.done.lines.push("Set these DNS records:".to_owned());
         draft.done.lines.extend(lines.iter().map(|line| printable(line).into_owned()));
-        if let Some(name) = new.iter().filter(|(_, it)| it.is_secure).find_map(|(_, it)| it.host.as_deref()) {
+        if let Some(name) =
+            new.iter().filter(|(_, address)| address.is_secure).find_map(|(_, address)| address.host.as_deref())
+        {
             // Failed orders are repeated ever more rarely.
             let hint =
                 format!("If they are new, order the certificate once they work: postroad certificate renew {name}");
@@ -127,10 +129,15 @@ pub(in crate::cli) fn publish(
 /// has decided already.
 fn uncertified<'a>(page: &HostPage, new: &'a [(&String, HttpAddress)]) -> BTreeSet<&'a str> {
     let needs_acme = |node: &String| {
-        page.hosts.iter().any(|host| host.node == *node && host.ingress.as_ref().is_some_and(|it| it.needs_acme))
+        page.hosts
+            .iter()
+            .any(|host| host.node == *node && host.ingress.as_ref().is_some_and(|ingress| ingress.needs_acme))
     };
     let secure = new.iter().filter(|(node, address)| !page.has_authority && address.is_secure && needs_acme(node));
-    secure.filter_map(|(_, address)| address.host.as_deref()).filter(|it| Obstacle::of_name(it).is_none()).collect_set()
+    secure
+        .filter_map(|(_, address)| address.host.as_deref())
+        .filter(|name| Obstacle::of_name(name).is_none())
+        .collect_set()
 }
 
 /// The addresses at which a node's ingress is most likely reached.
@@ -142,7 +149,10 @@ fn ips(host: &Host) -> BTreeSet<IpAddr> {
     }
     let advertised = host.advertised.iter().filter_map(|address| address.to_socket_addrs().ok()).flatten();
     // A record for IPv6 would lead nowhere if the ingress listens only on IPv4.
-    advertised.map(|address| address.ip()).filter(|ip| ip.is_ipv4() || listeners().any(|it| it.is_ipv6())).collect_set()
+    advertised
+        .map(|address| address.ip())
+        .filter(|ip| ip.is_ipv4() || listeners().any(|listener| listener.is_ipv6()))
+        .collect_set()
 }
 
 const fn is_private(ip: IpAddr) -> bool {

@@ -39,9 +39,12 @@ pub(super) fn wait(
         && !is_reached
     {
         let (history, _) = present::history(&context.client()?, name)?;
-        let written = history.rollouts.into_iter().find(|it| it.rollout.id == failed.id).and_then(|it| it.output);
+        let written =
+            history.rollouts.into_iter().find(|entry| entry.rollout.id == failed.id).and_then(|entry| entry.output);
         output.exit = Some(Kind::TimedOut);
-        output.human.extend(written.iter().flat_map(|it| text::failed_output(it)).map(|line| format!("\n{line}")));
+        output
+            .human
+            .extend(written.iter().flat_map(|written| text::failed_output(written)).map(|line| format!("\n{line}")));
     } else if !is_reached {
         output.exit = Some(Kind::TimedOut);
         output.warnings.extend(unreached(status));

@@ -42,7 +42,10 @@ pub fn root(mount: &Mount) -> Option<DataRoot> {
 /// The node that has a workload's data, or would get it.
 pub fn owner(workload: &Workload) -> Option<&String> {
     let only = if workload.spec.on.len() == 1 { workload.spec.on.first() } else { None };
-    let host = workload.status.as_ref().and_then(|it| it.replicas.first().map(|it| &it.node).or(it.ran_last.first()));
+    let host = workload
+        .status
+        .as_ref()
+        .and_then(|status| status.replicas.first().map(|replica| &replica.node).or(status.ran_last.first()));
     status(workload).map(|data| &data.owner).or(only).or(host).or(workload.spec.on.first())
 }
 

@@ -28,7 +28,7 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
     let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
     let adopted = workload.status.as_ref().and_then(|status| status.original.as_ref());
     // Giving back an original that is lost would leave nothing running, so its node keeps a clone as any other would.
-    let original = adopted.filter(|it| !it.is_lost() || it.state.is_ending());
+    let original = adopted.filter(|original| !original.is_lost() || original.state.is_ending());
     if let Some(owner) = data::status(workload).map(|data| data.owner.as_str()) {
         let node = on.or(original.map(|original| original.node.as_str())).unwrap_or(owner);
         if node != owner {
@@ -40,11 +40,14 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
                 "Move it there first: postroad workload move {name} {node}; or keep it where it is: --on {owner}"
             )));
         }
-        return Ok(original.filter(|it| it.node == owner).map_or(Survivor::Replica(owner), Survivor::Original));
+        return Ok(original
+            .filter(|original| original.node == owner)
+            .map_or(Survivor::Replica(owner), Survivor::Original));
     }
     // A command that is repeated keeps the survivor of the first.
-    let is_home =
-        |it: &&OriginalStatus| it.state.is_ending() || running.is_empty() || running.contains(&it.node.as_str());
+    let is_home = |original: &&OriginalStatus| {
+        original.state.is_ending() || running.is_empty() || running.contains(&original.node.as_str())
+    };
     let home = original.filter(is_home).map(|original| original.node.as_str());
     let preferred = workload.spec.on.iter().map(String::as_str).find(|node| running.contains(node));
     let Some(node) = on.or(home).or(preferred).or(running.first().copied()) else {

@@ -61,7 +61,9 @@ impl<'a> Goal<'a> {
         let mut replicas = status.replicas.iter();
         match self {
             Self::Running => runs,
-            Self::Added => runs && status.original.as_ref().is_none_or(|it| it.state == AdoptionState::Adopted),
+            Self::Added => {
+                runs && status.original.as_ref().is_none_or(|original| original.state == AdoptionState::Adopted)
+            }
             Self::Moved => runs && !replicas.any(ReplicaStatus::is_stopping),
             Self::ServedOnlyBy(node) => Self::Moved.is_reached(before, status) && !serves_elsewhere(status, node),
             Self::On(node) => runs && replicas.all(|replica| replica.node == node),
@@ -69,7 +71,8 @@ impl<'a> Goal<'a> {
                 (runs || status.state == WorkloadState::Stopped) && replicas.all(|replica| replica.node != node)
             }
             Self::Replaced => {
-                let ran_before = |epoch| before.is_some_and(|it| it.replicas.iter().any(|old| old.epoch == epoch));
+                let ran_before =
+                    |epoch| before.is_some_and(|before| before.replicas.iter().any(|old| old.epoch == epoch));
                 let is_proven = !status.is_restart_on_trial && status.restart_error.is_none();
                 runs && is_proven && !replicas.any(|replica| replica.is_old || ran_before(replica.epoch))
             }

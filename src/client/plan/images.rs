@@ -104,7 +104,7 @@ impl Draft {
             }
         }
         // An image that nobody has built is found missing before the others are pulled in vain.
-        let (unpulled, others): (Vec<_>, Vec<_>) = images.iter().partition(|it| pulls.get(it.0) == Some(&false));
+        let (unpulled, others): (Vec<_>, Vec<_>) = images.iter().partition(|pair| pulls.get(pair.0) == Some(&false));
         for (service, image) in unpulled.into_iter().chain(others) {
             // Services that share an image get the same version of it.
             if !known.contains_key(&image.reference) {
@@ -113,7 +113,12 @@ impl Draft {
                 report(Progress::Pinning { reference: &image.reference, node: &host.node });
                 let pin = self.pin_by_policy(client, &host, image, &policies).or_else(|failure| {
                     let present = earlier.and_then(|earlier| earlier.images.get(service));
-                    self.keep_pushed(client, &host, present.filter(|it| is_meant(it, &image.reference)), failure)
+                    self.keep_pushed(
+                        client,
+                        &host,
+                        present.filter(|present| is_meant(present, &image.reference)),
+                        failure,
+                    )
                 })?;
                 known.insert(image.reference.clone(), pin);
             }
@@ -154,7 +159,8 @@ impl Draft {
         present: Option<&PinnedImage>,
         failure: Failure,
     ) -> Result<PinnedImage, Failure> {
-        let Some(image) = present.filter(|it| it.upstream.is_none() && failure.code == "IMAGE_NOT_PINNED") else {
+        let Some(image) = present.filter(|present| present.upstream.is_none() && failure.code == "IMAGE_NOT_PINNED")
+        else {
             return Err(failure);
         };
         let task = StorageTask::ImageVolumes { images: collect::map([(String::new(), image.clone())]) };
@@ -345,10 +351,11 @@ fn pin_on(client: &Client, host: &EngineHost, image: &UsedImage) -> Result<Pinne
 /// A host has no say in an image's name, and in a digest that the operator has given. With another name it could have
 /// the other hosts run, and give it, the image of another workload.
 fn as_named(pinned: PinnedImage, reference: &str) -> PinnedImage {
-    let upstream = match (reference.split_once('@'), pinned.upstream.as_ref().and_then(|it| it.split_once('@'))) {
-        (Some((_, given)), Some((repository, _))) => Some(format!("{repository}@{given}")),
-        _ => pinned.upstream,
-    };
+    let upstream =
+        match (reference.split_once('@'), pinned.upstream.as_ref().and_then(|upstream| upstream.split_once('@'))) {
+            (Some((_, given)), Some((repository, _))) => Some(format!("{repository}@{given}")),
+            _ => pinned.upstream,
+        };
     PinnedImage { reference: reference.to_owned(), upstream, ..pinned }
 }
 

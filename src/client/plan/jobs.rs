@@ -118,7 +118,7 @@ async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failu
         }
         sleep(ASK_EVERY).await;
         let may_pass =
-            |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|it| failure.code == it.as_str());
+            |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|code| failure.code == code.as_str());
         match client.fetch(&again).await {
             Ok(answer) => {
                 job = read(&answer)?;

@@ -175,7 +175,7 @@ fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) ->
     {
         waiting.remove(service);
         for (_, giver, is_read_only) in mounted.inherited.iter().rev().filter(|(taker, ..)| taker == service) {
-            for mut given in all.iter().filter(|it| it.mount.service == *giver).cloned().collect::<Vec<_>>() {
+            for mut given in all.iter().filter(|wanted| wanted.mount.service == *giver).cloned().collect::<Vec<_>>() {
                 given.mount.service.clone_from(service);
                 given.mount.is_read_only |= is_read_only;
                 add(&mut all, given);

@@ -133,7 +133,9 @@ pub fn await_turn(
 ) -> Result<Option<WorkloadStatus>, Failure> {
     let mut watch = Watch::new(client, first, Until::End)?;
     let mut last = None;
-    while let Some(status) = watch.view.workload.status.clone().filter(|it| it.is_restart_queued && it.is_wanted()) {
+    while let Some(status) =
+        watch.view.workload.status.clone().filter(|status| status.is_restart_queued && status.is_wanted())
+    {
         if last.is_none() {
             report(Progress::Queued(&status.name));
         }

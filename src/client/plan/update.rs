@@ -31,7 +31,9 @@ fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Co
 pub fn origin(client: &Client, workload: &Workload) -> Result<Origin, Failure> {
     let mut origin = compare(client, &workload.name, String::new())?.origin;
     if origin.files.is_empty() {
-        origin.services.extend(workload.spec.containers.iter().flat_map(|it| it.images.keys().cloned()));
+        origin
+            .services
+            .extend(workload.spec.containers.iter().flat_map(|containers| containers.images.keys().cloned()));
     }
     Ok(origin)
 }
@@ -63,12 +65,13 @@ impl Update {
         let mounts = draft.spec.containers.as_ref().map_or(&before.mounts, |containers| &containers.mounts);
         let stays = |service: &String| before.images.contains_key(service) && after.contains_key(service);
         for mount in before.mounts.iter().chain(mounts).filter(|mount| stays(&mount.service)) {
-            let change = match [&before.mounts, mounts].map(|all| all.iter().find(|it| it.place() == mount.place())) {
-                [old, new] if old == new => continue,
-                [Some(_), Some(_)] => KeyChange::Changed,
-                [Some(_), None] => KeyChange::Removed,
-                [None, _] => KeyChange::Added,
-            };
+            let change =
+                match [&before.mounts, mounts].map(|all| all.iter().find(|listed| listed.place() == mount.place())) {
+                    [old, new] if old == new => continue,
+                    [Some(_), Some(_)] => KeyChange::Changed,
+                    [Some(_), None] => KeyChange::Removed,
+                    [None, _] => KeyChange::Added,
+                };
             let service = mount.service.clone();
             let key = format!("volumes.{}", mount.target);
             differences.insert(Difference { service, key, change });
@@ -79,7 +82,10 @@ impl Update {
 
     /// The services that only the new revision has.
     pub fn added_services(&self) -> Vec<&str> {
-        let added = self.differences.iter().filter(|it| it.key.is_empty() && it.change == KeyChange::Added);
+        let added = self
+            .differences
+            .iter()
+            .filter(|difference| difference.key.is_empty() && difference.change == KeyChange::Added);
         added.map(|difference| difference.service.as_str()).collect()
     }
 

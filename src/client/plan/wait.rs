@@ -134,8 +134,9 @@ pub fn wait(
             WAIT_MAX
         };
         let limit = limit + if status.is_restart_on_trial { workload.spec.prove_after() } else { Duration::ZERO };
-        let is_preparing =
-            preparing < PREPARING_MAX && status.is_wanted() && status.candidates.iter().any(|it| it.is_preparing);
+        let is_preparing = preparing < PREPARING_MAX
+            && status.is_wanted()
+            && status.candidates.iter().any(|candidate| candidate.is_preparing);
         let runs_command = awaits_command && status.command_node.is_some();
         let is_preparing = is_preparing || runs_command && preparing < PREPARING_MAX + BEFORE_ROLLOUT_TIMEOUT;
         let is_reached = is_steady && is_at_goal;

@@ -125,7 +125,7 @@ impl<'a> Cluster<'a> {
         let health = states.clone().map(|(name, state)| (name, RelayHealth { state, ..RelayHealth::default() }));
         let findings = Findings { health: health.collect(), ..Findings::default() };
         let placed = agent.table.and_then(|table| findings.place(&table, &Namespace::from_fields(&NAMESPACE).ok()?));
-        let serves = agent.balancers.iter().flat_map(|it| &it.report).any(|report| {
+        let serves = agent.balancers.iter().flat_map(|balancer| &balancer.report).any(|report| {
             report.unavailable.is_none() && report.relays.values().all(|health| health.state == RelayState::Up)
         });
         let relays: BTreeMap<_, _> = states.map(|(name, state)| (name.to_string(), state)).collect();

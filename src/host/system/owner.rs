@@ -29,7 +29,9 @@ impl Owner {
     /// make a directory in `/tmp`, and must not get a node's keys by that.
     fn of(data: &Path) -> Option<Self> {
         let found = fs::metadata(data).ok().filter(|found| found.is_dir() && found.uid() != 0)?;
-        let is_roots = |above: &Path| fs::metadata(above).is_ok_and(|it| it.uid() == 0 && it.mode() & 0o022 == 0);
+        let is_roots = |above: &Path| {
+            fs::metadata(above).is_ok_and(|metadata| metadata.uid() == 0 && metadata.mode() & 0o022 == 0)
+        };
         let ways = [path::absolute(data).ok()?, data.canonicalize().ok()?];
         if !Uid::effective().is_root() || !ways.iter().flat_map(|way| way.ancestors().skip(1)).all(is_roots) {
             return None;

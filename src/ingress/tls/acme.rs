@@ -64,7 +64,9 @@ impl SystemOrder {
     async fn token(&mut self, responds: bool) -> Result<Option<String>, Setback> {
         let mut authorizations = self.order.as_mut().expect(IN_SEQUENCE).authorizations();
         let authorization = authorizations.next().await.transpose().map_err(setback)?;
-        let Some(mut authorization) = authorization.filter(|it| it.status == AuthorizationStatus::Pending) else {
+        let Some(mut authorization) =
+            authorization.filter(|authorization| authorization.status == AuthorizationStatus::Pending)
+        else {
             return Ok(None);
         };
         let challenge = authorization.challenge(ChallengeType::Http01);
@@ -120,9 +122,13 @@ impl AcmeOrder for SystemOrder {
             // The reason is with the challenge.
             let mut authorizations = order.authorizations();
             let problem = match authorizations.next().await.transpose().map_err(setback)? {
-                Some(mut authorization) => {
-                    authorization.refresh().await.map_err(setback)?.challenges.iter().find_map(|it| it.error.clone())
-                }
+                Some(mut authorization) => authorization
+                    .refresh()
+                    .await
+                    .map_err(setback)?
+                    .challenges
+                    .iter()
+                    .find_map(|challenge| challenge.error.clone()),
                 None => None,
             };
             let unexplained = || Setback::Other(FailureCause::Validation, "the authority rejects the proof".to_owned());

@@ -114,7 +114,8 @@ impl Mailer {
 
 /// The results of all recipients as one.
 fn summary(results: &Results) -> Result<(), DeliveryError> {
-    let mut reasons: Vec<&str> = results.values().filter_map(|it| Some(it.as_ref().err()?.reason.as_str())).collect();
+    let mut reasons: Vec<&str> =
+        results.values().filter_map(|result| Some(result.as_ref().err()?.reason.as_str())).collect();
     if reasons.is_empty() {
         return Ok(());
     }

@@ -39,7 +39,10 @@ pub(super) fn text(outgoing: &OutgoingAlert) -> String {
 /// What a problem has caused, a line for each.
 pub(super) fn consequences(problem: &Problem) -> Vec<String> {
     let worst = &problem.consequences.worst;
-    let mut lines: Vec<String> = worst.iter().map(|it| format!("As a result: {} ({})", it.message, it.code)).collect();
+    let mut lines: Vec<String> = worst
+        .iter()
+        .map(|consequence| format!("As a result: {} ({})", consequence.message, consequence.code))
+        .collect();
     let hidden = problem.consequences.count.saturating_sub(worst.len() as u32);
     if hidden > 0 {
         lines.push(format!("and {hidden} more; see them all: postroad status"));

@@ -128,7 +128,8 @@ impl DatabaseProbe for PatientProbe {
     fn probe(&self, address: SocketAddr) -> ProbeFuture<'_> {
         Box::pin(async move {
             let login = Login::new(address, self.probe.probes.settings());
-            let standing = lock(&self.probe.refusal).as_ref().and_then(|it| it.standing(&login, Instant::now()));
+            let standing =
+                lock(&self.probe.refusal).as_ref().and_then(|refusal| refusal.standing(&login, Instant::now()));
             let may_log_in = standing.as_ref().is_none_or(|refused| refused.cause.affects_applications());
             let mut attempt = self.queued.take(address).unwrap_or_else(|| {
                 let probe = Arc::clone(&self.probe);

@@ -114,7 +114,8 @@ impl SystemServerProbes {
         if target.is_own || addresses.len() == 1 {
             return self.probe_at(&target, &addresses, steps, left).await;
         }
-        let mut routed: Vec<SocketAddr> = addresses.iter().copied().filter(|it| has_route(self.source, *it)).collect();
+        let mut routed: Vec<SocketAddr> =
+            addresses.iter().copied().filter(|address| has_route(self.source, *address)).collect();
         routed.dedup();
         let mut probes = JoinSet::new();
         for address in routed.iter().copied() {

@@ -91,7 +91,9 @@ pub(super) struct Backend {
 impl Backend {
     /// Whether the table still has that server.
     pub(super) fn is_listed(&self, routing: &Routing) -> bool {
-        routing.table().is_none_or(|it| it.relays.get(&self.relay).is_some_and(|it| it.is_same_server(&self.server)))
+        routing
+            .table()
+            .is_none_or(|table| table.relays.get(&self.relay).is_some_and(|listed| listed.is_same_server(&self.server)))
     }
 
     /// Whether it takes no new requests.

@@ -70,7 +70,7 @@ impl Dialer {
             None => self.authorities.client(name, Some(&protocol)).await?,
         };
         let mut config =
-            ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls.config()).map_err(|it| it.to_string())?));
+            ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls.config()).map_err(|error| error.to_string())?));
         let mut settings = transport(wanted.ping_interval, RELAY_IDLE_TIMEOUT);
         settings.initial_rtt(INITIAL_ROUND_TRIP);
         config.transport_config(Arc::new(settings));

@@ -109,7 +109,7 @@ impl Route {
         priority: Option<u8>,
         traffic: &Traffic,
     ) {
-        let priority = lock(&self.track.priority).of_stream(priority, subgroup.map_or(0, |it| it.group));
+        let priority = lock(&self.track.priority).of_stream(priority, subgroup.map_or(0, |subgroup| subgroup.group));
         let forwarded = async {
             let Some(subgroup) = subgroup else { return self.copy(from, priority, traffic).await.unwrap_or_default() };
             match self.begin(subgroup).await {
@@ -127,8 +127,9 @@ impl Route {
     }
 
     async fn begin(&self, subgroup: Subgroup) -> Option<Delivery<'_>> {
-        let decide =
-            |handover: &mut Handover| Some(handover.begin(self.generation, subgroup)).filter(|it| *it != Verdict::Wait);
+        let decide = |handover: &mut Handover| {
+            Some(handover.begin(self.generation, subgroup)).filter(|verdict| *verdict != Verdict::Wait)
+        };
         let verdict = self.track.wait_for(decide).await;
         self.track.changed.notify_waiters();
         (verdict == Verdict::Forward).then(|| Delivery { route: self, subgroup, is_complete: false })

@@ -40,8 +40,9 @@ impl Signature {
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         // The library panics on a short signature of the comment.
         let of_comment = text.lines().nth(3).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
-        let parsed =
-            of_comment.filter(|it| it.len() == SIGNATURE_BYTES).and_then(|_| SignatureBox::from_string(text).ok());
+        let parsed = of_comment
+            .filter(|signature| signature.len() == SIGNATURE_BYTES)
+            .and_then(|_| SignatureBox::from_string(text).ok());
         let parsed = parsed.ok_or_else(|| invalid("the signature is cut off, or is not in minisign's format"))?;
         Ok(Self { parsed, has_padded_comment: text.lines().nth(2).is_some_and(|line| line.ends_with([' ', '\t'])) })
     }

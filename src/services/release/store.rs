@@ -107,7 +107,9 @@ impl SystemReleases {
                 // It has been signed again, and may be running: only the signature is new.
                 Some(known) if known.key != wanted.key => {
                     shared.open_signed(&wanted)?;
-                    program::mark_prepared(&shared.directory, &wanted).map(|()| true).map_err(|it| shared.failed(it))
+                    program::mark_prepared(&shared.directory, &wanted)
+                        .map(|()| true)
+                        .map_err(|error| shared.failed(error))
                 }
                 known => Ok(known.is_some()),
             }
@@ -121,8 +123,9 @@ impl SystemReleases {
             refused => refused,
         };
         let concluded = self.blocking(move |shared| {
-            let prepared = tried
-                .and_then(|()| program::mark_prepared(&shared.directory, &archive).map_err(|it| shared.failed(it)));
+            let prepared = tried.and_then(|()| {
+                program::mark_prepared(&shared.directory, &archive).map_err(|error| shared.failed(error))
+            });
             if prepared.is_err() {
                 shared.remove_unused_programs()?;
             }
@@ -213,7 +216,7 @@ impl Shared {
             (None, _) => {}
         }
         let write =
-            |change: &dyn Fn(&mut Record)| Record::change(&self.directory, change).map_err(|it| self.failed(it));
+            |change: &dyn Fn(&mut Record)| Record::change(&self.directory, change).map_err(|error| self.failed(error));
         let Some((to, previous)) = choose(&record)? else {
             return write(&|record| record.last = Some((number, Outcome::Done)));
         };
@@ -253,7 +256,9 @@ impl ReleaseStore for SystemReleases {
     }
 
     fn read(&self, id: Digest, offset: u64, length: u64) -> ReleaseFuture<Vec<u8>> {
-        self.blocking(move |shared| spool::read(&shared.directory, id, offset, length).map_err(|it| shared.failed(it)))
+        self.blocking(move |shared| {
+            spool::read(&shared.directory, id, offset, length).map_err(|error| shared.failed(error))
+        })
     }
 
     fn append(&self, id: Digest, total: u64, offset: u64, bytes: Vec<u8>) -> ReleaseFuture<Held> {
@@ -293,8 +298,9 @@ impl ReleaseStore for SystemReleases {
     fn go_back(&self, attempt: Attempt) -> ReleaseFuture<()> {
         self.exclusively(self.blocking(move |shared| {
             shared.change(attempt, |record| {
-                let is_there =
-                    |it: &&Program| it.archive.is_none_or(|id| program::prepared(&shared.directory, id).is_some());
+                let is_there = |candidate: &&Program| {
+                    candidate.archive.is_none_or(|id| program::prepared(&shared.directory, id).is_some())
+                };
                 let previous = record.way_back().filter(is_there).ok_or_else(|| {
                     let hint = "Install the wanted release on that host by its package or tarball";
                     Refusal::new(code::RELEASE_NO_PREVIOUS, "this node has no previous release to go back to", hint)

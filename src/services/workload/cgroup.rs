@@ -146,7 +146,8 @@ impl Cgroup {
 
     /// Whether it has a limit of each kind that is wanted, whoever has set it.
     pub(super) fn has_limits(&self, wanted: Limits) -> bool {
-        needs(wanted).all(|(_, file)| fs::read_to_string(self.path.join(file)).is_ok_and(|it| !it.starts_with("max")))
+        needs(wanted)
+            .all(|(_, file)| fs::read_to_string(self.path.join(file)).is_ok_and(|value| !value.starts_with("max")))
     }
 
     /// Whether it is proved that no process is in it or in a group below it.

@@ -252,7 +252,8 @@ impl SystemData {
         let own = (Uid::effective(), Gid::effective());
         let account = on_disk(move || Ok(Account::find(&settings, None, own))).await?;
         let identity = account.map_err(|error| Error::Unsound(format!("{error}. {}", error.hint())))?.identity;
-        let (user, group) = identity.map_or((own.0.as_raw(), own.1.as_raw()), |it| (it.user, it.group));
+        let (user, group) =
+            identity.map_or((own.0.as_raw(), own.1.as_raw()), |identity| (identity.user, identity.group));
         Ok(format!("{ARCH} with the user {user} and the group {group}"))
     }
 
@@ -280,7 +281,7 @@ impl SystemData {
 
     async fn open_now(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<OpenData, Error> {
         let refuse =
-            |all: &[Found]| all.iter().find_map(|it| it.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err);
+            |all: &[Found]| all.iter().find_map(|found| found.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err);
         let mut all = self.find_all(&workload, &roots).await?;
         let mut platform = String::new();
         let user = if all.is_empty() { None } else { self.user_for(&program).await? };
@@ -319,7 +320,10 @@ impl SystemData {
             let needs_engine = !original.is_empty() || roots.iter().any(|root| matches!(root, DataRoot::Volume(_)));
             self.check_users(&workload, &mut all, &original, needs_engine).await?;
             let nowhere = self.own(NOWHERE);
-            on_disk(move || Ok(all.into_iter().map(|it| (it.path != nowhere && it.path.exists(), it)).collect())).await
+            on_disk(move || {
+                Ok(all.into_iter().map(|found| (found.path != nowhere && found.path.exists(), found)).collect())
+            })
+            .await
         };
         let all: Vec<(bool, Found)> = in_time(finding).await?;
         let mut fit = Vec::new();

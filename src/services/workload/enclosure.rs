@@ -90,7 +90,9 @@ impl Enclosure {
     /// Returns whether the gate is closed now. Containers that run keep what they have mounted.
     pub(super) fn close(&self) -> bool {
         let Some(home) = self.home() else { return true };
-        fs::rename(home.join("open"), home.join("closed")).err().is_none_or(|it| it.kind() == io::ErrorKind::NotFound)
+        fs::rename(home.join("open"), home.join("closed"))
+            .err()
+            .is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
     /// Kills all containers, and returns whether it is proved that none is left and none can start.

@@ -140,7 +140,7 @@ impl Freezer {
     }
 
     fn expire(&mut self) {
-        let Some(freeze) = self.freeze.as_ref().ok().filter(|it| self.clock.now() >= it.until) else { return };
+        let Some(freeze) = self.freeze.as_ref().ok().filter(|freeze| self.clock.now() >= freeze.until) else { return };
         let limit = freeze.until.duration_since(freeze.since).as_secs_f64();
         self.interrupt(&if self.waiting.is_some() {
             format!("the replica did not freeze within {limit} s: a process may be waiting for a disk")

@@ -185,7 +185,9 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     let mut starts = Vec::new();
     let mut position = start + first as u64;
     let earlier = match position {
-        0 if name == path => fs::metadata(older(path)).ok().map(|it| format!("{}-{}", identity(&it), it.len())),
+        0 if name == path => {
+            fs::metadata(older(path)).ok().map(|metadata| format!("{}-{}", identity(&metadata), metadata.len()))
+        }
         0 => None,
         _ => Some(format!("{}-{position}", identity(&metadata))),
     };
@@ -194,7 +196,8 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
         starts.push(position);
         position += line.len() as u64;
     }
-    let times = Times::open(&name, identity(&metadata)).map_or_else(|| vec![None; lines.len()], |it| it.of(&starts));
+    let times =
+        Times::open(&name, identity(&metadata)).map_or_else(|| vec![None; lines.len()], |times| times.of(&starts));
     Ok(TimedOutput { part: OutputPart { position, lines }, times, earlier })
 }
 

@@ -83,7 +83,7 @@ impl Times {
         let mut bytes = vec![0; (to.saturating_sub(from) * ENTRY_BYTES) as usize];
         if self.0.read_exact_at(&mut bytes, from * ENTRY_BYTES).is_ok() {
             for entry in bytes.as_chunks().0.iter().map(|entry| u128::from_be_bytes(*entry)) {
-                let index = |position: u128| positions.partition_point(|it| *it < u64::from(position as u32));
+                let index = |position: u128| positions.partition_point(|known| *known < u64::from(position as u32));
                 if let Some(covered) = times.get_mut(index(entry >> 96)..index(entry >> 64)) {
                     covered.fill(Some(WallTime(entry as u64)));
                 }

@@ -170,7 +170,7 @@ impl ListedLane {
 
     async fn connect(&self) -> Result<TcpStream, OpenError> {
         let failed = |kind| OpenError::Connect(self.channel.address, kind);
-        let connecting = async { self.dial().await.map_err(|it| failed(it.kind())) };
+        let connecting = async { self.dial().await.map_err(|error| failed(error.kind())) };
         self.in_time(connecting, failed(io::ErrorKind::TimedOut)).await
     }
 
@@ -239,7 +239,7 @@ impl LaneOwner for ListedLane {
     fn relay_state(&self) -> RelayState {
         let context = &self.context;
         let relay = self.channel.relay;
-        let own = context.socket.usable_channels(self.circuit.key).into_iter().find(|it| it.relay == relay);
+        let own = context.socket.usable_channels(self.circuit.key).into_iter().find(|channel| channel.relay == relay);
         let is_shared = own.is_some_and(|own| own.is_current)
             && choose(context, &self.circuit).is_some_and(|best| !best.is_current);
         RelayState { answers: own.is_some(), drains: context.is_draining(relay), is_shared }
@@ -290,7 +290,7 @@ impl LaneOwner for ListedLane {
 
     fn round_trip(&self) -> Option<Duration> {
         let channels = self.context.socket.usable_channels(self.circuit.key);
-        channels.iter().find(|it| it.relay == self.channel.relay).map(|own| own.round_trip)
+        channels.iter().find(|channel| channel.relay == self.channel.relay).map(|own| own.round_trip)
     }
 
     fn has_flows_awaiting_path(&self) -> bool {
@@ -336,7 +336,9 @@ impl fmt::Display for OpenError {
 fn choose(context: &RelaysContext, circuit: &Circuit) -> Option<UsableChannel> {
     let mut channels = context.socket.usable_channels(circuit.key);
     let is_unreachable = |relay| context.relay(relay).is_some_and(|view| view.is_unreachable);
-    channels.retain(|it| !context.is_draining(it.relay) && (it.is_current || !is_unreachable(it.relay)));
+    channels.retain(|channel| {
+        !context.is_draining(channel.relay) && (channel.is_current || !is_unreachable(channel.relay))
+    });
     let round_trips = channels.iter().map(|channel| (channel.relay, channel.round_trip)).collect_map();
     let ends = [context.node.me, circuit.key.peer];
     let current = channels.iter().find(|channel| channel.is_current).map(|channel| channel.relay);
@@ -360,7 +362,7 @@ pub(super) async fn open(context: Arc<RelaysContext>, circuit: Arc<Circuit>, flo
 pub(super) async fn accept(context: &Arc<RelaysContext>, mut guard: StreamGuard, frame: LaneFrame, mut stream: Stream) {
     let circuit = Arc::clone(guard.circuit());
     let slot = lock(&context.flows.lanes.slots).get(&(circuit.key, frame.flow)).and_then(LaneSlot::reserve);
-    let channel = context.socket.usable_channels(circuit.key).into_iter().find(|it| it.relay == frame.relay);
+    let channel = context.socket.usable_channels(circuit.key).into_iter().find(|channel| channel.relay == frame.relay);
     let listed = channel.and_then(|channel| ListedLane::new(Arc::clone(context), circuit, frame.flow, channel, false));
     let Some((slot, mut listed)) = slot.zip(listed) else { return stream.end(ResetCode::NoLane) };
     let connected = listed.in_time(listed.connect_receiver(frame.token, &mut stream), OpenError::PeerAbsent).await;

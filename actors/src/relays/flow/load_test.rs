@@ -101,7 +101,8 @@ pub async fn measure(context: &Arc<RelaysContext>, relay: NodeId) -> Result<u64,
 /// In a large pool a circuit has channels through a few relays, and only the end that dials can ask for another.
 async fn channel_at(context: &RelaysContext, relay: NodeId) -> Option<UsableChannel> {
     let circuits = context.socket.circuits();
-    let find = || circuits.iter().flat_map(|key| context.socket.usable_channels(*key)).find(|it| it.relay == relay);
+    let find =
+        || circuits.iter().flat_map(|key| context.socket.usable_channels(*key)).find(|channel| channel.relay == relay);
     if find().is_none() {
         let dialled = circuits.iter().copied().find(|key| context.node.me < key.peer)?;
         context.request_channel(dialled, relay).await;

@@ -171,8 +171,12 @@ impl Pair {
             shares: shares(context, relay),
             carries: established.values().any(|circuit| circuit.summary().relay == Some(relay)),
             place: if is_in_use(relay) { 0 } else { ranking.place(relay) },
-            is_local: snapshot.as_ref().and_then(|it| it.content.relays.get(&relay)).is_some_and(|view| view.local),
-            is_impaired: channels().any(|it| it.relay == relay && (it.too_small || it.is_penalized)),
+            is_local: snapshot
+                .as_ref()
+                .and_then(|snapshot| snapshot.content.relays.get(&relay))
+                .is_some_and(|view| view.local),
+            is_impaired: channels()
+                .any(|channel| channel.relay == relay && (channel.too_small || channel.is_penalized)),
         };
         let placed = |(circuit, EstablishedCircuit { status, .. }): (&CircuitId, &EstablishedCircuit)| {
             Some((*circuit, PlacedCircuit { relay: current_relay(status)?, reason: status.reason }))

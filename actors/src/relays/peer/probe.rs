@@ -43,9 +43,11 @@ pub(super) async fn probe_all(
 }
 
 async fn probe(context: &RelaysContext, peer: NodeId, relay: NodeId) -> ProbeResult {
-    let has_channel = |status: &CircuitStatus| status.channels.iter().any(|it| it.relay == relay && it.connected);
+    let has_channel =
+        |status: &CircuitStatus| status.channels.iter().any(|channel| channel.relay == relay && channel.connected);
     let with_channel = |key: CircuitKey| context.socket.status(key).ok().filter(has_channel);
-    let Some(key) = context.circuits.of_peer(peer).iter().map(|it| it.key).find(|key| with_channel(*key).is_some())
+    let Some(key) =
+        context.circuits.of_peer(peer).iter().map(|circuit| circuit.key).find(|key| with_channel(*key).is_some())
     else {
         return ProbeResult::Transient;
     };

@@ -77,7 +77,8 @@ impl RelaysContext {
         let limit = self.node.now().saturating_add(CHANNEL_WANTED_TIMEOUT);
         let is_missing = || {
             let status = self.socket.status(key);
-            status.is_ok_and(|status| !status.channels.iter().any(|it| it.relay == relay && it.candidate))
+            status
+                .is_ok_and(|status| !status.channels.iter().any(|channel| channel.relay == relay && channel.candidate))
         };
         while is_missing() && self.node.now() < limit {
             sleep(&*self.node.clock, CHANNEL_WANTED_CHECK_INTERVAL).await;

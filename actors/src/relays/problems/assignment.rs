@@ -46,7 +46,8 @@ fn failed_moves(status: &Status, input: &StatusInput<'_>, collector: &mut Proble
 
 // RP-15: a warning that is no alert. RP-62: the text is kept stable.
 fn on_control_alone(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-    let ready = |local| status.relays.list.iter().filter(move |it| it.local == local && it.state == RelayState::Ready);
+    let ready =
+        |local| status.relays.list.iter().filter(move |relay| relay.local == local && relay.state == RelayState::Ready);
     // Without a ready relay off the control nodes, the pool's own problems say all.
     if ready(false).next().is_none() {
         return;

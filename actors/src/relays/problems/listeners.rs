@@ -31,7 +31,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         for (link, failure) in &report.failing_listeners {
             // A node speaks only for the address that it has now.
             let is_meant = |listen: &String| listen.split_whitespace().next() == Some(&failure.address);
-            let link = agreed.links.get(link).filter(|it| it.spec.consumers.get(node).is_some_and(is_meant));
+            let link = agreed.links.get(link).filter(|record| record.spec.consumers.get(node).is_some_and(is_meant));
             if let Some(link) = link {
                 add_to_fleet(collector, input, *node, link.name.as_str(), &failure.address, &failure.reason);
             }

@@ -50,7 +50,7 @@ fn cause_by_circuits(status: &Status, peer: NodeId, circuits: &[&Circuit]) -> Op
     if circuits.is_empty() {
         return Some(Cause::NoPath(status.circuit_errors.get(&peer).cloned()));
     }
-    circuits.iter().all(|it| it.stranded || it.relay.is_none()).then_some(Cause::NoRelay)
+    circuits.iter().all(|circuit| circuit.stranded || circuit.relay.is_none()).then_some(Cause::NoRelay)
 }
 
 /// Both ends report their circuits, so that one end is enough to know that a link works.

@@ -40,8 +40,10 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     for (node, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {
         for (link, failure) in &report.failing_targets {
             // A node speaks only for the targets that are beside it now.
-            let link =
-                agreed.links.get(link).filter(|it| it.spec.target == *node && it.generation == failure.generation);
+            let link = agreed
+                .links
+                .get(link)
+                .filter(|record| record.spec.target == *node && record.generation == failure.generation);
             if let Some(link) = link {
                 add(link.name.as_str(), &link.spec.target_address, input.name(*node), failure);
             }

@@ -24,7 +24,10 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         collector.add(lasting(Severity::AtRisk, "UDP_BLOCKED"), format!("relay {name}"), message, hint);
         closed.insert(relay.id);
     }
-    let others = status.sessions.iter().filter(|it| it.up && it.relay != input.me && !closed.contains(&it.relay));
+    let others = status
+        .sessions
+        .iter()
+        .filter(|session| session.up && session.relay != input.me && !closed.contains(&session.relay));
     own(&others.collect::<Vec<_>>(), collector);
     if let Some(reason) = status.relay_service.as_ref().and_then(|relay| relay.tcp_failure.as_ref()) {
         let message = format!("nodes in networks that block UDP do not reach this relay: {reason}");
@@ -36,7 +39,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
 /// Whether all other nodes that reach a relay do so over TCP, and their own firewalls do not explain that.
 fn is_closed(relay: NodeId, input: &StatusInput<'_>) -> bool {
     let reached = |from: NodeId, report: &FleetReport| -> BTreeSet<NodeId> {
-        report.relays.iter().filter(|(to, it)| **to != from && it.is_ok()).map(|(to, _)| *to).collect_set()
+        report.relays.iter().filter(|(to, reached)| **to != from && reached.is_ok()).map(|(to, _)| *to).collect_set()
     };
     let mut with_other_udp = 0;
     let mut with_no_other_relay = 0;
@@ -56,8 +59,11 @@ fn is_closed(relay: NodeId, input: &StatusInput<'_>) -> bool {
 
 /// What this node can tell from its own sessions.
 fn own(sessions: &[&Session], collector: &mut ProblemCollector<'_>) {
-    let over_tcp: Vec<&str> =
-        sessions.iter().filter(|it| it.over_tcp_seconds.is_some()).map(|it| it.name.as_str()).collect();
+    let over_tcp: Vec<&str> = sessions
+        .iter()
+        .filter(|session| session.over_tcp_seconds.is_some())
+        .map(|session| session.name.as_str())
+        .collect();
     if over_tcp.is_empty() {
         return;
     }

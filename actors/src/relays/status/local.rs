@@ -65,7 +65,11 @@ pub(super) fn sessions(context: &RelaysContext) -> Vec<Session> {
                 .session(*relay)
                 .and_then(|session| context.socket.over_tcp(session.address))
                 .map(|since| since.as_secs()),
-            registered: state.endpoints.values().filter(|it| it.registered == Some(it.generation)).count(),
+            registered: state
+                .endpoints
+                .values()
+                .filter(|endpoint| endpoint.registered == Some(endpoint.generation))
+                .count(),
             endpoints: state.endpoints.len(),
             refused: state.endpoints.iter().filter_map(refusal).collect(),
         })
@@ -91,7 +95,7 @@ fn channels(input: &StatusInput<'_>, status: &CircuitStatus) -> Vec<Channel> {
         connected: channel.connected,
         avoided: channel.avoided,
         too_small: channel.too_small,
-        round_trip_us: channel.round_trip.map(|it| it.as_micros() as u64),
+        round_trip_us: channel.round_trip.map(|round_trip| round_trip.as_micros() as u64),
     });
     channels.collect()
 }

@@ -34,12 +34,14 @@ const DETACH_WITHIN: Duration = Duration::from_secs(10);
 const CONFLICT_SHOWN_FOR: Duration = Duration::from_mins(15);
 
 pub(super) async fn inspect(host: &Host, original: &Original) -> Result<Vec<Container>, EngineError> {
-    host.engine.inspect(Selection::Ids(original.containers.iter().map(|it| it.id.clone()).collect())).await
+    host.engine
+        .inspect(Selection::Ids(original.containers.iter().map(|container| container.id.clone()).collect()))
+        .await
 }
 
 /// Turns off the restart policies that are on, and returns whether there were any.
 async fn turn_off_restarts(host: &Host, containers: &[Container]) -> Result<bool, EngineError> {
-    let armed: Vec<&Container> = containers.iter().filter(|it| it.restart_policy != NO_RESTART).collect();
+    let armed: Vec<&Container> = containers.iter().filter(|container| container.restart_policy != NO_RESTART).collect();
     for container in &armed {
         host.engine.set_restart_policy(container.id.clone(), NO_RESTART.to_owned()).await?;
     }
@@ -105,7 +107,7 @@ async fn keep(
     if was_replica || is_replica() {
         return Ok((OriginalState::Running, conflict));
     }
-    for container in containers.iter().filter(|it| may_run(it)) {
+    for container in containers.iter().filter(|container| may_run(container)) {
         host.engine.stop(container.id.clone()).await?;
         if !host.known(workload, |known| known.is_winding_down) {
             tracing::warn!(%workload, container = container.name, "stopped the original, which was started again");
@@ -137,14 +139,14 @@ async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
 
 /// Stops the containers that have come in the original's place, and reports them for as long as they exist.
 async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Result<Option<String>, EngineError> {
-    let is_project = original.containers.iter().any(|it| !it.service.is_empty());
+    let is_project = original.containers.iter().any(|container| !container.service.is_empty());
     let name = original.name.clone();
     let running =
         host.engine.inspect(if is_project { Selection::Project(name) } else { Selection::Named(name) }).await?;
     // A service that was not running at the adoption, such as a migration, takes the place of nothing.
     let is_newcomer = |container: &&Container| {
-        original.containers.iter().all(|it| it.id != container.id)
-            && (!is_project || original.containers.iter().any(|it| it.service == container.service))
+        original.containers.iter().all(|recorded| recorded.id != container.id)
+            && (!is_project || original.containers.iter().any(|recorded| recorded.service == container.service))
     };
     for container in running.iter().filter(is_newcomer) {
         tracing::warn!(%workload, container = container.name, "stopping a container that has replaced the original");
@@ -153,8 +155,8 @@ async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Re
     }
     let known = host.known(workload, |known| known.newcomers.iter().cloned().collect());
     let left = host.engine.inspect(Selection::Ids(known)).await?;
-    host.known(workload, |known| known.newcomers = left.iter().map(|it| it.id.clone()).collect_set());
-    let names: Vec<&str> = left.iter().map(|it| it.name.as_str()).collect();
+    host.known(workload, |known| known.newcomers = left.iter().map(|container| container.id.clone()).collect_set());
+    let names: Vec<&str> = left.iter().map(|container| container.name.as_str()).collect();
     Ok((!names.is_empty()).then(|| {
         let names = names.join(" ");
         format!(
@@ -198,7 +200,7 @@ async fn give_back(
     let containers = inspect(host, &view.original).await?;
     if host.known(workload, |known| known.is_winding_down) {
         // What the engine still calls running is dead, and must count as stopped before it can be started.
-        for container in containers.iter().filter(|it| may_run(it)) {
+        for container in containers.iter().filter(|container| may_run(container)) {
             host.engine.stop(container.id.clone()).await?;
         }
         host.known(workload, |known| known.is_winding_down = false);
@@ -221,9 +223,10 @@ async fn start_in_order(host: &Host, original: &Original) -> Result<(), EngineEr
     loop {
         let containers = inspect(host, original).await?;
         let stopped: Vec<&Container> =
-            containers.iter().filter(|it| !may_run(it) && !started.contains(&it.id)).collect();
+            containers.iter().filter(|container| !may_run(container) && !started.contains(&container.id)).collect();
         let is_awaited = |need: &Need| {
-            let is_checked = |it: &Container| it.pid().is_some() && need.condition.is_met(it) == Ok(false);
+            let is_checked =
+                |container: &Container| container.pid().is_some() && need.condition.is_met(container) == Ok(false);
             let mut others = containers.iter().filter(|other| other.service == need.service);
             others.any(|other| stopped.contains(&other) || need.condition == Condition::Healthy && is_checked(other))
         };
@@ -242,7 +245,7 @@ async fn start_in_order(host: &Host, original: &Original) -> Result<(), EngineEr
 }
 
 async fn restore_policies(host: &Host, original: &Original) -> Result<(), EngineError> {
-    for container in original.containers.iter().filter(|it| it.restart_policy != NO_RESTART) {
+    for container in original.containers.iter().filter(|container| container.restart_policy != NO_RESTART) {
         match host.engine.set_restart_policy(container.id.clone(), container.restart_policy.clone()).await {
             Err(error) if error.kind != EngineErrorKind::Missing => return Err(error),
             Ok(()) | Err(_) => {}

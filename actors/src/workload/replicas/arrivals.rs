@@ -32,7 +32,7 @@ impl Replicas {
     ) {
         let is_owner = self.node.snapshot().is_some_and(|accepted| {
             let view = accepted.content.workloads.data.get(workload);
-            view.is_some_and(|it| it.ownership.owner == from && link == LinkId::to_data(it.added, self.node.me))
+            view.is_some_and(|view| view.ownership.owner == from && link == LinkId::to_data(view.added, self.node.me))
         });
         let custodian = addresses::custodian(&self.node.registry, workload).filter(|_| is_owner);
         let (Some(custodian), Some(custody)) = (custodian, self.custody(workload)) else {

@@ -59,7 +59,11 @@ impl Replicas {
         let definition = secrets::definition(&self.node, program)?;
         let original = view.originals.get(workload).cloned();
         // Only a definition has networks.
-        let programs = view.preparations.values().flat_map(|it| it.revisions.values()).filter(|_| definition.is_some());
+        let programs = view
+            .preparations
+            .values()
+            .flat_map(|preparation| preparation.revisions.values())
+            .filter(|_| definition.is_some());
         let neighbors = programs.filter_map(|program| secrets::definition(&self.node, program).ok()?).collect();
         let data = view.data.get(workload).map_or_else(DataSetup::default, |data| DataSetup {
             is_standby: data.ownership.owner != self.node.me,
@@ -151,8 +155,10 @@ impl Replicas {
 
     /// Lets another host of a workload fetch that workload's images, and no others.
     pub(in crate::workload) async fn serve_images(&self, workload: &Name, peer: NodeId, stream: Box<dyn PeerStream>) {
-        let allowed =
-            self.node.snapshot().and_then(|it| images_for(&it.content.workloads.preparations, workload, peer));
+        let allowed = self
+            .node
+            .snapshot()
+            .and_then(|snapshot| images_for(&snapshot.content.workloads.preparations, workload, peer));
         let Some(driver) = self.driver() else { return };
         let Some(allowed) = allowed else { return };
         let serving = driver.engine().serve_images(stream, allowed);
@@ -170,7 +176,9 @@ fn images_for(all: &BTreeMap<Name, PreparationView>, workload: &Name, peer: Node
     };
     let is_pinned_by_another = |image: &PinnedImage| {
         let in_use = own.revisions.values().filter_map(|program| program.containers.as_ref());
-        in_use.filter(|it| it.pinned_on != Some(peer)).any(|it| it.images.values().any(|pinned| pinned == image))
+        in_use
+            .filter(|containers| containers.pinned_on != Some(peer))
+            .any(|containers| containers.images.values().any(|pinned| pinned == image))
     };
     // A node without revisions runs no replica. It has the images because it has pinned them itself.
     let is_allowed =

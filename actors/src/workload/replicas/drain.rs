@@ -13,7 +13,8 @@ use crate::ports::sleep;
 impl Replicas {
     /// Completes when no connection to any replica is open.
     pub(in crate::workload) async fn connections_closed(&self) {
-        let all: Vec<_> = self.running().iter().flat_map(|workload| self.both(workload)).map(|it| it.open).collect();
+        let all: Vec<_> =
+            self.running().iter().flat_map(|workload| self.both(workload)).map(|replica| replica.open).collect();
         for open in all {
             open.closed().await;
         }
@@ -25,7 +26,8 @@ impl Replicas {
         workload: &Name,
         epoch: Epoch,
     ) -> impl Future<Output = ()> + use<> {
-        let open = self.both(workload).iter().find(|it| it.epoch == epoch).map(|it| Arc::clone(&it.open));
+        let open =
+            self.both(workload).iter().find(|replica| replica.epoch == epoch).map(|replica| Arc::clone(&replica.open));
         async move { open.unwrap_or_default().closed().await }
     }
 

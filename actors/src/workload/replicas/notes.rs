@@ -56,7 +56,7 @@ struct ReplicaNotes {
 impl ReplicaNotes {
     fn of(replica: RunningReplica, checked: Option<&Progress>) -> Self {
         let finished = replica.project().map(ProjectHandle::finished).unwrap_or_default();
-        let progress = replica.progress.or_else(|| checked.filter(|it| it.epoch == replica.epoch).cloned());
+        let progress = replica.progress.or_else(|| checked.filter(|checked| checked.epoch == replica.epoch).cloned());
         Self {
             epoch: replica.epoch,
             program: (*replica.program).clone(),
@@ -64,7 +64,7 @@ impl ReplicaNotes {
             port: replica.port,
             serves: replica.serves,
             // The checker's verdict reaches the replica only when its output has been read.
-            is_ending: replica.is_ending || progress.as_ref().is_some_and(|it| it.stage == Stage::Ending),
+            is_ending: replica.is_ending || progress.as_ref().is_some_and(|progress| progress.stage == Stage::Ending),
             remedy: replica.remedy,
             reloaded: replica.reloaded,
             progress,
@@ -103,7 +103,8 @@ impl Replicas {
     pub(in crate::workload) fn notes(&self, workload: &Name) -> Notes {
         let checker = addresses::checker(&self.node.registry, workload).and_then(|checker| checker.published());
         let checked = checker.and_then(|(checker, _)| checker.progress());
-        let replicas = self.both(workload).into_iter().map(|it| ReplicaNotes::of(it, checked.as_ref())).collect();
+        let replicas =
+            self.both(workload).into_iter().map(|replica| ReplicaNotes::of(replica, checked.as_ref())).collect();
         // One lock at a time, because reports take them in another order.
         let starts = lock(&self.usage).get(workload).map_or(0, |usage| usage.starts);
         let failure = lock(&self.failures).get(workload).cloned();

@@ -89,7 +89,8 @@ impl OneOffs {
 
     /// Those that are not proved gone.
     fn live(&mut self) -> &[Kept] {
-        self.kept.retain(|it| it.keeper.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        self.kept
+            .retain(|kept| kept.keeper.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         &self.kept
     }
 
@@ -110,7 +111,7 @@ impl Replicas {
         let mut neighbors = Vec::new();
         if program.workload_kind().has_services() {
             let containers = beside.as_ref().and_then(|replica| replica.handle.containers());
-            neighbors = containers.ok_or("the project does not run")?.inspect().await.map_err(|it| it.message)?;
+            neighbors = containers.ok_or("the project does not run")?.inspect().await.map_err(|error| error.message)?;
             if neighbors.is_empty() {
                 return Err("the project's services have not started yet".to_owned());
             }
@@ -120,7 +121,7 @@ impl Replicas {
         let follows_lease = deadline.is_none();
         let (own, deadline) = {
             let mut all = lock(&self.one_offs);
-            if purpose == Purpose::Run && all.live().iter().filter(|it| it.purpose == purpose).count() >= RUNS_MAX {
+            if purpose == Purpose::Run && all.live().iter().filter(|kept| kept.purpose == purpose).count() >= RUNS_MAX {
                 return Err(format!("this node runs {RUNS_MAX} one-off commands already"));
             }
             (all.next_epoch(), deadline.or_else(|| all.deadlines.get(workload).copied()))
@@ -137,7 +138,9 @@ impl Replicas {
 
         // Under the lock, the end of the replica either finds this one-off or is seen here.
         let mut all = lock(&self.one_offs);
-        if beside.is_some_and(|epoch| self.both(workload).iter().all(|it| it.epoch != epoch || it.is_ending)) {
+        if beside
+            .is_some_and(|epoch| self.both(workload).iter().all(|replica| replica.epoch != epoch || replica.is_ending))
+        {
             opened.keeper.order(Order::Kill);
             return Err("the replica has stopped".to_owned());
         }
@@ -160,27 +163,27 @@ impl Replicas {
     pub(super) fn extend_one_offs(&self, workload: &Name, deadline: Deadline) {
         let mut all = lock(&self.one_offs);
         all.deadlines.insert(workload.clone(), deadline);
-        for kept in all.kept.iter().filter(|it| it.follows_lease && it.workload == *workload) {
+        for kept in all.kept.iter().filter(|kept| kept.follows_lease && kept.workload == *workload) {
             kept.keeper.order(Order::Extend(deadline));
         }
     }
 
     fn one_off_keepers(&self, is_meant: impl Fn(&Kept) -> bool) -> Vec<Arc<dyn ReplicaHandle>> {
-        lock(&self.one_offs).live().iter().filter(|it| is_meant(it)).map(|it| Arc::clone(&it.keeper)).collect()
+        lock(&self.one_offs).live().iter().filter(|kept| is_meant(kept)).map(|kept| Arc::clone(&kept.keeper)).collect()
     }
 
     /// The keepers of a workload's one-offs that have one of these purposes.
     pub(in crate::workload) fn one_offs(&self, workload: &Name, purposes: &[Purpose]) -> Vec<Arc<dyn ReplicaHandle>> {
-        self.one_off_keepers(|it| it.workload == *workload && purposes.contains(&it.purpose))
+        self.one_off_keepers(|kept| kept.workload == *workload && purposes.contains(&kept.purpose))
     }
 
     pub(in crate::workload) fn has_one_offs(&self, workload: &Name) -> bool {
-        !self.one_off_keepers(|it| it.workload == *workload).is_empty()
+        !self.one_off_keepers(|kept| kept.workload == *workload).is_empty()
     }
 
     /// Kills the one-offs of a replica that has lost its lease.
     pub(super) fn kill_one_offs(&self, workload: &Name, epoch: Epoch) {
-        for keeper in self.one_off_keepers(|it| it.workload == *workload && it.beside == Some(epoch)) {
+        for keeper in self.one_off_keepers(|kept| kept.workload == *workload && kept.beside == Some(epoch)) {
             keeper.order(Order::Kill);
         }
     }
@@ -188,8 +191,8 @@ impl Replicas {
     /// Stops the one-offs of `workload run` whose workload is to leave this node.
     pub(in crate::workload) fn stop_unplaced_one_offs(&self, view: &WorkloadView) {
         let is_placed = |workload: &Name| view.placements.get(workload).is_some_and(|placement| placement.is_wanted);
-        for keeper in
-            self.one_off_keepers(|it| it.purpose == Purpose::Run && it.beside.is_none() && !is_placed(&it.workload))
+        for keeper in self
+            .one_off_keepers(|kept| kept.purpose == Purpose::Run && kept.beside.is_none() && !is_placed(&kept.workload))
         {
             keeper.order(Order::Stop);
         }
@@ -208,9 +211,9 @@ impl Replicas {
     /// and is worse when it is broken off, so it goes on then.
     pub(in crate::workload) async fn end_one_offs(&self, workload: &Name, epoch: Epoch, has_failed: bool) {
         let is_beside =
-            |it: &Kept| it.workload == *workload && (it.beside == Some(epoch) || it.purpose == Purpose::Found);
-        let goes_on = |it: &Kept| has_failed && it.purpose == Purpose::BeforeRollout;
-        for kept in lock(&self.one_offs).kept.iter().filter(|it| is_beside(it) && !goes_on(it)) {
+            |kept: &Kept| kept.workload == *workload && (kept.beside == Some(epoch) || kept.purpose == Purpose::Found);
+        let goes_on = |kept: &Kept| has_failed && kept.purpose == Purpose::BeforeRollout;
+        for kept in lock(&self.one_offs).kept.iter().filter(|kept| is_beside(kept) && !goes_on(kept)) {
             kept.is_broken_off.store(true, Ordering::Relaxed);
             kept.keeper.order(Order::Stop);
         }

@@ -104,7 +104,7 @@ impl Replicas {
         }
         // Under the lock with which connections are counted, so the drain waits for each that is still made.
         let mut running = lock(&self.running);
-        let present = running.present.get_mut(workload).filter(|it| it.epoch == epoch && !it.is_ending);
+        let present = running.present.get_mut(workload).filter(|replica| replica.epoch == epoch && !replica.is_ending);
         let Some(present) = present else { return false };
         match plan.and_then(|plan| project.renew(plan, quiet).map_err(|error| error.message)) {
             Ok(replaces_main) => present.begin_run(!replaces_main),

@@ -45,7 +45,8 @@ impl AnswerCounts {
     }
 
     pub(super) fn count(&self, own: LinkId, node: NodeId, now: MonotonicTime, is_error: bool) {
-        let is_news = lock(&self.workloads).get_mut(&own).is_some_and(|(_, it)| it.count(now, node, is_error));
+        let is_news =
+            lock(&self.workloads).get_mut(&own).is_some_and(|(_, answers)| answers.count(now, node, is_error));
         if is_news {
             self.report_soon.notify_waiters();
         }

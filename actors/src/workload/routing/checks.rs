@@ -150,7 +150,7 @@ impl Routing {
         let nobody = BTreeSet::new();
         let mut stream = tokio::select! {
             biased;
-            stream = self.connect_for_requests(*own, Tried::Last(&nobody)) => stream.map_err(|it| it.message)?,
+            stream = self.connect_for_requests(*own, Tried::Last(&nobody)) => stream.map_err(|error| error.message)?,
             () = sleep(clock, REACHED_WITHIN) => {
                 let what = if own.leads_to_replica() { "no replica is" } else { "the link's target is not" };
                 return Err(format!("{what} reached within {} s", REACHED_WITHIN.as_secs()));

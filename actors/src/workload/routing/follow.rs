@@ -126,7 +126,8 @@ fn spares_of(routing: &Routing, workload: &Name) -> Option<SparesView> {
 impl Routing {
     /// Forgets the stand-ins that a leader has placed or sent away.
     pub(in crate::workload) fn follow_spares(&self, view: &WorkloadView) {
-        self.places.retain_stand_ins(|name, node| view.spares.get(name).is_some_and(|it| it.nodes.contains(node)));
+        self.places
+            .retain_stand_ins(|name, node| view.spares.get(name).is_some_and(|spares| spares.nodes.contains(node)));
     }
 }
 

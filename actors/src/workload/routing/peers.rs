@@ -104,7 +104,10 @@ impl Peers {
     /// The workloads whose containers cannot reach a link, each with the reason.
     pub(super) fn failures(&self) -> BTreeMap<Name, String> {
         let gateways: Vec<Arc<Gateway>> = lock(&self.gateways).iter().filter_map(Weak::upgrade).collect();
-        gateways.iter().filter_map(|it| Some((it.workload.clone(), lock(&it.failure).clone()?))).collect_map()
+        gateways
+            .iter()
+            .filter_map(|gateway| Some((gateway.workload.clone(), lock(&gateway.failure).clone()?)))
+            .collect_map()
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn unprepared(
     if !record.has_containers() {
         return None;
     }
-    let program = record.history.revision(revision).map_or(&record.spec.program, |it| &it.template.program);
+    let program = record.history.revision(revision).map_or(&record.spec.program, |revision| &revision.template.program);
     let (reason, is_preparing) = match (report.obstacle(program), report.engine_problem()) {
         (Some(_), _) if report.engine.is_none() => (NO_ENGINE.to_owned(), false),
         (Some(obstacle), _) => (obstacle.to_owned(), false),

@@ -62,7 +62,7 @@ impl Data<'_> {
         let is_refused = copy.is_none()
             && troubles
                 .iter()
-                .any(|it| matches!(it.kind, DataFault::Unsound | DataFault::Occupied | DataFault::NoRoom));
+                .any(|trouble| matches!(trouble.kind, DataFault::Unsound | DataFault::Occupied | DataFault::NoRoom));
         DataStatus {
             owner: input.name(ownership.owner),
             term: ownership.term,
@@ -105,8 +105,8 @@ impl Data<'_> {
         let standby = self.ownership.standby?;
         let sent = self.report(self.ownership.owner).and_then(|report| report.copy);
         let (reporter, copy) = if input.reports.contains_key(&standby) {
-            let is_spoiled = |it: &DataTrouble| matches!(it.kind, TroubleKind::Lost | TroubleKind::Occupied);
-            let report = self.report(standby).filter(|it| !it.trouble.as_ref().is_some_and(is_spoiled))?;
+            let is_spoiled = |trouble: &DataTrouble| matches!(trouble.kind, TroubleKind::Lost | TroubleKind::Occupied);
+            let report = self.report(standby).filter(|report| !report.trouble.as_ref().is_some_and(is_spoiled))?;
             (standby, report.copy.filter(|_| report.role == Some(DataRole::Standby))?)
         } else {
             (self.ownership.owner, sent?)
@@ -180,7 +180,11 @@ impl Data<'_> {
         let sending = self.report(self.ownership.owner).and_then(|report| report.sending);
         let sending = sending.filter(|sending| sending.for_move == Some(change.id));
         let arrived = self.report(change.to).and_then(|report| report.copy?.ends_move) == Some(change.id);
-        let obstacle = workload.candidates.iter().find(|it| it.node == to).and_then(|it| it.obstacle.as_ref());
+        let obstacle = workload
+            .candidates
+            .iter()
+            .find(|candidate| candidate.node == to)
+            .and_then(|candidate| candidate.obstacle.as_ref());
         match change.step {
             ChangeStep::Copying => match (sending.zip(self.sending()), obstacle) {
                 (Some((report, shown)), _) if !report.awaits_stop => {

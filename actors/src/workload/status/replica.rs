@@ -32,9 +32,11 @@ impl View<'_> {
         let mut replica = self.running(name, record, node, running);
         let condition = self.condition(name, node);
         let is_unready = self.input.reports[&node].workloads.unready.contains(name);
-        if record.is_wanted() && !record.lease.admits(node) || condition.is_some_and(|it| it.running.is_none()) {
+        if record.is_wanted() && !record.lease.admits(node)
+            || condition.is_some_and(|condition| condition.running.is_none())
+        {
             replica.obstacle = Some(ABOUT_TO_STOP.to_owned());
-        } else if is_unready || condition.is_some_and(|it| !it.is_healthy()) {
+        } else if is_unready || condition.is_some_and(|condition| !condition.is_healthy()) {
             replica.obstacle = Some(why_unhealthy(record, node, &replica));
         }
         Some(replica)
@@ -89,7 +91,7 @@ impl View<'_> {
             is_check_redirected: health.is_some_and(|health| health.is_redirected),
             services: health
                 .iter()
-                .flat_map(|it| it.services.iter().take(SERVICES_MAX))
+                .flat_map(|health| health.services.iter().take(SERVICES_MAX))
                 .map(ServiceReport::bounded)
                 .collect(),
         }

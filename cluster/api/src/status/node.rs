@@ -150,7 +150,7 @@ pub struct Status {
 impl Status {
     /// Adds problems of the fleet, as a control node knows them. They replace what this node sees of the same.
     pub fn add_problems(&mut self, fleet: Vec<Problem>) {
-        let said = |own: &Problem| fleet.iter().any(|it| it.covers(own, self.node.name.as_str()));
+        let said = |own: &Problem| fleet.iter().any(|problem| problem.covers(own, self.node.name.as_str()));
         self.problems.retain(|own| !said(own));
         self.problems.extend(fleet);
         problem::sort(&mut self.problems);

@@ -244,7 +244,11 @@ impl WorkloadStatus {
 
     /// Whether a replica may still run on another node than its only one.
     fn is_elsewhere(&self) -> bool {
-        let mut nodes = self.replicas.iter().map(|it| &it.node).chain(self.candidates.iter().map(|it| &it.node));
+        let mut nodes = self
+            .replicas
+            .iter()
+            .map(|replica| &replica.node)
+            .chain(self.candidates.iter().map(|candidate| &candidate.node));
         self.only_node.as_ref().is_some_and(|only| nodes.any(|node| node != only))
     }
 

@@ -40,7 +40,8 @@ impl Grouping {
         begins_after: Duration,
     ) -> Vec<Problem> {
         let before = core::mem::take(&mut self.0);
-        let mut problems: BTreeMap<String, Problem> = problems.into_iter().map(|it| (it.key(), it)).collect_map();
+        let mut problems: BTreeMap<String, Problem> =
+            problems.into_iter().map(|problem| (problem.key(), problem)).collect_map();
         let mut consequences = Vec::new();
         let mut held = Vec::new();
         // People who were notified of a problem are notified of its end too.
@@ -69,8 +70,9 @@ impl Grouping {
         let unsent =
             consequences.iter().map(|(_, problem)| problem).chain(held.iter().filter_map(|key| problems.get(*key)));
         let unsent: Vec<&Problem> = unsent.collect();
-        let is_replaced =
-            |known: &Problem| unsent.iter().any(|it| it.subject == known.subject && it.severity >= known.severity);
+        let is_replaced = |known: &Problem| {
+            unsent.iter().any(|problem| problem.subject == known.subject && problem.severity >= known.severity)
+        };
         let replaced = open.iter().filter(|(key, open)| !problems.contains_key(*key) && is_replaced(&open.problem));
         let replaced: Vec<Problem> = replaced.map(|(_, open)| open.problem.clone()).collect();
         consequences.stable_sort_by_key(|(_, problem)| (problem.reporter().is_some(), Reverse(problem.severity)));

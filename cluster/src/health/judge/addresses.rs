@@ -81,7 +81,8 @@ impl AddressVote<'_> {
         let is_known = heard.iter().any(|(_, probes)| probes.last.is_ok());
         let kept = before.keys().copied().filter(|_| !is_known);
         let all: BTreeSet<IpAddr> = reported().map(|(address, _)| *address).chain(kept).collect_set();
-        let failing: BTreeSet<IpAddr> = reported().filter(|(_, failed)| **failed != 0).map(|(it, _)| *it).collect_set();
+        let failing: BTreeSet<IpAddr> =
+            reported().filter(|(_, failed)| **failed != 0).map(|(address, _)| *address).collect_set();
         let suspects = all.iter().filter(|address| failing.contains(address) || before.contains_key(address));
         let accused =
             |address: &IpAddr| Some((*address, self.accusers(server, *address, &heard, before.get(address))?));
@@ -102,7 +103,7 @@ impl AddressVote<'_> {
             found.unreachable.push((server, accusers));
             return;
         } else {
-            before.into_iter().filter(|(it, _)| record.mark.is_some() && bad.contains_key(it)).collect_map()
+            before.into_iter().filter(|(address, _)| record.mark.is_some() && bad.contains_key(address)).collect_map()
         };
         if !bad.is_empty() {
             found.bad.insert(name.clone(), bad);

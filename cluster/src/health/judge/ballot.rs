@@ -129,7 +129,7 @@ impl Judge {
             let is_lossy =
                 |server: &usize| self.probes(*node, numbers.servers[*server].0).is_some_and(ProbeMemory::is_lossy);
             let mut hosts = BTreeMap::new();
-            for (host, opinion) in opinions.iter().filter_map(|(server, it)| Some((host_of[*server]?, it))) {
+            for (host, opinion) in opinions.iter().filter_map(|(server, opinion)| Some((host_of[*server]?, opinion))) {
                 *hosts.entry(host).or_insert(false) |= opinion.is_reached();
             }
             Ballot {

@@ -148,7 +148,7 @@ impl Judge {
                 |name: &Name| self.agreed.servers.get(name).is_some_and(|record| record.spec.node != Some(node));
             let neighbors = || probes.iter().filter(|(name, _)| is_others(name));
             let all = neighbors().count();
-            let wrong = neighbors().filter(|(name, it)| is_troubled(it) && is_well(name)).count();
+            let wrong = neighbors().filter(|(name, memory)| is_troubled(memory) && is_well(name)).count();
             all >= self.agreed.rules.neighbors_min && 2 * wrong >= all
         };
         let troubled = self.probers.iter().filter(|(node, memory)| is_sick(**node, &memory.probes));

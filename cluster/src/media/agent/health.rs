@@ -19,8 +19,9 @@ type Reports<'a> = BTreeMap<&'a Name, &'a BalancerReport>;
 /// lost its own network, and counts only if all have. Where that leaves no relay, one balancer is enough to keep one.
 pub(super) fn judge(table: &Table, before: &Findings, reports: &Reports<'_>) -> Findings {
     let mut connected = reports.clone();
-    connected
-        .retain(|_, it| table.relays.keys().any(|relay| state(it, relay).is_some_and(|it| it != RelayState::Down)));
+    connected.retain(|_, report| {
+        table.relays.keys().any(|relay| state(report, relay).is_some_and(|relay_state| relay_state != RelayState::Down))
+    });
     let voters = if connected.is_empty() { reports } else { &connected };
     let mut findings = vote(table, before, voters, |count| count / 2);
     if findings.active(table).is_empty() {
@@ -44,7 +45,7 @@ fn state(report: &BalancerReport, relay: &Name) -> Option<RelayState> {
 fn vote(table: &Table, before: &Findings, voters: &Reports<'_>, deciding: fn(usize) -> usize) -> Findings {
     let health = table.relays.keys().filter_map(|relay| {
         let mut opinions: Vec<&RelayHealth> = voters.values().filter_map(|report| report.relays.get(relay)).collect();
-        opinions.stable_sort_by_key(|it| (it.state, &it.successor));
+        opinions.stable_sort_by_key(|opinion| (opinion.state, &opinion.successor));
         let known = before.health.get(relay);
         let found = opinions.get(deciding(opinions.len())).copied().or(known)?;
         // Other words for the same state make no new version.

@@ -228,7 +228,8 @@ impl RelayAssignment {
                 self.is_retry = true;
             }
         }
-        let is_probed = |plan: &mut Plan| plan.due <= now && plan.relays.iter().all(|it| results.contains_key(it));
+        let is_probed =
+            |plan: &mut Plan| plan.due <= now && plan.relays.iter().all(|relay| results.contains_key(relay));
         let Some(mut plan) = self.plan.take_if(is_probed) else { return };
         let any = |result| plan.relays.iter().any(|relay| results.get(relay) == Some(&result));
         if any(ProbeResult::Failed) {
@@ -241,7 +242,9 @@ impl RelayAssignment {
             return;
         }
         let closest = plan.relays.iter().filter_map(|relay| self.seen.paths.get(relay)?.round_trip).min();
-        let is_far = |path: &PairRelay| path.round_trip.zip(closest).is_some_and(|(it, to)| !is_near_enough(it, to));
+        let is_far = |path: &PairRelay| {
+            path.round_trip.zip(closest).is_some_and(|(round_trip, to)| !is_near_enough(round_trip, to))
+        };
         let dropped = self.adopt(now, plan.relays, is_far);
         self.leaving.extend(dropped);
     }
@@ -265,7 +268,7 @@ impl RelayAssignment {
             let path = paths.get(&relay)?;
             // It began there before the first assignment, or failed over. An operator's choice stands.
             let is_left_on_control_node = is_off_control_nodes && path.is_local && reason != Some(MoveReason::Assigned);
-            let has_failed = self.probations.get(&relay).is_some_and(|it| it.has_failed_lately(now));
+            let has_failed = self.probations.get(&relay).is_some_and(|probation| probation.has_failed_lately(now));
             match path.away {
                 None if !is_near_enough(path.round_trip?, closest) => Some(MoveReason::Nearer),
                 None if has_failed || is_left_on_control_node || self.leaving.contains(&relay) => {
@@ -289,7 +292,7 @@ impl RelayAssignment {
     /// When the next check is needed even if nothing changes. A pair at rest needs none.
     #[must_use]
     pub fn next_due(&self, now: MonotonicTime) -> Option<MonotonicTime> {
-        let waits = self.seen.paths.keys().map(|relay| self.probation_left(now, *relay)).filter(|it| !it.is_zero());
+        let waits = self.seen.paths.keys().map(|relay| self.probation_left(now, *relay)).filter(|wait| !wait.is_zero());
         let probations =
             waits.map(|left| if left > REBALANCE_AFTER { left.saturating_sub(REBALANCE_AFTER) } else { left });
         let retries = self.failures.values().copied().filter(|_| !self.seen.is_paused);

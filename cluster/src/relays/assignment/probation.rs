@@ -87,7 +87,9 @@ impl Probation {
 
     /// A check has found a path through the relay.
     pub(super) fn reached(&mut self, now: MonotonicTime) {
-        let Some(outage) = self.outage.take().filter(|it| it.checks >= SPREAD_CHECKS_STABLE && !it.is_excused) else {
+        let Some(outage) =
+            self.outage.take().filter(|outage| outage.checks >= SPREAD_CHECKS_STABLE && !outage.is_excused)
+        else {
             return;
         };
         if outage.is_stop {

@@ -51,7 +51,12 @@ impl RelayAssignment {
     pub fn ratings(&self, now: MonotonicTime) -> Vec<RatedRelay> {
         let rated = self.seen.paths.iter().map(|(relay, path)| {
             let (role, why) = self.rate(now, *relay, path);
-            RatedRelay { relay: *relay, round_trip_us: path.round_trip.map(|it| it.as_micros() as u64), role, why }
+            RatedRelay {
+                relay: *relay,
+                round_trip_us: path.round_trip.map(|round_trip| round_trip.as_micros() as u64),
+                role,
+                why,
+            }
         });
         rated.collect()
     }

@@ -32,8 +32,9 @@ impl Circuit {
         };
         let Some(relay) = self.path.relay else { return "no relay".into() };
         let mine = self.channels.get(&relay).and_then(|channel| channel.round_trip);
-        let next =
-            self.best(now, Some(relay)).and_then(|next| self.channels.get(&next).map(|it| (next, it.round_trip)));
+        let next = self
+            .best(now, Some(relay))
+            .and_then(|next| self.channels.get(&next).map(|channel| (next, channel.round_trip)));
         match next {
             Some((next, round_trip)) => format!("{relay}: {}, next {next} {}", describe(mine), describe(round_trip)),
             None => format!("{relay}: {}, no other", describe(mine)),
@@ -42,8 +43,9 @@ impl Circuit {
 
     /// How long the first packets of a faster path wait so that they do not overtake those of the slower one.
     pub(super) fn reorder_delay(&self, from: Option<NodeId>, to: Option<NodeId>) -> Duration {
-        let round_trip =
-            |relay: Option<NodeId>| relay.and_then(|relay| self.channels.get(&relay)).and_then(|it| it.round_trip);
+        let round_trip = |relay: Option<NodeId>| {
+            relay.and_then(|relay| self.channels.get(&relay)).and_then(|channel| channel.round_trip)
+        };
         match (round_trip(from), round_trip(to)) {
             (Some(old), Some(new)) => (old.saturating_sub(new) / 2).min(REORDER_DELAY_MAX),
             _ => Duration::ZERO,

@@ -100,7 +100,8 @@ impl Peer {
 
 /// The beginning of the order, as far as it takes to find so many relays that do not keep refusing the channel.
 fn first_unrefused<'a>(order: &'a [NodeId], channels: &BTreeMap<NodeId, Channel>, count: usize) -> &'a [NodeId] {
-    let is_skipped = |relay: &NodeId| channels.get(relay).is_some_and(|it| it.refusals >= CHANNEL_REFUSALS_TO_SKIP);
+    let is_skipped =
+        |relay: &NodeId| channels.get(relay).is_some_and(|channel| channel.refusals >= CHANNEL_REFUSALS_TO_SKIP);
     let last = order.iter().enumerate().filter(|(_, relay)| !is_skipped(relay)).nth(count.saturating_sub(1));
     last.map_or(order, |(place, _)| &order[..=place])
 }

@@ -152,7 +152,10 @@ impl Relay {
     /// Puts back the registrations whose routes have returned unchanged, as those of workloads do. A node that has skipped the
     /// snapshots between would never register them again.
     pub(super) fn restore_routed(&mut self, held: &ActivePolicy) {
-        let all = self.unrouted.iter().flat_map(|(node, links)| links.iter().map(|(link, it)| (*node, *link, *it)));
+        let all = self
+            .unrouted
+            .iter()
+            .flat_map(|(node, links)| links.iter().map(|(link, generation)| (*node, *link, *generation)));
         let is_routed = |(node, link, _): &(NodeId, LinkId, Generation)| {
             held.policy.routes.get(link).is_some_and(|route| route.target == *node)
         };

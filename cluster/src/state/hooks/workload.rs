@@ -86,7 +86,8 @@ fn compare_leases(comparison: &mut Comparison<'_>) {
         if record.lease.voters.contains(&VoterId::of(me)) && !view.workloads.contains_key(name) {
             comparison.found.unknown_leases.insert(name.clone());
         }
-        let should_run = record.is_wanted() && record.placements.get(&me).is_some_and(|it| !it.is_leaving);
+        let should_run =
+            record.is_wanted() && record.placements.get(&me).is_some_and(|placement| !placement.is_leaving);
         if should_run && !view.placements.get(name).is_some_and(|placement| placement.is_wanted) {
             let what = format!("was stopped, removed or moved off {}, and runs there again", old.me.name);
             comparison.note("workload", name, &what);

@@ -79,8 +79,9 @@ impl ClusterState {
         for (balancer, mut epochs) in shown {
             if restore.heard.iter().any(|(node, heard)| *heard > version && self.runs_balancer(*node, &balancer)) {
                 let known = self.database_epochs.get(&balancer);
-                epochs
-                    .retain(|id, old| known.and_then(|known| known.get(id)).is_none_or(|it| it.cluster == old.cluster));
+                epochs.retain(|id, old| {
+                    known.and_then(|known| known.get(id)).is_none_or(|known| known.cluster == old.cluster)
+                });
             }
             self.raise_epochs(balancer, epochs);
         }

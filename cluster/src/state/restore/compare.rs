@@ -81,7 +81,11 @@ impl Comparison<'_> {
         for (link, view) in old.links.iter().filter(|(link, _)| !link.carries_images()) {
             if !link.leads_to_replica() {
                 self.link(*link, view);
-            } else if state.workloads.workloads.get(&view.name).is_some_and(|it| it.links_version.0 < view.generation.0)
+            } else if state
+                .workloads
+                .workloads
+                .get(&view.name)
+                .is_some_and(|record| record.links_version.0 < view.generation.0)
             {
                 self.found.rerouted.insert(view.name.clone());
             }

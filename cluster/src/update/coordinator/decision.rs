@@ -257,11 +257,14 @@ impl Situation<'_> {
     /// The nodes whose turn begins. A relay goes alone, and so does the first node of each architecture.
     fn next_turns(&self) -> BTreeMap<NodeId, Transition> {
         let members = self.fleet.in_order();
-        let with_step = || members.iter().filter_map(|(node, it)| Some((*node, *it, self.run.steps.get(node)?)));
+        let with_step =
+            || members.iter().filter_map(|(node, member)| Some((*node, *member, self.run.steps.get(node)?)));
         let proven = self.proven();
         let goes_alone = |member: &Member| member.kind != Kind::Node || !is_proven(&proven, member);
-        let mut busy: Vec<(NodeId, &Member)> =
-            with_step().filter(|(.., step)| step.phase.is_under_way()).map(|(node, it, _)| (node, it)).collect();
+        let mut busy: Vec<(NodeId, &Member)> = with_step()
+            .filter(|(.., step)| step.phase.is_under_way())
+            .map(|(node, member, _)| (node, member))
+            .collect();
         let mut turns = BTreeMap::new();
         for (node, member, _) in with_step().filter(|(.., step)| step.phase == Phase::Waiting) {
             let is_full =

@@ -47,7 +47,10 @@ impl Original {
     /// About how many bytes of the state it takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let containers = self.containers.iter().map(|it| it.id.len() + it.service.len() + it.restart_policy.len());
+        let containers = self
+            .containers
+            .iter()
+            .map(|container| container.id.len() + container.service.len() + container.restart_policy.len());
         self.name.len() + containers.sum::<usize>()
     }
 }

@@ -18,7 +18,8 @@ use crate::{
 /// the protocol is known.
 fn origins(spec: &WorkloadSpec) -> Vec<String> {
     let is_named = |address: &HttpAddress| address.host.is_some() && !address.is_wildcard();
-    let mut all: Vec<HttpAddress> = spec.http_consumers().flat_map(|(_, it)| it.parse().unwrap_or_default()).collect();
+    let mut all: Vec<HttpAddress> =
+        spec.http_consumers().flat_map(|(_, addresses)| addresses.parse().unwrap_or_default()).collect();
     all.retain(|address| address.redirect.is_none() && (is_named(address) || address.is_secure));
     all.stable_sort_by_key(|address| (!is_named(address), !address.is_secure));
     let origin = |address: &HttpAddress| {
@@ -33,8 +34,9 @@ impl WorkloadRecord {
     /// further address must not fail all replicas at once.
     pub(in crate::workload) fn choose_check_origin(&mut self) {
         let current = self.history.current;
-        let unproven = self.history.revisions.iter_mut().find(|it| it.number == current && it.proven.is_none());
-        if let Some(revision) = unproven.filter(|it| it.check_origin != CheckOrigin::Released) {
+        let unproven =
+            self.history.revisions.iter_mut().find(|revision| revision.number == current && revision.proven.is_none());
+        if let Some(revision) = unproven.filter(|revision| revision.check_origin != CheckOrigin::Released) {
             let first = origins(&self.spec).into_iter().next().filter(|_| revision.template.health.is_some());
             revision.check_origin = first.map_or(CheckOrigin::Loopback, CheckOrigin::Address);
         }

@@ -51,7 +51,8 @@ impl Placement {
     /// Lets the former replica drain once it is no longer needed.
     pub(super) fn retire_former(&mut self, effects: &mut Vec<Effect>) {
         let Some(former) = self.standby() else { return };
-        let has_successor = matches!(self.phase, Phase::Running(it) if it.serves && it.version >= self.view.oldest);
+        let has_successor =
+            matches!(self.phase, Phase::Running(running) if running.serves && running.version >= self.view.oldest);
         if self.is_wanted() && (!has_successor || self.view.replica.prove_after_seconds.is_some()) {
             return;
         }

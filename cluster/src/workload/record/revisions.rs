@@ -56,7 +56,8 @@ impl WorkloadRecord {
         if let Some(held) = history.held {
             return history.last_proven().filter(|_| !history.is_proven(held)).unwrap_or(held);
         }
-        let has_first = self.placements.values().any(|it| !it.is_leaving && it.revision == history.current);
+        let has_first =
+            self.placements.values().any(|placement| !placement.is_leaving && placement.revision == history.current);
         history.last_proven().filter(|_| has_first).unwrap_or(history.current)
     }
 
@@ -119,7 +120,9 @@ impl WorkloadRecord {
     #[must_use]
     pub fn may_run_command(&self) -> bool {
         let failures = self.history.rollout().map_or(&[][..], |rollout| &rollout.failures);
-        self.is_command_due() && self.is_wanted() && failures.iter().all(|it| it.kind != FailureKind::BeforeRollout)
+        self.is_command_due()
+            && self.is_wanted()
+            && failures.iter().all(|failure| failure.kind != FailureKind::BeforeRollout)
     }
 
     /// Whether nothing serves before that command has succeeded, because there is no earlier revision to go on.
@@ -153,7 +156,7 @@ impl WorkloadRecord {
 
     /// The replicas that are on trial in place of proven ones: the first of an update, or of a restart.
     pub(in crate::workload) fn trial(&self) -> Option<TrialView> {
-        let is_tried = |it: &&Rollout| it.state == RolloutState::Proving && it.fallback.is_some();
+        let is_tried = |rollout: &&Rollout| rollout.state == RolloutState::Proving && rollout.fallback.is_some();
         let (entry, is_restart) = match self.history.rollout().filter(is_tried) {
             _ if !self.is_wanted() || self.history.held.is_some() => return None,
             Some(rollout) => (rollout.entry, false),

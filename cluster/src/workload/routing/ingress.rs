@@ -69,7 +69,10 @@ fn invalid(address: &str, why: &str, hint: &str) -> Refusal {
 fn check_redirects(addresses: &[HttpAddress]) -> Result<(), Refusal> {
     for address in addresses {
         let Some(to) = &address.redirect else { continue };
-        let next = addresses.iter().filter(|it| it.matches(&to.host, &to.path)).max_by_key(|it| it.precedence());
+        let next = addresses
+            .iter()
+            .filter(|address| address.matches(&to.host, &to.path))
+            .max_by_key(|address| address.precedence());
         if next.is_some_and(|next| next.redirect.is_some()) {
             let hint = format!("Redirect to the final address, or serve {to} with a further --from");
             return Err(invalid(&address.to_string(), "whose redirect leads to a redirect", &hint));

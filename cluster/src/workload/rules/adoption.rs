@@ -71,11 +71,13 @@ fn check(
     if records.drained.contains(&original.node) {
         return Err(drained(original.node, cluster));
     }
-    let adopted = || records.workloads.iter().filter_map(|(name, it)| Some((name, &it.adoption.as_ref()?.original)));
+    let adopted =
+        || records.workloads.iter().filter_map(|(name, record)| Some((name, &record.adoption.as_ref()?.original)));
     // Two workloads would each start a clone of a stranger that took the name, or stop each other's.
     let overlaps = |other: &Original| {
         let has = |id: &String| original.containers.iter().any(|own| own.id == *id);
-        other.node == original.node && (other.name == original.name || other.containers.iter().any(|it| has(&it.id)))
+        other.node == original.node
+            && (other.name == original.name || other.containers.iter().any(|container| has(&container.id)))
     };
     if let Some((owner, _)) = adopted().find(|(_, other)| overlaps(other)) {
         return Err(Refusal::new(

@@ -48,7 +48,7 @@ pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &Worklo
             return Err(anchor.holds(name));
         }
     }
-    spec.anchor().map_or(Ok(()), |it| it.check(name, spec.on.len(), spec.policy.replicas, spec.has_two_slots()))
+    spec.anchor().map_or(Ok(()), |anchor| anchor.check(name, spec.on.len(), spec.policy.replicas, spec.has_two_slots()))
 }
 
 /// Refuses to move a workload away from its data.

@@ -40,7 +40,8 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, clu
     known.ownership = Some(Box::new(ownership));
     if known.has_lease() {
         keep_to_owner(known, entry);
-    } else if known.placements.len() == 1 && known.placements.get(&owner).is_some_and(|it| !it.is_leaving) {
+    } else if known.placements.len() == 1 && known.placements.get(&owner).is_some_and(|placement| !placement.is_leaving)
+    {
         // So an original, or a replica in available mode, also gets its lease without a restart.
         known.unleased = Some(owner);
     }
@@ -95,7 +96,9 @@ fn keep_to_owner(known: &mut WorkloadRecord, entry: Entry) {
         known.lease.wanted = Wanted::Running;
         has_changed = true;
     }
-    for (_, placement) in known.placements.iter_mut().filter(|(node, it)| **node != owner && !it.is_leaving) {
+    for (_, placement) in
+        known.placements.iter_mut().filter(|(node, placement)| **node != owner && !placement.is_leaving)
+    {
         placement.is_leaving = true;
         has_changed = true;
     }
@@ -106,7 +109,7 @@ fn keep_to_owner(known: &mut WorkloadRecord, entry: Entry) {
 
 /// Names a standby where there is none. One that is no longer listed stays for as long as another could replace it.
 fn settle_receivers(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet<NodeId>) {
-    let Some(ownership) = known.ownership.as_deref().filter(|it| !it.is_doubted) else { return };
+    let Some(ownership) = known.ownership.as_deref().filter(|ownership| !ownership.is_doubted) else { return };
     let mut possible = known.spec.on.iter().copied().filter(|node| known.may_get_copies(*node));
     let next = ownership.next_standby.filter(|node| known.may_get_copies(*node));
     // Without an owner it may have the only copy.
@@ -175,8 +178,9 @@ fn in_progress(name: &Name, change: &OwnerChange, cluster: &dyn ClusterInfo) -> 
 
 /// Takes a node that is lost for good out of an ownership, and says what is left to do if it was the owner.
 pub(crate) fn take_off(known: &mut WorkloadRecord, entry: Entry, name: &Name, node: NodeId) -> Option<String> {
-    let ownership = known.ownership.as_deref_mut().filter(|it| it.nodes().any(|named| named == node))?;
-    let [standby, next] = [ownership.standby, ownership.next_standby].map(|it| it.filter(|other| *other != node));
+    let ownership = known.ownership.as_deref_mut().filter(|ownership| ownership.nodes().any(|named| named == node))?;
+    let [standby, next] =
+        [ownership.standby, ownership.next_standby].map(|standby| standby.filter(|other| *other != node));
     set_receivers(ownership, entry, standby.or(next), next);
     ownership.replaced.remove(&node);
     ownership.discarding.remove(&node);
@@ -257,9 +261,10 @@ pub(super) fn check(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterIn
         && ownership.next_standby.is_none_or(|next| ownership.standby.is_some_and(|standby| standby != next));
     holds(has_one_role, || format!("a node has two roles for the data of {name}"))?;
     let may_get = |to: NodeId| ownership.accepts_files_of(to) || ownership.receivers().any(|node| node == to);
-    let is_possible = ownership.change.is_none_or(|it| may_get(it.to) && !ownership.discarding.contains(&it.to));
+    let is_possible =
+        ownership.change.is_none_or(|change| may_get(change.to) && !ownership.discarding.contains(&change.to));
     holds(is_possible, || format!("the data of {name} goes to a node that cannot have it"))?;
-    let placed = known.placements.iter().filter(|(_, it)| !it.is_leaving).map(|(node, _)| node);
+    let placed = known.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| node);
     // The placement of a node that was succeeded ends by itself.
     let mut runners = known.lease.candidates.iter().chain(placed).filter(|node| cluster.node_name(**node).is_some());
     let stays = ownership.is_doubted || runners.all(|node| *node == owner);

@@ -32,7 +32,8 @@ mod command;
 pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Option<u32> {
     let history = known.history();
     let has_not_come_back = |rollout: &&Rollout| {
-        let blames_revision = |it: &Failure| matches!(it.kind, FailureKind::Replica | FailureKind::Unprepared);
+        let blames_revision =
+            |failure: &Failure| matches!(failure.kind, FailureKind::Replica | FailureKind::Unprepared);
         rollout.state != RolloutState::RolledBack && rollout.rollback_failures.iter().any(blames_revision)
     };
     let failed = || history.rollouts.iter().rev().take_while(has_not_come_back);
@@ -50,7 +51,8 @@ pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluste
     };
     let taken_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
     // One that was taken back during its trial has left the one before it serving.
-    let served = taken_back.flat_map(|number| [Some(number), history.revision(number).and_then(|it| it.previous)]);
+    let served =
+        taken_back.flat_map(|number| [Some(number), history.revision(number).and_then(|revision| revision.previous)]);
     served.flatten().find(can_run).or_else(|| history.last_proven())
 }
 
@@ -68,7 +70,9 @@ pub(super) fn begin(
     cancel_command(known);
     let history = &mut known.history;
     history.command.is_due = has_command;
-    let keeps_check = |it: &Revision| it.check_origin == CheckOrigin::Released && it.template.health == template.health;
+    let keeps_check = |revision: &Revision| {
+        revision.check_origin == CheckOrigin::Released && revision.template.health == template.health
+    };
     let is_released =
         cluster.check_level(Level(3)).is_err() || history.revision(history.current).is_some_and(keeps_check);
     let check_origin = if is_released { CheckOrigin::Released } else { CheckOrigin::Loopback };
@@ -316,7 +320,8 @@ pub(super) fn advance(
 
 pub(super) fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Option<String> {
     let history = &mut known.history;
-    let revision = history.revisions.iter_mut().find(|it| it.number == number && it.proven.is_none())?;
+    let revision =
+        history.revisions.iter_mut().find(|revision| revision.number == number && revision.proven.is_none())?;
     revision.proven = Some(entry.at);
     if number == history.current {
         // A rollout that has failed stays so until every replica is healthy.

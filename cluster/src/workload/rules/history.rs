@@ -135,7 +135,8 @@ pub(super) fn check(name: &Name, record: &WorkloadRecord) -> Result<(), String> 
     holds(is_bounded, || format!("the history of {name} is too long"))?;
     let is_kept = record.revisions_in_use().all(|number| history.revision(number).is_some());
     holds(is_kept, || format!("{name} has forgotten a revision that is in use"))?;
-    let is_current = history.revision(history.current).is_some_and(|it| it.template == Template::of(&record.spec));
+    let is_current =
+        history.revision(history.current).is_some_and(|revision| revision.template == Template::of(&record.spec));
     holds(is_current, || format!("the specification of {name} is not its current revision"))?;
     let ended = history.rollouts.iter().rev().skip(1).all(|rollout| !rollout.state.is_under_way());
     holds(ended, || format!("{name} has two rollouts at a time"))?;

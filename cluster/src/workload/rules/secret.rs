@@ -144,7 +144,7 @@ fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
         return;
     }
     let needed: BTreeSet<Version> =
-        records.workloads.values().flat_map(in_use).filter_map(|it| it.version).collect_set();
+        records.workloads.values().flat_map(in_use).filter_map(|secret| secret.version).collect_set();
     let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
     let named: BTreeSet<Version> =
         revisions.flat_map(|revision| &revision.template.program.secrets).filter_map(|used| used.version).collect_set();

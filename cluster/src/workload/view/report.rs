@@ -18,7 +18,7 @@ impl WorkloadReport {
         }
         let containers = program.containers.as_ref()?;
         let Some(engine) = &self.engine else { return Some("its configuration names no container engine") };
-        let fits = engine.platform.is_empty() || containers.images.values().all(|it| it.fits(&engine.platform));
+        let fits = engine.platform.is_empty() || containers.images.values().all(|image| image.fits(&engine.platform));
         (!fits).then_some("an image was built for another platform, and no registry has it")
     }
 

@@ -31,7 +31,9 @@ impl WorkloadRecord {
     /// The revision that a spare is to start. No leader could roll it back, so it is the last proven one for as long as
     /// a replica runs that.
     pub(crate) fn spare_revision(&self) -> u32 {
-        let runs = |number: &u32| self.placements.values().any(|it| !it.is_leaving && it.revision == *number);
+        let runs = |number: &u32| {
+            self.placements.values().any(|placement| !placement.is_leaving && placement.revision == *number)
+        };
         self.history.last_proven().filter(runs).unwrap_or_else(|| self.history.active()).max(1)
     }
 
@@ -46,7 +48,12 @@ impl WorkloadRecord {
             nodes: spares(true).map(|spare| spare.node).collect(),
             leaving: spares(false).map(|spare| spare.node).collect(),
             voters: self.spares.voters.clone(),
-            replicas: self.placements.iter().filter(|(_, it)| !it.is_leaving).map(|(node, _)| *node).collect_set(),
+            replicas: self
+                .placements
+                .iter()
+                .filter(|(_, placement)| !placement.is_leaving)
+                .map(|(node, _)| *node)
+                .collect_set(),
             wanted: self.spec.policy.replicas,
             replace_after_seconds: self.spec.policy.replace_after_seconds,
         }

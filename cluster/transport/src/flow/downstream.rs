@@ -41,7 +41,9 @@ pub(super) async fn downstream(
                 continue;
             }
             first = recv.read_chunk(usize::MAX, true) => first?,
-            lane = poll_fn(|context| lanes.map_or(Poll::Pending, |it| queue.poll_at(context, it.slot(), offset))) => {
+            lane = poll_fn(|context| {
+                lanes.map_or(Poll::Pending, |lanes| queue.poll_at(context, lanes.slot(), offset))
+            }) => {
                 out.write.is_on_lane = true;
                 Receiving::new(lane, offset).carry(out.write, |bytes| counters.note_received(bytes)).await?;
                 continue;
@@ -107,7 +109,7 @@ impl Out<'_> {
 
     async fn write_pieces(&mut self, offset: u64) -> Result<(), FlowEnd> {
         let mut taken = self.pieces.take(offset);
-        let weight = taken.iter().map(|it| Piece::weight(it.len())).sum();
+        let weight = taken.iter().map(|bytes| Piece::weight(bytes.len())).sum();
         let is_last = taken.iter().any(Bytes::is_empty);
         while !taken.iter().all(Bytes::is_empty) {
             self.write_some(&mut taken, usize::MAX).await?;

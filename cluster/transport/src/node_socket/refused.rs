@@ -31,7 +31,12 @@ pub(super) async fn watch_tcp(mut changes: mpsc::Receiver<(SocketAddr, PathChang
     while let Some(((address, change), socket)) = changes.recv().await.zip(socket.upgrade()) {
         match change {
             PathChange::Disconnected => {
-                let relay = socket.read().by_token.values().find(|it| it.source == address).map(|it| it.relay);
+                let relay = socket
+                    .read()
+                    .by_token
+                    .values()
+                    .find(|incoming| incoming.source == address)
+                    .map(|incoming| incoming.relay);
                 if let Some(relay) = relay {
                     socket.tell_circuits(&Event::RelayDown { relay });
                 }

@@ -177,7 +177,9 @@ impl Table {
         now: MonotonicTime,
     ) -> bool {
         let unproven = self.sessions.get_mut(&session).and_then(|session| {
-            let fits = |it: &Unproven| it.challenge == challenge && now.duration_since(it.sent) < CHALLENGE_TIMEOUT;
+            let fits = |unproven: &Unproven| {
+                unproven.challenge == challenge && now.duration_since(unproven.sent) < CHALLENGE_TIMEOUT
+            };
             session.unproven.filter(fits)
         });
         if let Some(Unproven { address, .. }) = unproven {
@@ -316,7 +318,7 @@ impl Table {
         SwitchCounters {
             channels: self.routes.len() as u64,
             drops: self.drops,
-            sessions: self.sessions.iter().map(|(session, it)| (*session, it.counters)).collect(),
+            sessions: self.sessions.iter().map(|(session, record)| (*session, record.counters)).collect(),
             ..SwitchCounters::default()
         }
     }

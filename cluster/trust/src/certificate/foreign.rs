@@ -42,7 +42,9 @@ pub fn verify_foreign_chain(
         if authorities.iter().any(|authority| has_issued(authority, &current, algorithms)) {
             return Ok(());
         }
-        let issuer = unused.iter().position(|it| may_issue(it, below) && has_issued(it, &current, algorithms));
+        let issuer = unused
+            .iter()
+            .position(|candidate| may_issue(candidate, below) && has_issued(candidate, &current, algorithms));
         current = unused.swap_remove(issuer.ok_or("the certificate comes from none of the configured authorities")?);
         below += 1;
     }
@@ -55,7 +57,9 @@ pub fn server_names(certificate: &[u8]) -> Option<(Vec<String>, Validity)> {
     let alternatives = certificate.subject_alternative_name().ok().flatten();
     let names = alternatives.iter().flat_map(|found| &found.value.general_names).filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-        GeneralName::IPAddress(bytes) => <[u8; 4]>::try_from(*bytes).ok().map(|it| Ipv4Addr::from(it).to_string()),
+        GeneralName::IPAddress(bytes) => {
+            <[u8; 4]>::try_from(*bytes).ok().map(|octets| Ipv4Addr::from(octets).to_string())
+        }
         _ => None,
     });
     let wall = |time: ASN1Time| WallTime(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1_000));
@@ -99,7 +103,8 @@ fn check_use(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), &'s
     if !certificate.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth)) {
         return Err("the certificate is not one for servers");
     }
-    if certificate.extensions().iter().any(|it| it.critical && it.parsed_extension().unsupported()) {
+    if certificate.extensions().iter().any(|extension| extension.critical && extension.parsed_extension().unsupported())
+    {
         return Err("the certificate has a critical extension that is unknown");
     }
     Ok(())

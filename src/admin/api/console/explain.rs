@@ -64,7 +64,7 @@ impl ApiState {
             })
         };
         let all = self.relays().socket.circuits().into_iter().filter_map(explanation);
-        all.filter(|explanation| link.is_empty() || explanation.links.iter().any(|it| it == link)).collect()
+        all.filter(|explanation| link.is_empty() || explanation.links.iter().any(|name| name == link)).collect()
     }
 
     /// The page: of all nodes on a control node; other nodes ask one, and know only their own circuits by themselves.
@@ -137,7 +137,7 @@ impl ApiState {
         let may_have_circuits = overview
             .cards
             .iter()
-            .filter(|card| card.silent() || card.heard.stats.as_ref().is_none_or(|it| !it.circuits.is_empty()));
+            .filter(|card| card.silent() || card.heard.stats.as_ref().is_none_or(|stats| !stats.circuits.is_empty()));
         for card in may_have_circuits.filter(|card| card.id != self.context().me) {
             // Unreachable nodes are not waited for: every other second all nodes are asked again anyway.
             if card.silent() {
@@ -154,7 +154,9 @@ impl ApiState {
             match found {
                 // A node speaks for itself.
                 Some(found) => {
-                    circuits.extend(found.into_iter().map(|it| CircuitExplanation { node: name.clone(), ..it }));
+                    circuits.extend(
+                        found.into_iter().map(|explanation| CircuitExplanation { node: name.clone(), ..explanation }),
+                    );
                 }
                 None => silent.push(name),
             }

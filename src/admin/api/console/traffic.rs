@@ -109,7 +109,8 @@ impl ApiState {
             Source::Cluster(state, warning) => (state, warning),
         };
         let specs = state.links.values().map(|link| &link.spec);
-        let ends: BTreeSet<NodeId> = specs.flat_map(|it| it.consumers.keys().chain([&it.target])).copied().collect();
+        let ends: BTreeSet<NodeId> =
+            specs.flat_map(|spec| spec.consumers.keys().chain([&spec.target])).copied().collect();
         let service = self.service()?;
         let request = |node| answer(Arc::clone(service), node, "/api/console/node-links", LinkReport::checked);
         let others = self.cache.links.ask(self.context(), ends, request);
@@ -153,7 +154,7 @@ impl ApiState {
     async fn node_balancers(&self) -> NodeBalancers {
         let routing = &self.node.components().workload.routing;
         let checked = async {
-            if routing.check_addresses().iter().any(|it| !it.is_checked) {
+            if routing.check_addresses().iter().any(|address| !address.is_checked) {
                 tokio::time::sleep(CHECKS_WAIT).await;
             }
             Some(routing.check_addresses())
@@ -183,8 +184,9 @@ impl ApiState {
             Source::Own(warning) => return Ok(self.own_addresses_page(call).await.warn([warning])),
             Source::Cluster(state, warning) => (state, warning),
         };
-        let links = state.links.values().map(|it| (it.name.as_str(), true, &it.spec.consumers));
-        let workloads = state.workloads.workloads.iter().map(|(name, it)| (name.as_str(), false, &it.spec.consumers));
+        let links = state.links.values().map(|link| (link.name.as_str(), true, &link.spec.consumers));
+        let workloads =
+            state.workloads.workloads.iter().map(|(name, record)| (name.as_str(), false, &record.spec.consumers));
         let mut definitions = Vec::new();
         for (name, is_link, consumers) in links.chain(workloads) {
             for (&node, text) in consumers {
@@ -192,7 +194,7 @@ impl ApiState {
                 definitions.extend(all.map(|address| addresses::Definition { node, name, is_link, address }));
             }
         }
-        let nodes = definitions.iter().map(|it| it.node).collect();
+        let nodes = definitions.iter().map(|definition| definition.node).collect();
         let answers = self.ask_balancers(&self.cache.addresses, nodes, &state).await?;
         let status = self.recent_status().await;
         let findings = Findings { answers: &answers, certificates: Some(&status.certificates), now: status.now };

@@ -75,7 +75,7 @@ pub(super) fn changes(present: &WorkloadSpec, wanted: &WorkloadSpec) -> Vec<Stri
 }
 
 fn differing(one: &Value, other: &Value) -> Vec<String> {
-    let keys = [one, other].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys()).collect_set();
+    let keys = [one, other].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys()).collect_set();
     keys.into_iter().filter(|key| one[*key] != other[*key]).cloned().collect()
 }
 
@@ -86,20 +86,28 @@ pub(super) fn borrowed_image<'a>(
     wanted: &'a WorkloadSpec,
     others: &[ContainerSpec],
 ) -> Option<&'a str> {
-    let is_new =
-        |image: &&PinnedImage| !present.containers.iter().flat_map(|it| it.images.values()).any(|own| own == *image);
-    let is_borrowed = |image: &&PinnedImage| {
-        others.iter().flat_map(|it| it.images.values()).filter(|other| other.digest == image.digest).any(|other| {
-            !other.has_repository_of(&image.reference) || image.upstream.is_some() && image.upstream != other.upstream
-        })
+    let is_new = |image: &&PinnedImage| {
+        !present.containers.iter().flat_map(|containers| containers.images.values()).any(|own| own == *image)
     };
-    let mut new = wanted.containers.iter().flat_map(|it| it.images.values()).filter(is_new);
+    let is_borrowed = |image: &&PinnedImage| {
+        others
+            .iter()
+            .flat_map(|containers| containers.images.values())
+            .filter(|other| other.digest == image.digest)
+            .any(|other| {
+                !other.has_repository_of(&image.reference)
+                    || image.upstream.is_some() && image.upstream != other.upstream
+            })
+    };
+    let mut new = wanted.containers.iter().flat_map(|containers| containers.images.values()).filter(is_new);
     new.find(is_borrowed).map(|image| image.reference.as_str())
 }
 
 /// For the audit: the images that only `wanted` has, after a colon.
 pub(super) fn new_images(present: &WorkloadSpec, wanted: &WorkloadSpec) -> String {
-    let images = |spec: &WorkloadSpec| spec.containers.iter().flat_map(|it| it.images.values()).cloned().collect_set();
+    let images = |spec: &WorkloadSpec| {
+        spec.containers.iter().flat_map(|containers| containers.images.values()).cloned().collect_set()
+    };
     let old = images(present);
     let new = images(wanted);
     let short = |image: &PinnedImage| image.digest.chars().take("sha256:".len() + 12).collect::<String>();

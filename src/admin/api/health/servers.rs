@@ -68,7 +68,8 @@ impl ApiState {
 
 fn described(state: &ClusterState, name: &Name, record: &ServerRecord) -> Server {
     let ServerSpec { node, address, probe, local, domain, routes, checker } = record.spec.clone();
-    let node = node.map(|node| state.nodes.get(&node).map_or_else(|| node.to_string(), |it| it.name.to_string()));
+    let node =
+        node.map(|node| state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string()));
     let spec = types::ServerSpec { address, probe, node, local, domain, routes, checker };
     Server { name: name.to_string(), spec, made: record.made, changed: record.changed.0 }
 }

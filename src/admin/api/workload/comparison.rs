@@ -14,7 +14,7 @@ const PLAIN_BYTES_MAX: u64 = 1 << 20;
 pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     let mut comparison = Comparison { is_same: stored == wanted, ..Comparison::default() };
     let Some(mut old) = project(stored) else { return comparison };
-    comparison.origin = old.remove("origin").and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
+    comparison.origin = old.remove("origin").and_then(|origin| serde_json::from_value(origin).ok()).unwrap_or_default();
     if let Some(mut new) = project(wanted) {
         new.remove("origin");
         comparison.is_same = old == new;

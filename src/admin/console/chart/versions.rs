@@ -25,14 +25,14 @@ const fn middle(column: usize) -> usize {
 /// The picture. Names are at the right, beside the newest version, which is what a narrow screen shows.
 pub fn draw(status: &AgentStatus) -> Markup {
     let versions: Vec<_> = status.versions.iter().take(VERSIONS_MAX).rev().collect();
-    let longest = status.balancers.iter().map(|it| it.name.as_str().len()).max().unwrap_or(0);
+    let longest = status.balancers.iter().map(|balancer| balancer.name.as_str().len()).max().unwrap_or(0);
     let width = versions.len() * COLUMN_WIDTH + longest * LETTER_WIDTH + STATE_WIDTH;
     let height = HEADING_HEIGHT + status.balancers.len() * ROW_HEIGHT + 4;
     html! {
         svg.versions width=(width) height=(height) role="img" aria-label="The versions of all balancers" {
-            @for (column, it) in versions.iter().enumerate() {
-                text.version x=(middle(column)) y="16" { title { (it.reason) } (it.version) }
-                text x=(middle(column)) y="29" { (relative_time(it.at, status.now)) }
+            @for (column, version) in versions.iter().enumerate() {
+                text.version x=(middle(column)) y="16" { title { (version.reason) } (version.version) }
+                text x=(middle(column)) y="29" { (relative_time(version.at, status.now)) }
             }
             @for (row, balancer) in status.balancers.iter().enumerate() {
                 (line(balancer, &versions, HEADING_HEIGHT + (row + 1) * ROW_HEIGHT - 7))
@@ -44,15 +44,15 @@ pub fn draw(status: &AgentStatus) -> Markup {
 fn line(balancer: &BalancerStatus, versions: &[&VersionStatus], y: usize) -> Markup {
     let name = &balancer.name;
     let end = versions.len() * COLUMN_WIDTH;
-    let (state, severity) = balancer_state(balancer, versions.last().map(|it| it.version));
-    let used = versions.iter().position(|it| it.used_by.contains(name));
-    let first = versions.iter().position(|it| it.after_ms.get(name).is_some_and(Option::is_some));
+    let (state, severity) = balancer_state(balancer, versions.last().map(|version| version.version));
+    let used = versions.iter().position(|version| version.used_by.contains(name));
+    let first = versions.iter().position(|version| version.after_ms.get(name).is_some_and(Option::is_some));
     html! {
         g class=(severity.style().class()) {
             path.rail d={ "M0," (y) "H" (end - 8) } {}
             @if let (Some(first), Some(used)) = (first, used) { path d={ "M" (middle(first)) "," (y) "H" (middle(used)) } {} }
-            @for (column, it) in versions.iter().enumerate() {
-                @if let Some(after_ms) = it.after_ms.get(name) {
+            @for (column, version) in versions.iter().enumerate() {
+                @if let Some(after_ms) = version.after_ms.get(name) {
                     circle.missing[after_ms.is_none()] cx=(middle(column)) cy=(y) r="3" {}
                     text x=(middle(column)) y=(y - 9) { (after_ms.map_or_else(|| "not yet".to_owned(), duration)) }
                 }

@@ -26,7 +26,9 @@ pub fn data(page: &WorkloadPage) -> Option<Grid> {
         .column("age of the copy", |(_, data)| age(data))
         .column("size", |(_, data)| data.copy.map(|copy| bytes(copy.bytes)))
         .column("last pause", |(_, data)| pause(data))
-        .column("sending", |(_, data)| data.sending.as_ref().map(|it| format!("to {}: {}", it.to, it.progress())))
+        .column("sending", |(_, data)| {
+            data.sending.as_ref().map(|sending| format!("to {}: {}", sending.to, sending.progress()))
+        })
         .rows(|(workload, _), row| row.key = Some(format!("data {}", workload.name)))
         .done();
     Some(grid)
@@ -54,11 +56,12 @@ fn remarks(workload: &WorkloadStatus, data: &DataStatus, now: WallTime) -> Vec<C
     let name = &workload.name;
     let change = data.change.iter().map(|change| cell(format!("{name}: {}", change.summary())));
     let failed = data.outcome.iter().filter(|outcome| outcome.failure.is_some() && data.change.is_none());
-    let failed = failed.map(|it| cell(format!("{name}, {}: {}", relative_time(it.ended, now), it.summary())));
-    let troubles = data.troubles.iter().map(|it| cell(format!("{name} on {}: {}", it.node, it.reason)));
-    let kept = data.replaced.iter().filter(|it| !data.discarding.contains(&it.node)).map(|it| {
-        let node = &it.node;
-        let since = relative_time(it.since, now);
+    let failed =
+        failed.map(|outcome| cell(format!("{name}, {}: {}", relative_time(outcome.ended, now), outcome.summary())));
+    let troubles = data.troubles.iter().map(|trouble| cell(format!("{name} on {}: {}", trouble.node, trouble.reason)));
+    let kept = data.replaced.iter().filter(|replaced| !data.discarding.contains(&replaced.node)).map(|replaced| {
+        let node = &replaced.node;
+        let since = relative_time(replaced.since, now);
         cell(format!(
             "{name}: {node} was replaced {since}, and keeps its old data until: postroad workload data {name} \
              --discard {node}"

@@ -62,9 +62,9 @@ pub fn health(page: &Mesh) -> Vec<Grid> {
                 .map(|since| duration(page.now.since(since)))
         })
         .column("result of each prober", |row| findings(row, &matrix.zones))
-        .rows(|it, row| {
-            row.style = style(it);
-            row.target = it.server.node.clone().map(Target::Node);
+        .rows(|server_row, row| {
+            row.style = style(server_row);
+            row.target = server_row.server.node.clone().map(Target::Node);
         })
         .done();
     [Some(servers), wrong(&matrix, page.now), Some(changes(page, EVENTS_SHOWN))].into_iter().flatten().collect()

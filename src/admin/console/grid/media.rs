@@ -58,7 +58,7 @@ pub fn summary(status: &AgentStatus) -> Grid {
     }
     let Some(table) = &status.table else { return grid.line("no media table names this node", CellStyle::Warn) };
     let limit = format!("{} mode · maximum age {} s", mode_name(table.mode), table.max_age_seconds);
-    match status.versions.iter().find_map(|it| Some((it.version, it.slowest.as_ref()?))) {
+    match status.versions.iter().find_map(|version| Some((version.version, version.slowest.as_ref()?))) {
         Some((version, slowest)) => {
             let took =
                 format!("{version} took {} to the slowest balancer, {}", duration(slowest.after_ms), slowest.balancer);
@@ -101,7 +101,7 @@ pub fn balancers(status: &AgentStatus) -> Grid {
         balancer.report.as_ref().zip(balancer.heard_ms).filter(|_| !balancer.is_silent)
     }
     let totals = |balancer: &BalancerStatus| fresh(balancer).map(|(report, _)| report.totals);
-    let current = status.versions.first().map(|it| it.version);
+    let current = status.versions.first().map(|version| version.version);
     let problems = status.balancers.iter().flat_map(|balancer| {
         let name = balancer.name.as_str();
         if let Some((report, _)) = fresh(balancer) {
@@ -122,17 +122,20 @@ pub fn balancers(status: &AgentStatus) -> Grid {
             state.named(word)
         })
         .column("version", |balancer| {
-            balancer.report.as_ref().map(|it| it.version.map_or_else(|| "none".to_owned(), |it| it.to_string()))
+            balancer
+                .report
+                .as_ref()
+                .map(|report| report.version.map_or_else(|| "none".to_owned(), |version| version.to_string()))
         })
         .column(">age", |balancer| {
             let (report, heard_ms) = fresh(balancer)?;
             Some(report.age_ms.map_or_else(|| "unknown".to_owned(), |age| duration(age.saturating_add(heard_ms))))
         })
-        .column(">clients", |balancer| totals(balancer).map(|it| nonzero(it.clients)))
-        .column(">bytes", |balancer| totals(balancer).map(|it| bytes(it.bytes)))
-        .column(">moved", |balancer| totals(balancer).map(|it| nonzero(it.moves)))
-        .column(">refused", |balancer| totals(balancer).map(|it| nonzero(it.refusals)))
-        .column(">redirected", |balancer| totals(balancer).map(|it| nonzero(it.redirects)))
+        .column(">clients", |balancer| totals(balancer).map(|totals| nonzero(totals.clients)))
+        .column(">bytes", |balancer| totals(balancer).map(|totals| bytes(totals.bytes)))
+        .column(">moved", |balancer| totals(balancer).map(|totals| nonzero(totals.moves)))
+        .column(">refused", |balancer| totals(balancer).map(|totals| nonzero(totals.refusals)))
+        .column(">redirected", |balancer| totals(balancer).map(|totals| nonzero(totals.redirects)))
         .rows(|balancer, row| row.target = Some(Target::Node(balancer.name.to_string())))
         .done()
 }
@@ -153,7 +156,8 @@ pub fn placed(status: &AgentStatus) -> Grid {
     if status.table.as_ref().is_some_and(|table| table.mode == Mode::Redirect) {
         grid = grid.line("balancers do not see what redirected clients watch", CellStyle::Dim);
     }
-    let silent = some(status.balancers.iter().filter(|it| it.is_silent).map(|it| it.name.as_str()));
+    let silent =
+        some(status.balancers.iter().filter(|balancer| balancer.is_silent).map(|balancer| balancer.name.as_str()));
     if !silent.is_empty() {
         grid = grid
             .line(format!("the traffic through {silent} is not known, so these figures leave it out"), CellStyle::Warn);
@@ -181,10 +185,10 @@ fn namespaces(loads: &[NamespaceLoad]) -> Grid {
 
 /// The versions, the newest first (CA-6).
 pub fn history(status: &AgentStatus) -> Grid {
-    let slowest = |it: &VersionStatus| {
+    let slowest = |version: &VersionStatus| {
         let missing: Vec<_> =
-            it.after_ms.iter().filter(|(_, after)| after.is_none()).map(|(name, _)| name.as_str()).collect();
-        match &it.slowest {
+            version.after_ms.iter().filter(|(_, after)| after.is_none()).map(|(name, _)| name.as_str()).collect();
+        match &version.slowest {
             Some(slowest) => cell(format!("{}, {}", slowest.balancer, duration(slowest.after_ms))),
             None if missing.is_empty() => cell("not measured"),
             None => State::Warn.named(format!("not at {}", some(missing))),
@@ -194,10 +198,10 @@ pub fn history(status: &AgentStatus) -> Grid {
         .class("media")
         .empty(NO_TABLE)
         .of(&status.versions)
-        .column("version", |it| it.version.to_string())
-        .column("when", |it| relative_time(it.at, status.now))
-        .column("used by", |it| some(it.used_by.iter().map(Name::as_str)))
+        .column("version", |version| version.version.to_string())
+        .column("when", |version| relative_time(version.at, status.now))
+        .column("used by", |version| some(version.used_by.iter().map(Name::as_str)))
         .column("slowest", slowest)
-        .column("why", |it| cell(&it.reason).layout(Layout::Wrap))
+        .column("why", |version| cell(&version.reason).layout(Layout::Wrap))
         .done()
 }

@@ -69,7 +69,7 @@ pub fn overview(page: &Overview) -> Vec<Grid> {
 /// The relays, with the load that their `cards` report. `relay list` adds columns of its own.
 pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> {
     let heard = |relay: &Relay| cards.iter().find(|card| card.name == relay.name).map(|card| &card.heard);
-    let service = |relay: &Relay| heard(relay).filter(|it| it.silence.is_none())?.stats.as_ref()?.relay.as_ref();
+    let service = |relay: &Relay| heard(relay).filter(|heard| heard.silence.is_none())?.stats.as_ref()?.relay.as_ref();
     let shared = relays.shared.iter().take(SHARED_SHOWN).map(|pair| {
         let names = cell(format!("{} and {}", pair.one, pair.other)).form(&Form::Strong).style(CellStyle::Warn);
         names.and(format!(" {}", pair.what)).wide()
@@ -85,10 +85,10 @@ pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> 
             cell(&relay.name).to(Target::Node(relay.name.clone())).and(tag)
         })
         .column("state", describe_relay)
-        .wide(">sessions", |relay| service(relay).map(|it| nonzero(it.sessions as u64)))
+        .wide(">sessions", |relay| service(relay).map(|service| nonzero(service.sessions as u64)))
         .column(">flows", |relay| relay.flows.map(format::count))
         .column(">load", |relay| heard(relay)?.forwards.map(|bytes| format!("{}/s", format::bytes(bytes))))
-        .wide(">forwarded", |relay| service(relay).map(|it| format::bytes(it.bytes)))
+        .wide(">forwarded", |relay| service(relay).map(|service| format::bytes(service.bytes)))
         .column(">reached by", |relay| {
             let reached = relay.reachable_from.len();
             let missed = relay.unreachable_from.len();
@@ -127,12 +127,12 @@ pub fn nodes(cards: &[NodeCard]) -> Grid {
         })
         .column("state", |card| describe_node(card).tooltip(card.heard.silence.clone()))
         .column("roles", |card| cell(roles(card)).dim())
-        .column("release", |card| card.heard.stats.as_ref().map(|it| cell(&it.version).dim()))
+        .column("release", |card| card.heard.stats.as_ref().map(|stats| cell(&stats.version).dim()))
         .column("workloads", |card| {
             let page = Target::Page("/workloads".to_owned(), Query::default());
             (!card.workloads.is_empty()).then(|| cell(some(&card.workloads)).to(page))
         })
-        .column(">connections", |card| card.current().map(|it| nonzero(it.flows.open)))
+        .column(">connections", |card| card.current().map(|stats| nonzero(stats.flows.open)))
         .column(">last report", |card| {
             card.heard.age_ms.map(|ms| match ms {
                 0..FRESH_MS if !card.silent() => "now".to_owned(),

@@ -112,7 +112,8 @@ impl Grid {
     /// If the grid has no column with such a heading, which is a mistake in the program.
     pub fn select(mut self, headings: &[&str]) -> Self {
         let find = |heading: &&str| self.columns.iter().position(|column| column.heading == *heading);
-        let places: Vec<usize> = headings.iter().map(|it| find(it).expect("the grid defines this column")).collect();
+        let places: Vec<usize> =
+            headings.iter().map(|heading| find(heading).expect("the grid defines this column")).collect();
         self.columns =
             places.iter().map(|at| Column { shown: Shown::Everywhere, ..self.columns[*at].clone() }).collect();
         for row in &mut self.rows {

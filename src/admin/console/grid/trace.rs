@@ -21,8 +21,10 @@ fn depths(steps: &[TraceSpan]) -> Vec<usize> {
 
 /// The sentences that say which steps are missing.
 pub fn gaps(page: &Trace) -> impl Iterator<Item = String> {
-    let silent =
-        page.silent.iter().map(|it| format!("{} does not answer, so its steps are missing: {}", it.node, it.reason));
+    let silent = page
+        .silent
+        .iter()
+        .map(|silent| format!("{} does not answer, so its steps are missing: {}", silent.node, silent.reason));
     silent.chain(page.cut.iter().map(|node| format!("{node} has more steps than are shown")))
 }
 

@@ -114,28 +114,34 @@ pub fn links(page: &Links) -> Grid {
 #[doc(hidden)]
 pub fn addresses(page: &Addresses) -> Grid {
     let add = command("postroad link add NAME --from NODE=https://HOST --to NODE=HOST:PORT");
-    let key = |it: &Address| format!("{} on {}", it.url, it.node);
-    let details = |it: &Address| match it.kind.as_str() {
-        "link" => Target::Page("/links".to_owned(), Query::default().with("q", &it.name)),
+    let key = |address: &Address| format!("{} on {}", address.url, address.node);
+    let details = |address: &Address| match address.kind.as_str() {
+        "link" => Target::Page("/links".to_owned(), Query::default().with("q", &address.name)),
         _ => Target::Page("/workloads".to_owned(), Query::default()),
     };
-    let causes = page.addresses.iter().filter(|it| !it.why.is_empty());
+    let causes = page.addresses.iter().filter(|address| !address.why.is_empty());
     listing("Addresses", &page.excerpt, page.addresses.len(), cell("There is no HTTP address yet. Add one: ").and(add))
-        .lines(causes.map(|it| cell(format!("{}: {}", key(it), it.why)).style(state(it.state).style()).narrow()))
+        .lines(causes.map(|address| {
+            cell(format!("{}: {}", key(address), address.why)).style(state(address.state).style()).narrow()
+        }))
         .of(&page.addresses)
-        .column("address", |it| cell(&it.url).and(it.hsts.clone().map(|policy| cell(" HSTS").dim().tooltip(policy))))
-        .column("state", |it| named(it.state))
-        .column("node", |it| node(&it.node))
-        .column("leads to", |it| match &it.redirect {
-            Some(to) => cell("redirect ").dim().and(to),
-            None => cell(format!("{} ", it.kind)).dim().and(cell(&it.name).to(details(it))),
+        .column("address", |address| {
+            cell(&address.url).and(address.hsts.clone().map(|policy| cell(" HSTS").dim().tooltip(policy)))
         })
-        .column("certificate", |it| it.certificate.as_ref().and_then(|shown| Some(shown.source?.as_str())))
-        .column("expires", |it| it.certificate.as_ref().and_then(|shown| Some(relative_time(shown.expires?, page.now))))
-        .wide("why", |it| cell(&it.why).layout(Layout::Wrap))
-        .rows(|it, row| {
-            row.key = Some(key(it));
-            row.target = Some(details(it));
+        .column("state", |address| named(address.state))
+        .column("node", |address| node(&address.node))
+        .column("leads to", |address| match &address.redirect {
+            Some(to) => cell("redirect ").dim().and(to),
+            None => cell(format!("{} ", address.kind)).dim().and(cell(&address.name).to(details(address))),
+        })
+        .column("certificate", |address| address.certificate.as_ref().and_then(|shown| Some(shown.source?.as_str())))
+        .column("expires", |address| {
+            address.certificate.as_ref().and_then(|shown| Some(relative_time(shown.expires?, page.now)))
+        })
+        .wide("why", |address| cell(&address.why).layout(Layout::Wrap))
+        .rows(|address, row| {
+            row.key = Some(key(address));
+            row.target = Some(details(address));
         })
         .done()
 }
@@ -172,27 +178,29 @@ fn routing(balancer: &Balancer) -> Cell {
 pub fn balancers(page: &Balancers) -> Grid {
     let add = command("postroad balancer add NAME --to ID=HOST:PORT --on NODE");
     let empty = cell("There is no balancer yet. Add one for a database: ").and(add);
-    let causes = page.balancers.iter().filter_map(|it| {
-        let line = format!("{} on {}: {}", it.name, it.node, it.why.as_ref()?);
-        Some(cell(line).style(state(it.state).style()).narrow())
+    let causes = page.balancers.iter().filter_map(|balancer| {
+        let line = format!("{} on {}: {}", balancer.name, balancer.node, balancer.why.as_ref()?);
+        Some(cell(line).style(state(balancer.state).style()).narrow())
     });
     listing("Balancers", &page.excerpt, page.balancers.len(), empty)
         .lines(causes)
         .of(&page.balancers)
-        .column("balancer", |it| cell(&it.name).to(details(it)))
-        .column("state", |it| named(it.state))
-        .column("kind", |it| cell(it.kind.as_str()).dim())
-        .column("node", |it| node(&it.node))
-        .column("listens on", |it| {
+        .column("balancer", |balancer| cell(&balancer.name).to(details(balancer)))
+        .column("state", |balancer| named(balancer.state))
+        .column("kind", |balancer| cell(balancer.kind.as_str()).dim())
+        .column("node", |balancer| node(&balancer.node))
+        .column("listens on", |balancer| {
             let port = |port: &String| cell(format!("{port} ")).dim();
-            Cell::list(it.listens.iter().map(|listener| cell(listener.port.as_ref().map(port)).and(&listener.address)))
+            Cell::list(
+                balancer.listens.iter().map(|listener| cell(listener.port.as_ref().map(port)).and(&listener.address)),
+            )
         })
         .column("sends", routing)
-        .column(">connections", |it| it.connections.map(nonzero))
-        .wide("why", |it| cell(it.why.as_ref()).layout(Layout::Wrap))
-        .rows(|it, row| {
-            row.key = Some(key(it));
-            row.target = Some(details(it));
+        .column(">connections", |balancer| balancer.connections.map(nonzero))
+        .wide("why", |balancer| cell(balancer.why.as_ref()).layout(Layout::Wrap))
+        .rows(|balancer, row| {
+            row.key = Some(key(balancer));
+            row.target = Some(details(balancer));
         })
         .done()
 }
@@ -207,17 +215,17 @@ pub fn backends(page: &Balancers) -> Option<Grid> {
         .about("as each balancer finds them")
         .class("traffic")
         .whole()
-        .of(page.balancers.iter().flat_map(|balancer| balancer.backends.iter().map(move |it| (balancer, it))))
+        .of(page.balancers.iter().flat_map(|balancer| balancer.backends.iter().map(move |backend| (balancer, backend))))
         .column("balancer", |(of, _)| cell(&of.name).to(details(of)).and(cell(format!(" on {}", of.node)).dim()))
-        .column("backend", |(_, it)| &it.name)
-        .column("health", |(_, it)| named(it.state))
-        .column("address", |(_, it)| cell(it.address.as_ref()).dim())
-        .column("role", |(_, it)| it.role.as_ref())
-        .column(">lag", |(_, it)| lag(it))
-        .column(">connections", |(_, it)| it.connections.map(nonzero))
-        .column("why", |(_, it)| cell(it.why.as_ref()).layout(Layout::Wrap))
-        .rows(|(of, it), row| {
-            row.key = Some(format!("{} {}", key(of), it.name));
+        .column("backend", |(_, backend)| &backend.name)
+        .column("health", |(_, backend)| named(backend.state))
+        .column("address", |(_, backend)| cell(backend.address.as_ref()).dim())
+        .column("role", |(_, backend)| backend.role.as_ref())
+        .column(">lag", |(_, backend)| lag(backend))
+        .column(">connections", |(_, backend)| backend.connections.map(nonzero))
+        .column("why", |(_, backend)| cell(backend.why.as_ref()).layout(Layout::Wrap))
+        .rows(|(of, backend), row| {
+            row.key = Some(format!("{} {}", key(of), backend.name));
             row.target = Some(details(of));
         })
         .done();

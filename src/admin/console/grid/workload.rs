@@ -129,23 +129,25 @@ pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadS
 /// One line for each workload, for `status` and the overview: whether it runs, where, and at which address.
 #[doc(hidden)]
 pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
-    let history = |it: &WorkloadStatus| Target::Page(format!("/rollouts/{}", it.name), Query::default());
-    let has_remarks = workloads.iter().any(|it| remark(it).is_some());
+    let history = |workload: &WorkloadStatus| Target::Page(format!("/rollouts/{}", workload.name), Query::default());
+    let has_remarks = workloads.iter().any(|workload| remark(workload).is_some());
     let add = cell("postroad workload add NAME --compose compose.yml").form(&Form::Code);
     let grid = Grid::default()
         .class("traffic")
         .whole()
         .empty(cell("There is no workload yet. Add one: ").and(add))
         .of(workloads.iter().copied())
-        .column("workload", |it| cell(it.name.as_str()).to(history(it)))
-        .column("state", |it| state(it.state).named(it.state.as_str()))
-        .column("on", |it| Some(some(it.serving().map(|replica| &replica.node))).filter(|nodes| !nodes.is_empty()))
+        .column("workload", |workload| cell(workload.name.as_str()).to(history(workload)))
+        .column("state", |workload| state(workload.state).named(workload.state.as_str()))
+        .column("on", |workload| {
+            Some(some(workload.serving().map(|replica| &replica.node))).filter(|nodes| !nodes.is_empty())
+        })
         .column("address", addresses)
         .column("note", remark)
-        .wide("why", |it| cell(it.reason.as_ref()).layout(Layout::Wrap))
-        .rows(|it, row| {
-            row.key = Some(format!("workload {}", it.name));
-            row.target = Some(history(it));
+        .wide("why", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
+        .rows(|workload, row| {
+            row.key = Some(format!("workload {}", workload.name));
+            row.target = Some(history(workload));
         })
         .done();
     if has_remarks { grid } else { grid.without(&["note"]) }

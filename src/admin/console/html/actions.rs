@@ -73,7 +73,7 @@ fn forms(page: &Shown<'_>, query: &Query) -> Markup {
         div.action-forms {
             (form("drain", "Drain a relay", "New connections use other relays. Open connections move without interruption.", &choice("relay", "what", &relays, query.get("what"))))
             (form("resume", "Resume a relay", "The relay accepts connections again.", &choice("relay", "what", &relays, query.get("what"))))
-            (form("remove", "Remove a relay", REMOVAL, &removable(page.overview.map_or(&[][..], |it| &it.relays.list), page.now)))
+            (form("remove", "Remove a relay", REMOVAL, &removable(page.overview.map_or(&[][..], |overview| &overview.relays.list), page.now)))
             (form("rebalance", "Rebalance the relays", "Circuits move from the busiest relay to others with a similar round trip, without interruption.", &html! {}))
             (form("step-down", "Change the leader", "Another control node becomes the leader within a second.", &html! {}))
             (form("restart", "Restart an actor", "The actor is stopped, and its supervisor starts it again.", &html! {

@@ -161,7 +161,8 @@ fn bar(frame: &Frame) -> Markup {
 
 /// Links to the pages of a tab that has several.
 fn siblings(frame: &Frame) -> Markup {
-    let pages: Vec<&Page> = frame.tab().iter().filter_map(|path| page_at(path)).filter(|it| it.key.is_some()).collect();
+    let pages: Vec<&Page> =
+        frame.tab().iter().filter_map(|path| page_at(path)).filter(|page| page.key.is_some()).collect();
     html! {
         @if pages.len() > 1 {
             nav.siblings aria-label="Pages of this tab" {

@@ -130,7 +130,7 @@ fn alerts(problems: &[Incident<'_>], now: WallTime) -> Markup {
 
 fn alert(incident: &Incident<'_>, now: WallTime) -> Markup {
     let problem = incident.cause;
-    let consequence = |it: &Problem| html! { p { (it.message) " " code { (it.code) } } };
+    let consequence = |problem: &Problem| html! { p { (problem.message) " " code { (problem.code) } } };
     html! {
         li.(severity_style(incident.severity()).class()) {
             p { b { (problem.subject) } span.muted { " for " (format::duration(now.since(problem.since))) } code { (problem.code) } }
@@ -139,7 +139,7 @@ fn alert(incident: &Incident<'_>, now: WallTime) -> Markup {
             @if !incident.consequences.is_empty() {
                 details data-keep=(problem.subject) {
                     summary { (format::plural(incident.consequences.len() as u64, "consequence")) }
-                    @for it in &incident.consequences { (consequence(it)) }
+                    @for problem in &incident.consequences { (consequence(problem)) }
                 }
             }
         }

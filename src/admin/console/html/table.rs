@@ -24,8 +24,8 @@ pub(super) fn body(grid: &Grid, query: &Query) -> Markup {
     html! {
         @if has_rows {
             div.scroll { table class=[class(grid.class)] {
-                thead { tr { @for column in grid.columns.iter().filter(|it| is_wide(it.shown)) { (heading(column, query)) } } }
-                tbody { @for it in &grid.rows { (row(it, grid, query)) } }
+                thead { tr { @for column in grid.columns.iter().filter(|column| is_wide(column.shown)) { (heading(column, query)) } } }
+                tbody { @for grid_row in &grid.rows { (row(grid_row, grid, query)) } }
             } }
         } @else if has_parts(&grid.empty) {
             p.empty { (parts(&grid.empty, query)) }
@@ -38,7 +38,7 @@ pub(super) fn body(grid: &Grid, query: &Query) -> Markup {
 pub(super) fn parts(cell: &Cell, query: &Query) -> Markup {
     html! {
         @if let Some(state) = cell.state { span class={ "dot " (state.class()) } {} }
-        @for it in cell.parts.iter().filter(|it| is_wide(it.shown)) { (part(it, query)) }
+        @for cell_part in cell.parts.iter().filter(|part| is_wide(part.shown)) { (part(cell_part, query)) }
     }
 }
 
@@ -80,7 +80,7 @@ fn row(row: &Row, grid: &Grid, query: &Query) -> Markup {
     let is_labelled = grid.class == "traffic";
     let cells = || grid.columns.iter().zip(&row.cells).filter(|(column, _)| is_wide(column.shown));
     html! {
-        tr class=[mark] data-row=[&row.key] { @for (column, it) in cells() { (cell(it, column, is_labelled, query)) } }
+        tr class=[mark] data-row=[&row.key] { @for (column, row_cell) in cells() { (cell(row_cell, column, is_labelled, query)) } }
         @if let Some(details) = &row.details {
             tr.history { td colspan=(cells().count()) { details data-keep=[&row.key] {
                 summary { (parts(&details.title, query)) }

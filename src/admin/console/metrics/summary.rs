@@ -71,16 +71,25 @@ impl From<&Status> for Summary {
             relay_names: status.relays.list.iter().map(|relay| (relay.id, relay.name.clone())).collect(),
             link_flows: status.links.iter().map(|link| (link.name.clone(), link.flows)).collect(),
             leadership,
-            copies: status.workloads.iter().filter_map(|it| Some((it.name.clone(), it.data.as_ref()?.copy?))).collect(),
+            copies: status
+                .workloads
+                .iter()
+                .filter_map(|workload| Some((workload.name.clone(), workload.data.as_ref()?.copy?)))
+                .collect(),
             replicas: status
                 .workloads
                 .iter()
-                .filter_map(|it| Some((it.name.clone(), ReplicaCounts::of(it)?)))
+                .filter_map(|workload| Some((workload.name.clone(), ReplicaCounts::of(workload)?)))
                 .collect(),
             revisions: status
                 .workloads
                 .iter()
-                .filter_map(|it| Some((it.name.clone(), (it.revision?, it.rollout.as_ref().map(|it| it.state)))))
+                .filter_map(|workload| {
+                    Some((
+                        workload.name.clone(),
+                        (workload.revision?, workload.rollout.as_ref().map(|rollout| rollout.state)),
+                    ))
+                })
                 .collect(),
         }
     }
@@ -117,8 +126,11 @@ impl Summary {
 
     fn write_problems(&self, text: &mut Text) {
         // Two problems may differ only in their message, and a page must not have a series twice.
-        let series: BTreeSet<_> =
-            self.problems.iter().map(|it| (&it.code, &it.subject, it.severity, it.local)).collect();
+        let series: BTreeSet<_> = self
+            .problems
+            .iter()
+            .map(|problem| (&problem.code, &problem.subject, problem.severity, problem.local))
+            .collect();
         let help = "A problem that status shows. The series exists for as long as the problem lasts.";
         let mut family = text.family("postroad_problem", "gauge", help);
         for (code, subject, severity, is_local) in series {

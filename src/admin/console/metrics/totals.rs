@@ -46,8 +46,9 @@ impl Totals {
             let key = (Arc::clone(&row.path), row.kind.to_string());
             let now = ActorCounts { turns: row.handled, restarts: row.restarts, refused: row.refused };
             // One that has counted less is a new actor at the same path.
-            let is_same =
-                |it: &ActorCounts| it.turns <= now.turns && it.restarts <= now.restarts && it.refused <= now.refused;
+            let is_same = |counts: &ActorCounts| {
+                counts.turns <= now.turns && counts.restarts <= now.restarts && counts.refused <= now.refused
+            };
             let before = last.get(&key).copied().filter(is_same).unwrap_or_default();
             let total = self.behaviors.entry(key.1.clone()).or_default();
             total.turns += now.turns - before.turns;
@@ -58,7 +59,8 @@ impl Totals {
     }
 
     fn add_circuits(&mut self, circuits: &[CircuitStats]) {
-        let mut open: BTreeMap<_, _> = circuits.iter().map(|it| ((it.peer, it.circuit), it.moves)).collect();
+        let mut open: BTreeMap<_, _> =
+            circuits.iter().map(|circuit| ((circuit.peer, circuit.circuit), circuit.moves)).collect();
         for (peer, slots) in &mut self.slots {
             for slot in slots {
                 let Some((circuit, before)) = slot.holder else { continue };

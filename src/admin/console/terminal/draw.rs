@@ -116,9 +116,9 @@ fn lines(screen: &Screen) -> Vec<(Line<'static>, Option<usize>)> {
         let width = table.iter().map(|line| line.chars().count()).max().unwrap_or(0);
         let mut table = table.iter().map(|line| format!(" {line:<width$} "));
         lines.extend(table.next().map(|heading| (Line::styled(heading, style(CellStyle::Dim)), None)));
-        for (line, it) in table.zip(&grid.rows) {
+        for (line, grid_row) in table.zip(&grid.rows) {
             let selected = if row == screen.at { Modifier::REVERSED } else { Modifier::empty() };
-            lines.push((Line::styled(line, style(it.style).add_modifier(selected)), Some(row)));
+            lines.push((Line::styled(line, style(grid_row.style).add_modifier(selected)), Some(row)));
             row += 1;
         }
     }

@@ -82,7 +82,10 @@ impl<'a> RelayFacts<'a> {
         });
         let (up, down): (Vec<_>, Vec<_>) = sessions.partition(|(_, session)| session.up);
         // A card keeps its last answer until the next request has timed out, and nobody asks while nobody looks.
-        let is_lost = overview.problems.iter().any(|it| incidents::is_loss(it) && incidents::name(it) == relay.name);
+        let is_lost = overview
+            .problems
+            .iter()
+            .any(|problem| incidents::is_loss(problem) && incidents::name(problem) == relay.name);
         let is_old = |card: &NodeCard| card.heard.age_ms.is_some_and(|ms| ms > ANSWER_OLD_MS);
         let is_gone = is_lost && card.is_some_and(is_old);
         Self {
@@ -94,7 +97,7 @@ impl<'a> RelayFacts<'a> {
             missed_by: down
                 .iter()
                 .filter(|(node, _)| restarts(overview, node).is_none())
-                .map(|(node, it)| (*node, it.last_error.as_deref().unwrap_or("being dialled")))
+                .map(|(node, session)| (*node, session.last_error.as_deref().unwrap_or("being dialled")))
                 .collect(),
             distrust: overview
                 .problems
@@ -155,8 +158,8 @@ fn process(facts: &RelayFacts<'_>) -> Finding {
 
 fn identity(facts: &RelayFacts<'_>) -> Finding {
     let renewals = facts.own.map(|own| &own.watch);
-    let is_expired = renewals.is_some_and(|it| it.certificate_expires <= facts.now);
-    let failure = renewals.and_then(|it| it.certificate_failure.as_deref());
+    let is_expired = renewals.is_some_and(|renewals| renewals.certificate_expires <= facts.now);
+    let failure = renewals.and_then(|renewals| renewals.certificate_failure.as_deref());
     if is_expired || failure.is_some() {
         let what = if is_expired { "has expired" } else { "was not renewed" };
         let why = failure.map(|failure| format!(": {failure}")).unwrap_or_default();

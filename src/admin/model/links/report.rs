@@ -103,17 +103,19 @@ impl LinkReport {
                 is_unregistered: link.target_address.is_some() && link.registered_at.is_empty(),
             }
         });
-        let mut circuits: Vec<_> = status.circuits.iter().filter(|it| it.connected && !it.stranded).collect();
+        let mut circuits: Vec<_> =
+            status.circuits.iter().filter(|circuit| circuit.connected && !circuit.stranded).collect();
         circuits.stable_sort_by_key(|circuit| (std::cmp::Reverse(circuit.flows), circuit.circuit));
         let mut paths = BTreeMap::<NodeId, Path>::new();
         for circuit in circuits {
             let Some(relay) = &circuit.relay_name else { continue };
-            let own = circuit.channels.iter().find(|it| Some(it.relay) == circuit.relay);
-            let spares = circuit.channels.iter().filter(|it| it.candidate && Some(it.relay) != circuit.relay);
+            let own = circuit.channels.iter().find(|channel| Some(channel.relay) == circuit.relay);
+            let spares =
+                circuit.channels.iter().filter(|channel| channel.candidate && Some(channel.relay) != circuit.relay);
             let first = || Path {
                 peer: circuit.peer,
                 relays: Vec::new(),
-                round_trip_us: own.and_then(|it| it.round_trip_us),
+                round_trip_us: own.and_then(|channel| channel.round_trip_us),
                 spare_relays: spares.count() as u64,
             };
             paths.entry(circuit.peer).or_insert_with(first).relays.push(relay.clone());

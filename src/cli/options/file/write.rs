@@ -27,7 +27,8 @@ pub(in crate::cli) fn entries<R>(main: &'static str, fields: &[Field<R>], argume
     let mut sections = Vec::new();
     for field in fields {
         let Some(key) = field.key else { continue };
-        let values: Vec<&str> = arguments.iter().filter(|it| it.flag == field.flag).map(Argument::text).collect();
+        let values: Vec<&str> =
+            arguments.iter().filter(|argument| argument.flag == field.flag).map(Argument::text).collect();
         let value: Value = match (key.kind, values.first().copied()) {
             (KeyKind::Section(section), _) => {
                 let mut all: Vec<Entry> = values.iter().map(|value| of_section(key.name, section, value)).collect();

@@ -45,9 +45,10 @@ impl Subject<'_> {
         let measured = (!roots.is_empty()).then(|| self.measure(client, &roots));
         let known = measured.as_ref().and_then(|measured| measured.as_ref().ok());
         for (line, root) in parts {
-            let found = known.and_then(|known| known.roots.get(roots.iter().position(|it| Some(it) == root.as_ref())?));
+            let found =
+                known.and_then(|known| known.roots.get(roots.iter().position(|other| Some(other) == root.as_ref())?));
             report.promises.push(match found {
-                Some(found) if found.refusal.is_some() || known.is_some_and(|it| it.refusal.is_some()) => line,
+                Some(found) if found.refusal.is_some() || known.is_some_and(|known| known.refusal.is_some()) => line,
                 Some(found) if found.is_there => {
                     format!("{line}: {} in {}", bytes(found.bytes), plural(found.files, "file"))
                 }

@@ -48,7 +48,9 @@ pub(in crate::cli::workload) fn promote(
     let mut output = follow(context, answer, None, Aim::To(accepted.entry.unwrap_or(accepted.as_of), to))?;
     let after: Workload = read(&output)?;
     let old = &data.owner;
-    if data::status(&after).is_some_and(|data| data.owner == to && data.replaced.iter().any(|it| it.node == *old)) {
+    if data::status(&after)
+        .is_some_and(|data| data.owner == to && data.replaced.iter().any(|replaced| replaced.node == *old))
+    {
         output.human = format!(
             "{}\n{old} does not start {name} again, and its data stays untouched in {}. Nothing is merged.\nOnce you \
              have what you need of it: postroad workload data {name} --discard {old}",

@@ -90,7 +90,9 @@ pub(in crate::cli) fn prepare(
 /// Gives a draft what the cluster has chosen for the workload, and a file does not say.
 fn inherit(draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> {
     let steps = plan(Wanted::DeclaredWorkload(draft), &before.cloned().map(Present::from).unwrap_or_default())?;
-    if let Some(spec) = steps.iter().find_map(Step::workload).map(|(spec, _)| spec).or(before.map(|it| &it.spec)) {
+    if let Some(spec) =
+        steps.iter().find_map(Step::workload).map(|(spec, _)| spec).or(before.map(|before| &before.spec))
+    {
         draft.spec = spec.clone();
     }
     Ok(())

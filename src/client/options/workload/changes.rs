@@ -58,7 +58,8 @@ fn of_containers(before: Option<&WorkloadSpec>, after: &WorkloadSpec) -> Vec<Str
     let is_redefined = before.is_some_and(|before| before.definition != after.definition);
     let definition = is_redefined.then(|| "another definition of its containers".to_owned());
     let earlier = before.map_or(&[][..], |before| &before.mounts);
-    let mounts = after.mounts.iter().filter(|it| !earlier.contains(it)).map(|it| format!("mount {}", describe(it)));
+    let mounts =
+        after.mounts.iter().filter(|mount| !earlier.contains(mount)).map(|mount| format!("mount {}", describe(mount)));
     let gone = earlier.iter().filter(|old| after.mounts.iter().all(|new| new.place() != old.place()));
     let mounts = mounts.chain(gone.map(|old| format!("no mount at {}", old.place())));
     images

@@ -160,7 +160,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         |spec| one(before_rollout(spec)),
         |spec, text| put(&mut spec.before_rollout, words(text)),
     )
-    .show(Show::Lines(|spec| line("before", before_rollout(spec).map(|it| format!("each rollout runs {it}")))))
+    .show(Show::Lines(|spec| line("before", before_rollout(spec).map(|words| format!("each rollout runs {words}")))))
     .key(
         Key::new(
             "before_rollout",

@@ -120,7 +120,9 @@ pub(super) const OPTIONS: &[Entry] = &[
         "The signal that asks a replica to stop [default: TERM]",
         |spec| one(spec.process.stop_signal),
         // The default is not stored, so that naming it begins no rollout and works at format level 1.
-        |spec, text| put(&mut spec.process.stop_signal, Ok(signal(text)?.filter(|it| *it != ProcessSignal::default()))),
+        |spec, text| {
+            put(&mut spec.process.stop_signal, Ok(signal(text)?.filter(|signal| *signal != ProcessSignal::default())))
+        },
     )
     .rules(&[Rule::NeedsRestart])
     .show(Show::Lines(show_stop))

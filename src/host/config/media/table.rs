@@ -81,7 +81,8 @@ pub fn write(table: &Table) -> String {
     let mut lines = Vec::from(settings(table).map(|(key, value)| format!("{key} = {value}\n")));
     for (name, relay) in &table.relays {
         lines.push(format!("\n[relays.{name}]\n"));
-        lines.extend(relay_settings(relay).into_iter().filter_map(|(key, it)| Some(format!("{key} = {}\n", it?))));
+        lines
+            .extend(relay_settings(relay).into_iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", value?))));
     }
     for (section, pins) in [("pins", &table.pins), ("prefix_pins", &table.prefix_pins)] {
         lines.extend((!pins.is_empty()).then(|| format!("\n[{section}]\n")));
@@ -175,7 +176,7 @@ impl Reader {
                 "hash_fields" => table.hash_fields = self.number(&entry, 1..=FIELDS_MAX as u32),
                 "max_age_seconds" => table.max_age_seconds = self.number(&entry, MAX_AGE_SECONDS),
                 "load_max_percent" => table.load_max_percent = self.number(&entry, LOAD_MAX_PERCENT),
-                "relays" => table.relays = self.section(&entry).iter().filter_map(|it| self.relay(it)).collect(),
+                "relays" => table.relays = self.section(&entry).iter().filter_map(|entry| self.relay(entry)).collect(),
                 "pins" => table.pins = self.pins(&entry),
                 "prefix_pins" => table.prefix_pins = self.pins(&entry),
                 _ => self.unknown_key(&entry, &top_keys()),

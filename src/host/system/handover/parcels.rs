@@ -134,7 +134,10 @@ fn receive(kind: &str) -> Vec<Unpacked> {
 
 /// What earlier workers have left under this kind, in its order, and only once.
 pub fn take(kind: &str) -> Vec<Parcel> {
-    let parcel = |(bytes, all): Unpacked| Parcel { bytes, descriptors: all.into_iter().map(|(it, _)| it).collect() };
+    let parcel = |(bytes, all): Unpacked| Parcel {
+        bytes,
+        descriptors: all.into_iter().map(|(descriptor, _)| descriptor).collect(),
+    };
     receive(kind).into_iter().map(parcel).collect()
 }
 

@@ -53,7 +53,8 @@ impl Table {
     /// The best certificate that names a host: a valid one first, then a file, then the name itself before a wildcard,
     /// and then the one that lasts longest. A wildcard stands for exactly one label (RFC 6125, 6.4.3).
     fn naming(&self, host: &str, now: WallTime) -> Option<&Held> {
-        let under = |name: &str, is_exact| self.by_name.get(name).into_iter().flatten().map(move |it| (it, is_exact));
+        let under =
+            |name: &str, is_exact| self.by_name.get(name).into_iter().flatten().map(move |held| (held, is_exact));
         let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}")).unwrap_or_default();
         let best = under(host, true).chain(under(&wildcard, false)).max_by_key(|(held, is_exact)| {
             let Validity { starts, expires } = held.validity;

@@ -111,7 +111,8 @@ fn has_token(headers: &HeaderMap, name: HeaderName, token: &[u8]) -> bool {
 
 /// Whether a body is still encoded once its chunks are joined. The next hop would not be told so (RFC 9112, 6.1).
 pub(crate) fn has_unknown_coding(headers: &HeaderMap) -> bool {
-    let mut codings = tokens(headers, header::TRANSFER_ENCODING).filter(|it| !it.eq_ignore_ascii_case(b"identity"));
+    let mut codings =
+        tokens(headers, header::TRANSFER_ENCODING).filter(|coding| !coding.eq_ignore_ascii_case(b"identity"));
     codings.next().is_some_and(|first| !first.eq_ignore_ascii_case(b"chunked")) || codings.next().is_some()
 }
 

@@ -72,7 +72,7 @@ pub(super) async fn watch(login: &Login, may_log_in: bool) -> ProbeError {
     let answers = match login.settings.engine.protocol() {
         Protocol::Postgres => postgres_answers(login).await,
         // These servers count each handshake that is not completed against the address.
-        Protocol::Mysql => may_log_in && Session::open(login).await.err().is_none_or(|it| it.cause.is_refusal()),
+        Protocol::Mysql => may_log_in && Session::open(login).await.err().is_none_or(|error| error.cause.is_refusal()),
     };
     if !answers {
         return pending().await;

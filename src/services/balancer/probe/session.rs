@@ -151,7 +151,9 @@ fn postgres_cause(code: &SqlState, message: &str, routine: Option<&str>, handsha
             _ => ProbeErrorKind::Saturated,
         },
         // It lacks memory or space, does not allow connections to the database, or cannot read its own files.
-        class if handshake && ["53", "55", "58", "XX"].iter().any(|it| class.starts_with(it)) => ProbeErrorKind::Closed,
+        class if handshake && ["53", "55", "58", "XX"].iter().any(|prefix| class.starts_with(prefix)) => {
+            ProbeErrorKind::Closed
+        }
         class if class.starts_with("28") => ProbeErrorKind::Authentication,
         _ if *code == SqlState::INSUFFICIENT_PRIVILEGE => ProbeErrorKind::Rights,
         _ if handshake && *code == SqlState::UNDEFINED_DATABASE => ProbeErrorKind::Authentication,

@@ -95,7 +95,7 @@ impl EffectHandler<Responder> for Handler {
         match effect {
             Effect::Publish { routes, servers } => {
                 let unreached =
-                    servers.iter().filter(|(_, it)| it.unreached).map(|(name, _)| name.clone()).collect_set();
+                    servers.iter().filter(|(_, server)| server.unreached).map(|(name, _)| name.clone()).collect_set();
                 let server =
                     |(name, Records { addresses, port, marked, .. })| (name, Server { addresses, port, marked });
                 let servers = servers.into_iter().map(server).collect_map();

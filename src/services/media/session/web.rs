@@ -38,8 +38,9 @@ pub(super) async fn accept(connection: &Connection, drafts: &[u8]) -> Result<(u8
 
     let (mut send, mut receive) = connection.accept_bi().await?;
     let request = ConnectRequest::read(&mut receive).await.ok();
-    let draft =
-        request.as_ref().and_then(|it| drafts.iter().find(|draft| it.protocols.contains(&wire::protocol(**draft))));
+    let draft = request
+        .as_ref()
+        .and_then(|request| drafts.iter().find(|draft| request.protocols.contains(&wire::protocol(**draft))));
     let Some((request, &draft)) = request.zip(draft) else {
         let _ = ConnectResponse::new(StatusCode::BAD_REQUEST).write(&mut send).await;
         let _ = send.finish();

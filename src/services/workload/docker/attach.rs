@@ -122,5 +122,5 @@ fn take(received: &mut BytesMut, has_terminal: bool, has_ended: bool) -> Result<
     if has_terminal {
         return Ok((!received.is_empty()).then(|| Written { is_error: false, bytes: received.split().freeze() }));
     }
-    Ok(multiplexed::take(received, has_ended)?.map(|it| Written { is_error: it.is_error, bytes: it.bytes }))
+    Ok(multiplexed::take(received, has_ended)?.map(|frame| Written { is_error: frame.is_error, bytes: frame.bytes }))
 }

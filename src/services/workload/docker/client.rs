@@ -235,7 +235,7 @@ impl Client {
         let (_, about) = self.within(INFO_TIMEOUT, self.negotiate()).await?;
         let info = self.call(Request::get("/info").timeout(INFO_TIMEOUT)).await?;
         let is_rootless =
-            info["SecurityOptions"].as_array().is_some_and(|all| all.iter().any(|it| it == "name=rootless"));
+            info["SecurityOptions"].as_array().is_some_and(|all| all.iter().any(|option| option == "name=rootless"));
         if is_rootless || info["CgroupDriver"] == "none" {
             return Err(EngineError::unavailable(format!(
                 "the container engine on {} is rootless or has no cgroups, so its containers cannot be fenced. Name \

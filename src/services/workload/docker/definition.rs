@@ -55,7 +55,7 @@ pub fn host_access(definition: &Definition) -> Result<Vec<String>, String> {
     let [log, parameters, options] = keys;
     for settings in all {
         let only_restricts =
-            items(member(settings, options)).iter().all(|it| text(it).starts_with("no-new-privileges"));
+            items(member(settings, options)).iter().all(|option| text(option).starts_with("no-new-privileges"));
         settings.retain(|key, _| key != log && key != parameters && !(key == options && only_restricts));
     }
     stored::judge(&contents)
@@ -66,7 +66,9 @@ pub fn service_with_port(definition: &Definition, port: u16) -> Option<String> {
     let Ok(Contents::Project(project)) = Contents::decode(definition) else { return None };
     let has_port = |service: &Object| {
         items(member(service, "ports")).iter().any(|published| published["target"] == port)
-            || items(member(service, "expose")).iter().any(|it| text(it).trim_end_matches("/tcp").parse() == Ok(port))
+            || items(member(service, "expose"))
+                .iter()
+                .any(|exposed| text(exposed).trim_end_matches("/tcp").parse() == Ok(port))
     };
     project.services.into_iter().find(|(_, service)| has_port(service)).map(|(name, _)| name)
 }

@@ -309,24 +309,24 @@ impl Shared {
 
 impl Engine for SystemEngine {
     fn info(&self) -> EngineFuture<EngineInfo> {
-        self.with(|it| async move { it.ask_info().await })
+        self.with(|shared| async move { shared.ask_info().await })
     }
 
     fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>> {
-        self.with(|it| async move { describe(&it.client, &it.tool, query).await })
+        self.with(|shared| async move { describe(&shared.client, &shared.tool, query).await })
     }
 
     fn find_image(&self, reference: String) -> EngineFuture<Option<String>> {
-        self.with(|it| async move { it.images.find(&reference).await })
+        self.with(|shared| async move { shared.images.find(&reference).await })
     }
 
     fn pin(&self, reference: String, id: Option<String>) -> EngineFuture<PinnedImage> {
-        self.with(|it| async move { it.images.pin(&reference, id.as_deref()).await })
+        self.with(|shared| async move { shared.images.pin(&reference, id.as_deref()).await })
     }
 
     fn storage(&self, task: StorageTask) -> EngineFuture<Value> {
-        self.with(|it| async move {
-            let Shared { client, names, images, trial, mounts, .. } = &*it;
+        self.with(|shared| async move {
+            let Shared { client, names, images, trial, mounts, .. } = &*shared;
             Storage { client, names, images, trial, directory: mounts }.run(task).await
         })
     }
@@ -343,30 +343,30 @@ impl Engine for SystemEngine {
 
     fn keep_images(&self, images: Vec<PinnedImage>) -> EngineFuture<()> {
         let needed: BTreeSet<PinnedImage> = images.into_iter().collect_set();
-        self.with(|it| async move { it.images.clean_up(&needed).await })
+        self.with(|shared| async move { shared.images.clean_up(&needed).await })
     }
 
     fn keep_volumes(&self, revisions: Vec<(Name, ProgramSpec)>) -> EngineFuture<()> {
-        self.with(|it| async move {
-            let mut unheld = it.unheld.lock().await;
+        self.with(|shared| async move {
+            let mut unheld = shared.unheld.lock().await;
             unheld.retain(|workload| revisions.iter().any(|(other, _)| other == workload));
-            it.holders().keep_only(&revisions).await
+            shared.holders().keep_only(&revisions).await
         })
     }
 
     fn prepare(&self, plan: Arc<ContainerPlan>, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()> {
-        self.with(|it| async move { it.prepare(&plan, peers.as_deref()).await })
+        self.with(|shared| async move { shared.prepare(&plan, peers.as_deref()).await })
     }
 
     fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()> {
-        self.with(|it| async move {
-            let ingredients = it.ingredients(&plan, None).await?;
-            create(&it.client, &it.tool, &it.setup(&plan, epoch, Some(&gate), &ingredients)).await
+        self.with(|shared| async move {
+            let ingredients = shared.ingredients(&plan, None).await?;
+            create(&shared.client, &shared.tool, &shared.setup(&plan, epoch, Some(&gate), &ingredients)).await
         })
     }
 
     fn start(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()> {
-        self.with(|it| async move { it.start(&plan, epoch, &gate).await })
+        self.with(|shared| async move { shared.start(&plan, epoch, &gate).await })
     }
 
     fn start_one_off(
@@ -374,15 +374,15 @@ impl Engine for SystemEngine {
         plan: Arc<ContainerPlan>,
         wanted: OneOffContainer,
     ) -> EngineFuture<(String, StartedCommand)> {
-        self.with(|it| async move {
-            let ingredients = it.ingredients(&plan, None).await?;
-            let setup = it.setup(&plan, wanted.name, Some(&wanted.gate), &ingredients);
-            super::one_off::start(&it.client, &it.tool, setup, &wanted).await
+        self.with(|shared| async move {
+            let ingredients = shared.ingredients(&plan, None).await?;
+            let setup = shared.setup(&plan, wanted.name, Some(&wanted.gate), &ingredients);
+            super::one_off::start(&shared.client, &shared.tool, setup, &wanted).await
         })
     }
 
     fn inspect(&self, selection: Selection) -> EngineFuture<Vec<Container>> {
-        self.with(|it| async move { inspect::containers(&it.client, &it.names, selection).await })
+        self.with(|shared| async move { inspect::containers(&shared.client, &shared.names, selection).await })
     }
 
     fn changed(&self) -> WakeFuture {
@@ -390,23 +390,23 @@ impl Engine for SystemEngine {
     }
 
     fn replicas(&self) -> EngineFuture<Vec<ReplicaId>> {
-        self.with(|it| async move {
-            let mut owned = inspect::owned(&it.client, &it.names, CONTAINERS).await?;
-            owned.extend(inspect::owned(&it.client, &it.names, NETWORKS).await?);
-            owned.extend(scratch(&it.client, &it.names).await?);
+        self.with(|shared| async move {
+            let mut owned = inspect::owned(&shared.client, &shared.names, CONTAINERS).await?;
+            owned.extend(inspect::owned(&shared.client, &shared.names, NETWORKS).await?);
+            owned.extend(scratch(&shared.client, &shared.names).await?);
             let replicas: BTreeSet<ReplicaId> = owned.into_iter().map(|(replica, _)| replica).collect_set();
             Ok(replicas.into_iter().collect())
         })
     }
 
     fn remove(&self, replica: ReplicaId) -> EngineFuture<()> {
-        self.with(|it| async move {
+        self.with(|shared| async move {
             if replica.epoch != TRIAL {
-                return it.remove(&replica).await;
+                return shared.remove(&replica).await;
             }
             // A trial that is under way removes its own containers.
-            let Ok(_alone) = it.trial.try_lock() else { return Ok(()) };
-            it.remove(&replica).await
+            let Ok(_alone) = shared.trial.try_lock() else { return Ok(()) };
+            shared.remove(&replica).await
         })
     }
 
@@ -414,11 +414,11 @@ impl Engine for SystemEngine {
         let (name, retries) = policy.split_once(':').unwrap_or((&policy, "0"));
         let retries: u32 = retries.parse().unwrap_or_default();
         let body = json!({ "RestartPolicy": { "Name": name, "MaximumRetryCount": retries } });
-        self.with(|it| async move {
-            match it.act(&container, "update", &body).await {
+        self.with(|shared| async move {
+            match shared.act(&container, "update", &body).await {
                 // Podman 4 has no such call, and says so as it would of a missing container.
                 Err(error) if error.kind == EngineErrorKind::Missing => {
-                    it.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
+                    shared.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
                     Err(EngineError::refused(
                         "this engine cannot change a container's restart policy. Create the container again with \
                          --restart no",
@@ -430,24 +430,24 @@ impl Engine for SystemEngine {
     }
 
     fn start_original(&self, container: String) -> EngineFuture<()> {
-        self.with(|it| async move { it.act(&container, "start", &Value::Null).await })
+        self.with(|shared| async move { shared.act(&container, "start", &Value::Null).await })
     }
 
     fn stop(&self, container: String) -> EngineFuture<()> {
         let action = format!("stop?t={STOP_SECONDS}");
-        self.with(|it| async move { it.act(&container, &action, &Value::Null).await })
+        self.with(|shared| async move { shared.act(&container, &action, &Value::Null).await })
     }
 
     fn exec(&self, container: String, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
-        self.with(|it| async move {
+        self.with(|shared| async move {
             // In a task of its own, so that the command is killed at its timeout also if the caller has left.
-            let running = tokio::spawn(async move { exec::run(&it.client, &container, command, timeout).await });
+            let running = tokio::spawn(async move { exec::run(&shared.client, &container, command, timeout).await });
             running.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the command was lost: {lost}"))))
         })
     }
 
     fn start_command(&self, container: String, request: CommandRequest) -> EngineFuture<StartedCommand> {
-        self.with(|it| async move { it.commands.start(container, request).await })
+        self.with(|shared| async move { shared.commands.start(container, request).await })
     }
 
     fn record_output(&self, workload: Name, container: Container) -> WakeFuture {

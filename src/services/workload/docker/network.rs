@@ -122,11 +122,14 @@ impl ReplicaNetwork for ContainerNetwork {
         let known = lock(&self.0.wanted).running.clone();
         let running = containers.iter().filter_map(|container| {
             let pid = container.pid()?;
-            let entered = known.iter().find(|it| it.id == container.id && it.pid == pid && it.namespace.is_ok());
+            let entered = known
+                .iter()
+                .find(|entered| entered.id == container.id && entered.pid == pid && entered.namespace.is_ok());
             Some(entered.map_or_else(|| Arc::new(Running::enter(container, pid)), Arc::clone))
         });
         let running = running.collect();
-        let has_started = !containers.is_empty() && containers.iter().all(|it| it.state != ContainerState::Created);
+        let has_started =
+            !containers.is_empty() && containers.iter().all(|container| container.state != ContainerState::Created);
         self.change(|wanted| {
             wanted.running = running;
             if has_started {

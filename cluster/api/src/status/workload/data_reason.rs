@@ -97,8 +97,9 @@ impl WorkloadStatus {
     /// Why its data could not leave its owner now, if so.
     pub(super) fn why_data_stays(&self, data: &DataStatus) -> Option<String> {
         // A move needs no pause, so one that is too short does not matter.
-        let lasts = |it: &&TroubleStatus| !matches!(it.kind, DataFault::PauseTooShort | DataFault::Failed);
-        let trouble = |node: &str| data.trouble_of(node).filter(lasts).map(|it| format!("{node}: {}", it.reason));
+        let lasts = |trouble: &&TroubleStatus| !matches!(trouble.kind, DataFault::PauseTooShort | DataFault::Failed);
+        let trouble =
+            |node: &str| data.trouble_of(node).filter(lasts).map(|trouble| format!("{node}: {}", trouble.reason));
         let obstacle = |host: &CandidateStatus| {
             let is_replaced = data.replaced.iter().any(|replaced| replaced.node == host.node);
             let own = if host.is_preparing { None } else { host.obstacle.as_deref() };
@@ -172,10 +173,10 @@ impl WorkloadStatus {
     pub fn way_to_standby(&self) -> Option<String> {
         let data = self.data.as_ref().filter(|data| data.standby.is_none() && data.next_standby.is_none())?;
         let name = &self.name;
-        let others = || self.candidates.iter().filter(|it| it.node != data.owner);
+        let others = || self.candidates.iter().filter(|candidate| candidate.node != data.owner);
         let another = format!("name another node: postroad workload set {name} --on NODE");
-        let replaced = others().find(|it| data.replaced.iter().any(|replaced| replaced.node == it.node));
-        Some(match (replaced, others().find(|it| it.is_drained)) {
+        let replaced = others().find(|candidate| data.replaced.iter().any(|replaced| replaced.node == candidate.node));
+        Some(match (replaced, others().find(|candidate| candidate.is_drained)) {
             (Some(replaced), _) => format!(
                 "Once you need nothing of the old data on {0}, let it get copies: postroad workload data {name} \
                  --discard {0}; or {another}",

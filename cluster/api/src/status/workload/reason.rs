@@ -55,7 +55,10 @@ impl WorkloadStatus {
         {
             return Some(command);
         }
-        let slots = self.replicas.iter().filter_map(|it| Some(format!("on {} {}", it.node, it.next_slot.as_ref()?)));
+        let slots = self
+            .replicas
+            .iter()
+            .filter_map(|replica| Some(format!("on {} {}", replica.node, replica.next_slot.as_ref()?)));
         let halted = self.why_restart_halted();
         match self.state {
             WorkloadState::Running if halted.is_some() => return halted,
@@ -112,7 +115,11 @@ impl WorkloadStatus {
         if self.serving().any(|replica| replica.node == *only) {
             return Some(format!("it runs on {only} alone once the other replicas have stopped{}", self.doubts()));
         }
-        let obstacle = self.candidates.iter().find(|it| it.node == *only).and_then(|it| it.obstacle.as_ref());
+        let obstacle = self
+            .candidates
+            .iter()
+            .find(|candidate| candidate.node == *only)
+            .and_then(|candidate| candidate.obstacle.as_ref());
         let obstacle = obstacle.map_or_else(String::new, |obstacle| format!("; {only}: {obstacle}"));
         Some(format!("it moves to {only} once that node can start it{obstacle}"))
     }
@@ -201,8 +208,9 @@ impl WorkloadStatus {
             return format!("on {} {obstacle}", replica.node);
         }
         let unprepared = self.candidates.iter().filter(|candidate| self.starting.contains(&candidate.node));
-        let mut unprepared =
-            unprepared.filter_map(|it| Some(format!("{}: {}", it.node, it.obstacle.as_ref()?))).peekable();
+        let mut unprepared = unprepared
+            .filter_map(|candidate| Some(format!("{}: {}", candidate.node, candidate.obstacle.as_ref()?)))
+            .peekable();
         if self.kind.is_some() && unprepared.peek().is_some() {
             return format!("it cannot start yet; {}", some(unprepared));
         }

@@ -119,7 +119,8 @@ impl RolloutError {
 impl ReplicaStatus {
     /// What the replica runs and whether it is healthy, in words that change only when that does.
     fn progress(&self) -> String {
-        let revision = self.revision.map_or_else(|| "the outgoing revision".to_owned(), |it| format!("revision {it}"));
+        let revision =
+            self.revision.map_or_else(|| "the outgoing revision".to_owned(), |number| format!("revision {number}"));
         match (&self.obstacle, &self.failed_check) {
             _ if self.is_stopping() => format!("{revision} is stopping"),
             (Some(_), _) => format!("{revision} has started and is not healthy yet"),
@@ -149,7 +150,9 @@ impl WorkloadStatus {
     #[must_use]
     pub fn failed_command(&self) -> Option<&RolloutStatus> {
         let is_command = |error: &RolloutError| error.kind == FailureKind::BeforeRollout;
-        self.rollout.as_ref().filter(|it| it.state == RolloutState::Failed && it.error.as_ref().is_some_and(is_command))
+        self.rollout
+            .as_ref()
+            .filter(|rollout| rollout.state == RolloutState::Failed && rollout.error.as_ref().is_some_and(is_command))
     }
 
     /// What the workload waits for, if that is the command before its rollout.

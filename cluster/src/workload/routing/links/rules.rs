@@ -37,7 +37,8 @@ pub(in crate::workload) fn pin(
     let mut pinned = BTreeMap::new();
     for (link, port) in &spec.links {
         // A workload that gives its original back is about to be removed.
-        let stays = |record: &&WorkloadRecord| record.adoption.as_ref().is_none_or(|it| !it.state.is_ending());
+        let stays =
+            |record: &&WorkloadRecord| record.adoption.as_ref().is_none_or(|adoption| !adoption.state.is_ending());
         let other = records.workloads.get(link).filter(stays).map(|record| &record.spec);
         let workload = if link == name { Some(&*spec) } else { other };
         let of_target = target_port(link, workload, cluster)?;
@@ -104,7 +105,8 @@ fn check_own(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
         if !is_engine_name(inside) {
             return invalid(format!("the alias of the link {link} cannot be the name of a service"), rename);
         }
-        if inside.eq_ignore_ascii_case("localhost") || inside.bytes().all(|it| it.is_ascii_digit() || it == b'.') {
+        if inside.eq_ignore_ascii_case("localhost") || inside.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+        {
             return invalid(format!("programs take the name {inside} for an address, so no link can have it"), rename);
         }
         match addresses.insert(address_of(inside), (link, inside)) {
@@ -157,7 +159,7 @@ fn check_port(name: &Name, spec: &WorkloadSpec, link: &Name, port: u16) -> Resul
 /// Relays keep a route for each pair of a host and a node at the other end of one of its links.
 fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let mut specs: BTreeMap<&Name, &WorkloadSpec> =
-        records.workloads.iter().map(|(name, it)| (name, &it.spec)).collect_map();
+        records.workloads.iter().map(|(name, record)| (name, &record.spec)).collect_map();
     specs.insert(name, spec);
     let placed = |spec: &WorkloadSpec| spec.policy.placed_replicas();
     let hosts = |spec: &WorkloadSpec| placed(spec).map_or(CANDIDATES_MAX, |replicas| replicas + STANDBYS);

@@ -38,7 +38,9 @@ pub(crate) fn apply(
             end_change(known, entry, Some("it was cancelled".to_owned()));
             format!("the {} is cancelled for workload {name}", describe(&change, cluster))
         }
-        (DataOrder::Promote(node), Some(it)) if it.to == node && !is_move(it.cause) => return Ok(Applied::Unchanged),
+        (DataOrder::Promote(node), Some(change)) if change.to == node && !is_move(change.cause) => {
+            return Ok(Applied::Unchanged);
+        }
         (DataOrder::Discard(node), _) if ownership.discarding.contains(&node) => return Ok(Applied::Unchanged),
         (DataOrder::Promote(_) | DataOrder::Discard(_), Some(change)) => {
             return Err(in_progress(name, &change, cluster));
@@ -137,7 +139,8 @@ fn check_discard(
 /// The node gets no copy until it has reported the end, so an order that it hears late finds no newer one.
 fn discard(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     let Some(ownership) = &mut known.ownership else { return };
-    let [standby, next] = [ownership.standby, ownership.next_standby].map(|it| it.filter(|other| *other != node));
+    let [standby, next] =
+        [ownership.standby, ownership.next_standby].map(|standby| standby.filter(|other| *other != node));
     set_receivers(ownership, entry, standby.or(next), next);
     ownership.discarding.insert(node);
     ownership.revision = entry.version.0;

@@ -51,13 +51,13 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
         return invalid(found, "Give an absolute path without `..`: --data-in /srv/shop");
     }
     if let Some(seconds) =
-        copy_every_seconds.filter(|it| !(COPY_EVERY_SECONDS_MIN..=COPY_EVERY_SECONDS_MAX).contains(it))
+        copy_every_seconds.filter(|seconds| !(COPY_EVERY_SECONDS_MIN..=COPY_EVERY_SECONDS_MAX).contains(seconds))
     {
         let hint =
             format!("Choose from {COPY_EVERY_SECONDS_MIN} to {COPY_EVERY_SECONDS_MAX} seconds: --copy-every 300");
         return invalid(format!("the data of {name} cannot be copied every {seconds} s"), hint);
     }
-    if let Some(ms) = max_pause_ms.filter(|it| !(MAX_PAUSE_MS_MIN..=MAX_PAUSE_MS_MAX).contains(it)) {
+    if let Some(ms) = max_pause_ms.filter(|ms| !(MAX_PAUSE_MS_MIN..=MAX_PAUSE_MS_MAX).contains(ms)) {
         let hint = format!("Choose from {MAX_PAUSE_MS_MIN} ms to {} s: --max-pause 1", MAX_PAUSE_MS_MAX / 1_000);
         return invalid(format!("a copy cannot be allowed to pause {name} for {ms} ms"), hint);
     }
@@ -179,9 +179,11 @@ fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, root
         (is_copied || other.spec.on.len() > 1) && spec.on.iter().any(is_there)
     };
     for (other, known) in
-        records.workloads.iter().filter(|(other, it)| !roots.is_empty() && *other != name && meets(it))
+        records.workloads.iter().filter(|(other, record)| !roots.is_empty() && *other != name && meets(record))
     {
-        if let Some(shared) = known.data_roots().iter().find(|it| roots.iter().any(|root| overlap(root, it))) {
+        if let Some(shared) =
+            known.data_roots().iter().find(|other_root| roots.iter().any(|root| overlap(root, other_root)))
+        {
             return Err(Refusal::new(
                 code::DATA_IN_THE_WAY,
                 format!("the workload {other} keeps data in {shared} on the same node, and {name} would share it"),
@@ -202,7 +204,10 @@ pub(crate) fn has_data_of(known: &WorkloadRecord, number: u32) -> bool {
         Some(ownership) => !ownership.stale_revisions.contains(&number),
         None => {
             known.spec.on.len() == 1
-                || known.history.revision(number).is_none_or(|it| it.template.program.data_roots().is_empty())
+                || known
+                    .history
+                    .revision(number)
+                    .is_none_or(|revision| revision.template.program.data_roots().is_empty())
         }
     }
 }

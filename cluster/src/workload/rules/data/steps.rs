@@ -33,7 +33,8 @@ pub(crate) fn advance(
         DataStep::Begun { to, .. } | DataStep::Receivers { next: Some(to), .. } => known.may_get_copies(*to),
         _ => true,
     };
-    let ownership = known.ownership.as_deref_mut().filter(|it| it.revision == revision && may_get_copies)?;
+    let ownership =
+        known.ownership.as_deref_mut().filter(|ownership| ownership.revision == revision && may_get_copies)?;
     let owner = name_of(ownership.owner, cluster);
     let change = ownership.change;
     ownership.revision = entry.version.0;

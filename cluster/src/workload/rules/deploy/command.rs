@@ -67,7 +67,9 @@ pub(super) const fn cancel_command(known: &mut WorkloadRecord) {
 /// Gives the command before the rollout another attempt, if it has had no proven revision to return to.
 pub(in crate::workload::rules) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
     let is_due = known.is_command_due();
-    if let Some(rollout) = known.history.rollouts.last_mut().filter(|it| is_due && it.state == RolloutState::Failed) {
+    if let Some(rollout) =
+        known.history.rollouts.last_mut().filter(|rollout| is_due && rollout.state == RolloutState::Failed)
+    {
         rollout.state = RolloutState::Proving;
         rollout.since = entry.at;
         rollout.is_dismissed = false;

@@ -58,7 +58,8 @@ pub(super) fn keep_network_names(project: &mut Project, now: &str) {
 pub(super) fn select(model: &mut Value, origin: &mut Origin) {
     let services = &model["services"];
     let is_on = |service: &Value| {
-        profiles(service).next().is_none() || profiles(service).chain(["*"]).any(|it| origin.profiles.contains(it))
+        profiles(service).next().is_none()
+            || profiles(service).chain(["*"]).any(|profile| origin.profiles.contains(profile))
     };
     origin.services.retain(|name| services.get(name).is_some_and(|service| !is_on(service)));
     let on = members(services).filter(|(name, service)| is_on(service) || origin.services.contains(*name));

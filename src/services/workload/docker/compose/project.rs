@@ -144,10 +144,12 @@ pub(super) fn is_one_off(model: &Value, name: &str) -> bool {
 pub(super) fn keep_finished(model: &mut Value, finished: &mut BTreeSet<String>) {
     finished.retain(|name| {
         let Some(service) = model["services"][name].as_object() else { return false };
-        let is_left_alone = restart_policy(service).is_none_or(|it| it == "no" || it.starts_with("on-failure"));
+        let is_left_alone =
+            restart_policy(service).is_none_or(|policy| policy == "no" || policy.starts_with("on-failure"));
         // A server that somebody has stopped exits with 0 too.
         let is_server = is_set(member(service, "ports"))
-            || members(&model["services"]).any(|(_, it)| it["depends_on"][name]["condition"] == "service_healthy");
+            || members(&model["services"])
+                .any(|(_, other)| other["depends_on"][name]["condition"] == "service_healthy");
         is_left_alone && !is_server && member(service, "labels")[ONE_OFF].is_null() && !is_one_off(model, name)
     });
     for name in &*finished {
@@ -206,7 +208,9 @@ fn file(used: &Value, source: &Value, variables: &Value) -> Result<ProjectFile, 
     let number = |key: &str, radix: u32, default: u32| match &used[key] {
         Value::Null => Ok(default),
         Value::String(digits) => u32::from_str_radix(digits, radix).map_err(|_| format!("its {key} is not a number")),
-        other => other.as_u64().and_then(|it| it.try_into().ok()).ok_or_else(|| format!("its {key} is not a number")),
+        other => {
+            other.as_u64().and_then(|number| number.try_into().ok()).ok_or_else(|| format!("its {key} is not a number"))
+        }
     };
     Ok(ProjectFile {
         content: BASE64.encode(&content),

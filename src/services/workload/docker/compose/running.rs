@@ -112,7 +112,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     let origin = Origin { finished, ..origin::of_running(&source.files, &whole, &model) };
     let Some(project) = source.project(&mut found, &model, &lines).await else { return found };
     // The project's directory is on this host, so Compose's own sources are the right ones.
-    for wanted in found.mounted.mounts.iter_mut().filter(|it| it.mount.origin != MountOrigin::Anonymous) {
+    for wanted in found.mounted.mounts.iter_mut().filter(|wanted| wanted.mount.origin != MountOrigin::Anonymous) {
         wanted.state = SourceState::Fixed;
     }
     for member in all {
@@ -144,7 +144,7 @@ async fn resolved_hashes(tool: &Tool, options: &[&str], model: &Value) -> Option
 pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[Member]) -> BTreeSet<String> {
     let has_ended_well =
         |member: &Member| member.container["State"]["Status"] == "exited" && member.container["State"]["ExitCode"] == 0;
-    let has_finished = |name: &&str| all.iter().filter(|it| it.service() == *name).all(has_ended_well);
+    let has_finished = |name: &&str| all.iter().filter(|member| member.service() == *name).all(has_ended_well);
     let mut finished = all.iter().map(Member::service).filter(has_finished).map(str::to_owned).collect_set();
     keep_finished(model, &mut finished);
     let is_unsaid = |name: &&String| ["restart", "profiles"].iter().all(|key| model["services"][*name][key].is_null());
@@ -170,15 +170,15 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
     let mut is_same = true;
     for wanted in mounted.mounts.iter_mut().filter(|wanted| wanted.mount.service == service) {
         let mount = &mut wanted.mount;
-        let is_it = |it: &&Mount| {
-            let is_anonymous = mount.origin == MountOrigin::Anonymous && it.origin != MountOrigin::Bind;
-            it.target == mount.target
-                && it.is_read_only == mount.is_read_only
-                && (is_anonymous || it.source == mount.source)
+        let is_it = |actual: &&Mount| {
+            let is_anonymous = mount.origin == MountOrigin::Anonymous && actual.origin != MountOrigin::Bind;
+            actual.target == mount.target
+                && actual.is_read_only == mount.is_read_only
+                && (is_anonymous || actual.source == mount.source)
         };
         match actual.iter().find(is_it) {
-            Some(it) => {
-                mount.source.clone_from(&it.source);
+            Some(actual) => {
+                mount.source.clone_from(&actual.source);
                 wanted.state = SourceState::Present;
             }
             None => is_same = false,
@@ -186,8 +186,11 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
     }
     for mount in actual {
         let is_known = provided.iter().any(|path| cleaned_path(path) == mount.target)
-            || inherited.iter().any(|it| it.target == mount.target && it.source == mount.source)
-            || mounted.mounts.iter().any(|it| it.mount.service == service && it.mount.target == mount.target);
+            || inherited.iter().any(|actual| actual.target == mount.target && actual.source == mount.source)
+            || mounted
+                .mounts
+                .iter()
+                .any(|wanted| wanted.mount.service == service && wanted.mount.target == mount.target);
         // Compose gives an image's volume to the next container, also if the files have once named it.
         let is_of_image = mount.origin == MountOrigin::Anonymous
             || mount.origin == MountOrigin::Volume
@@ -217,7 +220,8 @@ fn select(found: &mut Description, model: &mut Value, all: &[Member]) {
             next.extend(needs.filter(|other| is_one_off(model, other)));
         }
     }
-    for (name, _) in members(services).filter(|(name, it)| !kept.contains(*name) && it["profiles"].is_null()) {
+    for (name, _) in members(services).filter(|(name, service)| !kept.contains(*name) && service["profiles"].is_null())
+    {
         let message = format!("the service {name} has no container, so it is left out of the workload");
         found.warn(COMPOSE_WARNING, message, format!("To include it, start it first: docker compose up -d {name}"));
     }

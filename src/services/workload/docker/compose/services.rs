@@ -65,7 +65,7 @@ fn read(name: &str, service: &Value, settings: String) -> Service {
     let restarted = members(&service["depends_on"]).filter(|(_, need)| need["restart"] == true);
     let shared = NAMESPACES.iter().filter_map(|key| text(&service[key]).strip_prefix("service:"));
     let check = &service["healthcheck"];
-    let retries = check["retries"].as_u64().and_then(|it| u32::try_from(it).ok()).unwrap_or(RETRIES_DEFAULT);
+    let retries = check["retries"].as_u64().and_then(|retries| u32::try_from(retries).ok()).unwrap_or(RETRIES_DEFAULT);
     let attempt = ["interval", "timeout"].map(|key| duration(text(&check[key])).unwrap_or(INTERVAL_DEFAULT));
     let attempts = attempt[0].saturating_add(attempt[1]).saturating_mul(retries);
     Service {
@@ -86,7 +86,7 @@ fn read(name: &str, service: &Value, settings: String) -> Service {
 pub(crate) fn narrow(model: &mut Value, part: &Part, all: &[Service]) {
     let Some(services) = model["services"].as_object_mut() else { return };
     services.retain(|name, _| part.counts.contains_key(name));
-    for (name, service) in services.iter_mut().filter_map(|(name, it)| Some((name, it.as_object_mut()?))) {
+    for (name, service) in services.iter_mut().filter_map(|(name, service)| Some((name, service.as_object_mut()?))) {
         service.remove("depends_on");
         service.get_mut("deploy").and_then(Value::as_object_mut).and_then(|deploy| deploy.remove("replicas"));
         service.insert("scale".to_owned(), json!(part.counts[name]));

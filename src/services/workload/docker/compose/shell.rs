@@ -42,7 +42,7 @@ impl Source<'_> {
         if binds(model).next().is_none() {
             return Some(());
         }
-        let beside = || Path::new(".").join(self.files.first().and_then(|it| it.parent()).unwrap_or(Path::new("")));
+        let beside = || Path::new(".").join(self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("")));
         let directory = self.running.as_ref().map_or_else(beside, |(_, directory)| directory.clone());
         let directory = cleaned_path(&path::absolute(&directory).unwrap_or(directory).to_string_lossy());
         let detour = format!("{DETOUR}{directory}");
@@ -61,13 +61,13 @@ impl Source<'_> {
 
 fn binds(model: &Value) -> impl Iterator<Item = (&String, &Value)> {
     let services = members(&model["services"]);
-    let all = services.flat_map(|(name, service)| items(&service["volumes"]).iter().map(move |it| (name, it)));
+    let all = services.flat_map(|(name, service)| items(&service["volumes"]).iter().map(move |volume| (name, volume)));
     all.filter(|(_, volume)| volume["type"] == "bind")
 }
 
 /// The way from a directory to a path, such as `./data` or `../shared`.
 pub(super) fn relative(directory: &str, path: &str) -> String {
-    let [from, to] = [directory, path].map(|it| it.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>());
+    let [from, to] = [directory, path].map(|path| path.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>());
     let common = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
     let start = if common == from.len() { vec!["."] } else { vec![".."; from.len() - common] };
     [&start[..], &to[common..]].concat().join("/")
@@ -77,8 +77,8 @@ pub(super) fn relative(directory: &str, path: &str) -> String {
 fn own_proxies() -> Value {
     let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
     let directory = variable("DOCKER_CONFIG").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".docker")));
-    let config = directory.and_then(|it| read_text(&it.join("config.json"), CONFIG_BYTES_MAX).ok());
-    let config: Value = config.and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default();
+    let config = directory.and_then(|directory| read_text(&directory.join("config.json"), CONFIG_BYTES_MAX).ok());
+    let config: Value = config.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
     let engine = variable("DOCKER_HOST").unwrap_or_else(|| "unix:///var/run/docker.sock".to_owned());
     config["proxies"].get(&engine).unwrap_or(&config["proxies"]["default"]).clone()
 }

@@ -45,14 +45,16 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
     loop {
         let containers = inspect::containers(client, names, Selection::Replica(replica.clone())).await?;
         let due = due(&project, &containers).map_err(EngineError::refused)?;
-        let waiting: Vec<&Container> = containers.iter().filter(|it| it.state == ContainerState::Created).collect();
-        let paths: Vec<String> = due.iter().map(|it| format!("/containers/{}/start", escaped(&it.id))).collect();
+        let waiting: Vec<&Container> =
+            containers.iter().filter(|container| container.state == ContainerState::Created).collect();
+        let paths: Vec<String> =
+            due.iter().map(|container| format!("/containers/{}/start", escaped(&container.id))).collect();
         try_join_all(paths.iter().map(|path| client.post(path, &Value::Null))).await?;
         if due.len() == waiting.len() {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let services = some(waiting.iter().map(|it| &it.service));
+            let services = some(waiting.iter().map(|container| &container.service));
             let minutes = START_TIMEOUT.as_secs() / 60;
             return Err(EngineError::refused(format!("{services} waited for other services for {minutes} minutes")));
         }
@@ -68,11 +70,12 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
 /// The containers that may start now, or else why one of them never will.
 pub(super) fn due<'a>(project: &Project, containers: &'a [Container]) -> Result<Vec<&'a Container>, String> {
     let mut due = Vec::new();
-    for container in containers.iter().filter(|it| it.state == ContainerState::Created) {
-        let needs = project.services.get(&container.service).map_or(&Value::Null, |it| member(it, "depends_on"));
+    for container in containers.iter().filter(|container| container.state == ContainerState::Created) {
+        let needs =
+            project.services.get(&container.service).map_or(&Value::Null, |service| member(service, "depends_on"));
         let mut is_due = true;
         for (service, need) in members(needs) {
-            for other in containers.iter().filter(|it| it.service == *service) {
+            for other in containers.iter().filter(|other| other.service == *service) {
                 match Condition::parse(need["condition"].as_str().unwrap_or_default()).is_met(other) {
                     Ok(is_met) => is_due &= is_met,
                     Err(_) if need["required"] == false => {}

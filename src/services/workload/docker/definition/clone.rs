@@ -170,7 +170,8 @@ impl Inspected {
             if !is_builtin(network) {
                 // A clone has another name, and its neighbors know it by the original's.
                 let aliases = items(&endpoint["Aliases"]).iter().map(text).chain([self.name()]);
-                let mut aliases: Vec<String> = aliases.filter(|it| *it != self.short_id()).map(str::to_owned).collect();
+                let mut aliases: Vec<String> =
+                    aliases.filter(|alias| *alias != self.short_id()).map(str::to_owned).collect();
                 aliases.stable_sort();
                 aliases.dedup();
                 endpoints.push((network.clone(), aliases));

@@ -163,7 +163,11 @@ async fn project(
     let mut all = try_join_all(listed.iter().map(|container| listed_member(client, container))).await?;
     all.stable_sort_by(|one, other| text(&one.container["Name"]).cmp(text(&other.container["Name"])));
     let mut found = running::describe(tool, name, &all, is_podman).await;
-    found.containers = all.iter().filter(|it| it.is_alive()).map(|it| original(&it.container, it.service())).collect();
+    found.containers = all
+        .iter()
+        .filter(|member| member.is_alive())
+        .map(|member| original(&member.container, member.service()))
+        .collect();
     Ok(found)
 }
 

@@ -30,12 +30,16 @@ fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     match contents {
         Contents::Project(project) => {
             let ports = project.services.values().flat_map(|service| items(member(service, "ports")));
-            ports.filter_map(|it| Some((address(&it["host_ip"], &it["published"])?, it["protocol"] == "udp"))).collect()
+            ports
+                .filter_map(|port| Some((address(&port["host_ip"], &port["published"])?, port["protocol"] == "udp")))
+                .collect()
         }
         Contents::Container(cloned) => {
             let ports = members(member(&cloned.host, "PortBindings"));
-            let all = ports.flat_map(|(port, bindings)| items(bindings).iter().map(|it| (it, port.ends_with("/udp"))));
-            all.filter_map(|(it, is_udp)| Some((address(&it["HostIp"], &it["HostPort"])?, is_udp))).collect()
+            let all = ports
+                .flat_map(|(port, bindings)| items(bindings).iter().map(|binding| (binding, port.ends_with("/udp"))));
+            all.filter_map(|(binding, is_udp)| Some((address(&binding["HostIp"], &binding["HostPort"])?, is_udp)))
+                .collect()
         }
     }
 }
@@ -55,7 +59,10 @@ fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
 
 pub(crate) async fn check(plan: &ContainerPlan) -> Result<(), EngineError> {
     let definition = if plan.data.is_standby && publishes(plan) { plan.definition.as_ref() } else { None };
-    let ports = definition.and_then(|it| Contents::decode(it).ok()).map(|it| published(&it)).unwrap_or_default();
+    let ports = definition
+        .and_then(|definition| Contents::decode(definition).ok())
+        .map(|contents| published(&contents))
+        .unwrap_or_default();
     if ports.iter().find_map(obstacle).is_none() {
         return Ok(());
     }

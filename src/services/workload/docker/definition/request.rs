@@ -26,7 +26,7 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     let mut environment = cloned.environment.clone();
     environment.extend(setup.environment()?.into_iter().map(|(name, value)| (name, Some(value))));
     let line =
-        |(name, value): (String, Option<String>)| value.map_or_else(|| name.clone(), |it| format!("{name}={it}"));
+        |(name, value): (String, Option<String>)| value.map_or_else(|| name.clone(), |value| format!("{name}={value}"));
     let user = match (&settings.user, &settings.group) {
         (user, None) => user.clone(),
         (user, Some(group)) => {

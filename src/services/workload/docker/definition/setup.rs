@@ -93,7 +93,8 @@ impl Setup<'_> {
         let mut mounts = self.plan.program.containers.iter().flat_map(|containers| &containers.mounts);
         let has_data = mounts.any(|mount| mount.service == service && mount.kind == MountKind::Data);
         let is_shared = network_mode == "host" || network_mode.contains(':') || !uts_mode.is_empty();
-        let mut originals = self.plan.original.iter().chain(&self.plan.data.original).flat_map(|it| &it.containers);
+        let mut originals =
+            self.plan.original.iter().chain(&self.plan.data.original).flat_map(|original| &original.containers);
         let id = originals.find(|container| container.service == service).map(|container| container.id.clone());
         let made =
             || HEXLOWER.encode(&postroad_trust::sha256(&[format!("{}/{service}", self.plan.workload).as_bytes()]));

@@ -64,7 +64,7 @@ impl SystemEngine {
     /// How the users in containers are numbered on the disk, in words.
     pub(crate) async fn user_mapping(&self) -> Result<String, EngineError> {
         let info = self.0.client.get("/info").await?;
-        let has = |option: &str| items(&info["SecurityOptions"]).iter().any(|it| it == option);
+        let has = |option: &str| items(&info["SecurityOptions"]).iter().any(|listed| listed == option);
         Ok(if has("name=rootless") {
             "a rootless engine".to_owned()
         } else if has("name=userns") {

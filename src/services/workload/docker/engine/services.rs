@@ -25,27 +25,28 @@ impl ProjectEngine for SystemEngine {
     }
 
     fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate, part: Part) -> EngineFuture<()> {
-        self.with(|it| async move {
-            let ingredients = it.ingredients(&plan, None).await?;
-            create_part(&it.client, &it.tool, &it.setup(&plan, epoch, Some(&gate), &ingredients), &part).await
+        self.with(|shared| async move {
+            let ingredients = shared.ingredients(&plan, None).await?;
+            create_part(&shared.client, &shared.tool, &shared.setup(&plan, epoch, Some(&gate), &ingredients), &part)
+                .await
         })
     }
 
     fn start(&self, container: String) -> EngineFuture<()> {
-        self.with(|it| async move { it.act(&container, "start", &Value::Null).await })
+        self.with(|shared| async move { shared.act(&container, "start", &Value::Null).await })
     }
 
     fn stop(&self, container: String, grace: Duration) -> EngineFuture<()> {
         let seconds = grace.as_millis().div_ceil(1_000).min(STOP_TIMEOUT_SECONDS_MAX.into()) as u64;
         let request = Request::post(format!("/containers/{}/stop?t={seconds}", escaped(&container)));
         let request = request.timeout(Duration::from_secs(seconds) + KILL_TIMEOUT);
-        self.with(|it| async move { it.client.call(request).await.map(drop) })
+        self.with(|shared| async move { shared.client.call(request).await.map(drop) })
     }
 
     fn remove(&self, container: String) -> EngineFuture<()> {
-        self.with(|it| async move {
-            it.delete(format!("/containers/{}", escaped(&container))).await?;
-            it.outputs.forget(&container);
+        self.with(|shared| async move {
+            shared.delete(format!("/containers/{}", escaped(&container))).await?;
+            shared.outputs.forget(&container);
             Ok(())
         })
     }

@@ -227,7 +227,8 @@ impl Containers {
     /// Brings the record of a project up to date.
     pub(super) fn note_running(&mut self) {
         if let Some(project) = &mut self.record.project {
-            project.running = self.held.iter().filter(|it| !it.has_exited).map(|it| it.container.clone()).collect();
+            project.running =
+                self.held.iter().filter(|held| !held.has_exited).map(|held| held.container.clone()).collect();
             project.is_stopping = self.is_stopping;
         }
     }

@@ -105,7 +105,7 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
     let name = engine_name(reference).map_err(|error| Failure::usage(error.message))?;
     let about: Value = match ask(&["image", "inspect", &name]) {
         Ok(said) => serde_json::from_str(&said).unwrap_or_default(),
-        Err(why) if ["no such image", "image not known"].iter().any(|it| why.to_lowercase().contains(it)) => {
+        Err(why) if ["no such image", "image not known"].iter().any(|phrase| why.to_lowercase().contains(phrase)) => {
             return Ok(None);
         }
         Err(why) => return Err(failed(&format!("could not inspect {name} on this machine: {why}"))),
@@ -129,7 +129,8 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
     }
     let digests = items(&about[0]["RepoDigests"]).iter().map(text).filter_map(Reference::parse).collect();
     let known = LocalImage { id: id.to_owned(), digests, ..LocalImage::default() };
-    let upstream = Reference::parse(reference).and_then(|it| upstream(&it, &known, archive.is_from_docker_hub, false));
+    let upstream =
+        Reference::parse(reference).and_then(|parsed| upstream(&parsed, &known, archive.is_from_docker_hub, false));
     let digest = archive.manifest.digest().to_string();
     let size = archive.manifest.size();
     let image = PinnedImage { reference: reference.to_owned(), digest, upstream: None, platform, size };
@@ -156,7 +157,7 @@ fn save(words: &[&str]) -> io::Result<(Archive, String)> {
 
 /// Not `/tmp`, which is often in memory.
 fn spool_directory() -> PathBuf {
-    env::var_os("TMPDIR").filter(|it| !it.is_empty()).map_or_else(|| "/var/tmp".into(), PathBuf::from)
+    env::var_os("TMPDIR").filter(|directory| !directory.is_empty()).map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
 /// A file without a name.

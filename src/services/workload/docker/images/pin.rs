@@ -42,7 +42,9 @@ impl Images {
     /// Moves a name to the image that its registry has now, as `docker pull` does.
     pub(crate) async fn refresh(&self, reference: &str) -> Result<(), EngineError> {
         let name = engine_name(reference)?;
-        let Some(parsed) = Reference::parse(reference).filter(|it| it.registry != OWN_REGISTRY) else { return Ok(()) };
+        let Some(parsed) = Reference::parse(reference).filter(|parsed| parsed.registry != OWN_REGISTRY) else {
+            return Ok(());
+        };
         let is_podman = self.0.store.client.info().await?.is_podman;
         let _turn = self.turn(&name).await;
         self.pull(&parsed, is_podman).await.map(drop).map_err(|error| {

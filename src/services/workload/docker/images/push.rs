@@ -62,7 +62,7 @@ impl Images {
         let last = match taken {
             Ok(status) => Frame::Exit(status),
             Err(error) => {
-                let why = stopped.filter(|it| it.kind() != io::ErrorKind::BrokenPipe);
+                let why = stopped.filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
                 let why = why.map_or(error.message, |why| why.to_string());
                 tracing::info!(image = image.reference, why, "a push has failed");
                 Frame::Failed(failed(&why).hint("Check that host's engine and disk, and run the command again"))

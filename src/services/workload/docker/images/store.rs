@@ -124,7 +124,8 @@ impl Store {
     pub(super) async fn platforms(&self, image: &Reference, login: Option<String>) -> Result<Vec<String>, EngineError> {
         let request = Request::get(format!("/distribution/{}/json", escaped(&image.to_string())));
         let answer = self.client.call(with_login(request.timeout(PROGRESS_PAUSE_MAX), login)).await?;
-        let name = |it: &Value| Some(format!("{}/{}", it["os"].as_str()?, it["architecture"].as_str()?));
+        let name =
+            |platform: &Value| Some(format!("{}/{}", platform["os"].as_str()?, platform["architecture"].as_str()?));
         Ok(answer["Platforms"].as_array().into_iter().flatten().filter_map(name).collect())
     }
 

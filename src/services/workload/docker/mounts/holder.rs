@@ -32,7 +32,8 @@ pub(crate) struct Holders<'a> {
 }
 
 fn volumes(program: &ProgramSpec) -> BTreeSet<&str> {
-    let lasting = program.containers.iter().flat_map(|containers| &containers.mounts).filter(|it| it.is_lasting());
+    let lasting =
+        program.containers.iter().flat_map(|containers| &containers.mounts).filter(|mount| mount.is_lasting());
     lasting.filter(|mount| mount.origin != MountOrigin::Bind).map(|mount| mount.source.as_str()).collect_set()
 }
 
@@ -77,7 +78,7 @@ impl Holders<'_> {
     pub(crate) async fn keep_only(&self, revisions: &[(Name, ProgramSpec)]) -> Result<(), EngineError> {
         let needed = revisions.iter().map(|(workload, program)| self.name(workload, program)).collect_set();
         let listed = self.client.get(&format!("{CONTAINERS}{}", filters(&[("label", VOLUMES_OF)]))).await?;
-        for holder in items(&listed).iter().filter(|it| it["Labels"][OWNER] == self.names.owner()) {
+        for holder in items(&listed).iter().filter(|holder| holder["Labels"][OWNER] == self.names.owner()) {
             if !needed.contains(text(&holder["Names"][0]).trim_start_matches('/')) {
                 self.client.delete(&format!("/containers/{}", escaped(text(&holder["Id"])))).await?;
             }

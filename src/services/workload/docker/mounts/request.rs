@@ -221,7 +221,8 @@ pub(crate) async fn check_image(
         return Ok(());
     }
     let image = client.get(&format!("/images/{}/json", escaped(setup.image(service)?))).await?;
-    let is_asked = |path: &String| asked.iter().any(|it| cleaned_path(it.split(':').next().unwrap_or(it)) == *path);
+    let is_asked =
+        |path: &String| asked.iter().any(|volume| cleaned_path(volume.split(':').next().unwrap_or(volume)) == *path);
     let lacking = declared(&image).find(|path| !is_asked(path));
     lacking.map_or(Ok(()), |path| Err(undeclared(service, &path)))
 }

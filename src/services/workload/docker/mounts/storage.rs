@@ -153,7 +153,7 @@ impl Storage<'_> {
         let looking = request(json!({ "Mounts": [{ "Type": "bind", "Source": path, "Target": "/probe" }] }));
         match self.probe(&looking).await {
             Ok(()) => return Ok(true),
-            Err(error) if !["does not exist", "no such file"].iter().any(|it| error.message.contains(it)) => {
+            Err(error) if !["does not exist", "no such file"].iter().any(|phrase| error.message.contains(phrase)) => {
                 return Err(error);
             }
             Err(_) => {}
@@ -205,9 +205,9 @@ impl Lasting {
     /// The directory above a path, and the path's name in it.
     fn parent<'a>(&self, path: &'a Path, makes: bool) -> io::Result<(OwnedFd, &'a OsStr)> {
         let outside = || io::Error::other(format!("{} is not in {}", path.display(), self.directory().display()));
-        let within = path.strip_prefix(&self.all).ok().filter(|it| it.starts_with(self.workload.as_str()));
-        let within = within.filter(|it| it.components().all(|part| matches!(part, Component::Normal(_))));
-        let (above, name) = within.and_then(|it| it.parent().zip(it.file_name())).ok_or_else(outside)?;
+        let within = path.strip_prefix(&self.all).ok().filter(|within| within.starts_with(self.workload.as_str()));
+        let within = within.filter(|within| within.components().all(|part| matches!(part, Component::Normal(_))));
+        let (above, name) = within.and_then(|within| within.parent().zip(within.file_name())).ok_or_else(outside)?;
         let mut directory = OwnedFd::from(File::open(&self.all)?);
         for part in above {
             if makes {

@@ -38,7 +38,8 @@ impl Volume {
 /// The request for a standby's volume. Compose takes one for its own by its labels.
 pub(crate) fn creation(name: &str, program: &ProgramSpec) -> Value {
     let mounts = program.containers.iter().flat_map(|containers| &containers.mounts);
-    let mut named = mounts.filter(|it| it.origin == MountOrigin::Volume && it.source == name && !it.service.is_empty());
+    let mut named =
+        mounts.filter(|mount| mount.origin == MountOrigin::Volume && mount.source == name && !mount.service.is_empty());
     let labels = named.find_map(|mount| {
         let project = name.strip_suffix(&mount.name)?.strip_suffix('_')?;
         Some(json!({ COMPOSE_PROJECT: project, "com.docker.compose.volume": mount.name }))

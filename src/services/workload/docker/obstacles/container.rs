@@ -90,7 +90,7 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
     let name = name(container);
     let host = &container["HostConfig"];
     for mount in
-        items(&container["Mounts"]).iter().filter(|it| !["bind", "tmpfs", "volume"].contains(&text(&it["Type"])))
+        items(&container["Mounts"]).iter().filter(|mount| !["bind", "tmpfs", "volume"].contains(&text(&mount["Type"])))
     {
         let message =
             format!("{name} has a mount of the type {} at {}", text(&mount["Type"]), text(&mount["Destination"]));
@@ -117,7 +117,9 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
         let message = format!("{name} publishes ports ({ports}), and replicas on other hosts do not");
         found.warn(HOST_PORTS, message, advice::PORTS);
     }
-    for (network, _) in endpoints().filter(|(_, it)| members(&it["IPAMConfig"]).any(|(_, value)| is_set(value))) {
+    for (network, _) in
+        endpoints().filter(|(_, endpoint)| members(&endpoint["IPAMConfig"]).any(|(_, value)| is_set(value)))
+    {
         let message = format!("{name} has a fixed address in the network {network}, and clones on other hosts do not");
         found.warn(SETTING_DROPPED, message, format!("Let its neighbors reach it by the name {name}"));
     }
@@ -140,7 +142,7 @@ pub(crate) fn written(found: &mut Description, container: &Value, changes: Optio
     let memory = members(&container["HostConfig"]["Tmpfs"]).map(|(path, _)| path.as_str());
     let known: Vec<&str> = mounts.chain(memory).chain(SCRATCH).chain(provided.iter().copied()).collect();
     let is_within =
-        |path: &str, top: &str| path.strip_prefix(top).is_some_and(|it| it.is_empty() || it.starts_with('/'));
+        |path: &str, top: &str| path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     // The list has the directories above each change too. In this order each of them stands right before its contents.
     let mut paths: Vec<&str> = items(changes).iter().map(|change| text(&change["Path"])).collect();
     paths.stable_sort_by(|one, other| one.split('/').cmp(other.split('/')));

@@ -141,7 +141,8 @@ fn judge_volume(found: &mut Description, place: &str, volume: &Value) {
 
 /// The Compose tool reads a seccomp profile when it creates a container, and then has no project directory.
 fn judge_profile(found: &mut Description, place: &str, options: &Value) {
-    let profiles = items(options).iter().filter_map(|it| text(it).strip_prefix("seccomp")?.strip_prefix([':', '=']));
+    let profiles =
+        items(options).iter().filter_map(|option| text(option).strip_prefix("seccomp")?.strip_prefix([':', '=']));
     for profile in profiles.filter(|profile| !is_among("builtin unconfined", profile)) {
         let hint = format!("Put the file on each host, and give its absolute path in {place}");
         if profile.starts_with('/') {

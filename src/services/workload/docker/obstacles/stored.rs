@@ -93,7 +93,7 @@ fn container(cloned: &Cloned) -> Result<Vec<String>, String> {
     };
     for (key, value) in &cloned.host {
         // The engine reads a key in any case, and folds some other letters to ASCII.
-        let is_disguised = !key.is_ascii() || watched.iter().any(|it| it.eq_ignore_ascii_case(key) && *it != key);
+        let is_disguised = !key.is_ascii() || watched.iter().any(|name| name.eq_ignore_ascii_case(key) && *name != key);
         if is_disguised
             || is_among(FORBIDDEN, key)
             || text(value).starts_with("container:")
@@ -158,16 +158,18 @@ pub(crate) fn host_uses(contents: &Contents) -> BTreeSet<HostUse> {
         Contents::Container(cloned) => {
             of(&cloned.host, "Devices DeviceCgroupRules DeviceRequests", "PidMode").collect_set()
         }
-        Contents::Project(project) => {
-            project.services.values().flat_map(|it| of(it, "devices device_cgroup_rules gpus", "pid")).collect_set()
-        }
+        Contents::Project(project) => project
+            .services
+            .values()
+            .flat_map(|service| of(service, "devices device_cgroup_rules gpus", "pid"))
+            .collect_set(),
     }
 }
 
 fn privileges(subject: &str, settings: &Object, keys: &[&str]) -> Vec<String> {
     let sentence = |(key, (name, _)): (&str, (&str, &str))| {
         let value = member(settings, key);
-        let listed = || items(value).iter().map(|it| cleaned(text(it), 40)).collect::<Vec<_>>().join(", ");
+        let listed = || items(value).iter().map(|item| cleaned(text(item), 40)).collect::<Vec<_>>().join(", ");
         let driver = value["Type"].as_str().or_else(|| value["driver"].as_str()).unwrap_or_default();
         let what = match name {
             "MaskedPaths" | "ReadonlyPaths" if !value.is_null() => "may use the kernel's files in /proc".to_owned(),
@@ -177,8 +179,9 @@ fn privileges(subject: &str, settings: &Object, keys: &[&str]) -> Vec<String> {
             "SecurityOpt" => format!("has the security options {}", listed()),
             "Runtime" => format!("uses the runtime {}", text(value)),
             "Devices" => {
-                let path =
-                    |it: &Value| cleaned(text(it.get("PathOnHost").or_else(|| it.get("source")).unwrap_or(it)), 80);
+                let path = |device: &Value| {
+                    cleaned(text(device.get("PathOnHost").or_else(|| device.get("source")).unwrap_or(device)), 80)
+                };
                 format!("uses the devices {}", items(value).iter().map(path).collect::<Vec<_>>().join(", "))
             }
             "DeviceCgroupRules" | "DeviceRequests" => "uses devices of its host".to_owned(),
