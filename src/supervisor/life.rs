@@ -309,7 +309,9 @@ impl Supervisor {
             Note::Pong => worker.heard_at = self.now,
             Note::Sync(count) => worker.tell(&Order::Synced(count)),
             Note::Keep { id, key } if self.stops == 0 => {
-                store.kept.extend(descriptors.pop().map(|descriptor| (id, (key, descriptor))))
+                if let Some(descriptor) = descriptors.pop() {
+                    store.kept.insert(id, (key, descriptor));
+                }
             }
             Note::Close { id } => drop(store.kept.remove(&id)),
             Note::Deposit { kind } => {

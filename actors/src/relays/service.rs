@@ -315,7 +315,7 @@ impl Drop for RelayHandler {
             // By this code the nodes know that the relay has not died.
             match self.context.node.connections.get(number) {
                 Some(connection) if self.context.is_stopping() => {
-                    connection.close(CloseCode::Stopping, crate::context::STOPPING_REASON)
+                    connection.close(CloseCode::Stopping, crate::context::STOPPING_REASON);
                 }
                 _ => self.close(number, "the relay service restarts"),
             }

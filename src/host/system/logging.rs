@@ -81,7 +81,7 @@ pub fn follow(LogSettings { is_json, level, file }: &LogSettings) {
     }
     let log = Log { format: if *is_json { LogFormat::Json } else { LogFormat::Human }, level: level.clone() };
     if let Err(failure) = start_in(&log, file.as_deref())
-        && start(&log).is_ok()
+        && start_in(&log, None).is_ok()
     {
         tracing::warn!("the supervisor logs to standard error: {failure}");
     }

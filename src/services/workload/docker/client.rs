@@ -312,7 +312,8 @@ impl Client {
         let built = builder.body(Full::new(request.body.clone()));
         let built = built.map_err(|error| EngineError::refused(format!("{path} is not a valid request: {error}")))?;
         let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
-        let answer = postroad_http::send(socket, built).await.map_err(|error| self.broken(&error))?;
+        // Boxed, because the future of every caller would otherwise have room for a connection.
+        let answer = Box::pin(postroad_http::send(socket, built)).await.map_err(|error| self.broken(&error))?;
         Ok(answer.into_response())
     }
 
