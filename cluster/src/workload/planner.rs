@@ -44,13 +44,11 @@ mod adoption;
 mod answer;
 mod candidates;
 mod command_steps;
-mod comparison;
 mod conditions;
 mod data;
 mod event;
 mod facts;
 mod failback;
-mod former;
 mod images;
 mod knowledge;
 mod lease_changes;
@@ -80,8 +78,6 @@ impl Behavior for Planner {
     type Effect = Effect;
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
-        let expected = comparison::run_former(self, turn, &event);
-        let earlier_effects = effects.len();
         match event {
             Event::LeadershipChanged { term } => self.change_term(turn.now, term, effects),
             Event::StateChanged { agreed } => self.replace_agreed(*agreed),
@@ -89,7 +85,6 @@ impl Behavior for Planner {
             Event::PlanTimer => self.plan(turn.now, effects),
             Event::ProposalDone => self.is_proposing = false,
         }
-        comparison::compare(self, turn.now, &effects[earlier_effects..], &expected);
     }
 }
 

@@ -42,8 +42,6 @@ pub use self::{
 use super::{ChangeStep, DataRoot, DataTrouble, DataView, TroubleKind};
 use crate::id::{NodeId, Version};
 
-#[cfg(test)]
-mod comparison;
 mod copies;
 mod duty;
 mod event;
