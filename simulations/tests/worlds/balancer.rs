@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, future::poll_fn, io::IoSlice, sync::Arc, time::
 use postroad_actors::{
     balancer::{BalancerHandle, status::BalancerStatus},
     ports::handover::{Detached, Stragglers},
+    problem::ProblemAges,
 };
 use postroad_cluster::{
     balancer::{
@@ -16,6 +17,7 @@ use postroad_cluster::{
     command::Action,
     id::{Name, Role},
 };
+use postroad_runtime::supervisor::SupervisorHandle;
 use postroad_simulations::{
     balancer::role::{Client, DatabaseFixture, connect},
     network::PathCondition,
@@ -191,6 +193,35 @@ fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
         places.list(5).await;
         places.settled(1, 3, seconds(10)).await;
         assert!(places.connect(false).await.is_some());
+    });
+}
+
+// The host has the balancer's file, so the advice to write that file would be wrong.
+#[test]
+fn a_configured_balancer_that_does_not_start_is_not_called_unconfigured() {
+    run(|| async {
+        let places = Places::new(45).await;
+        let node = places.world.hosts[WEB].node.as_ref().unwrap();
+        let ages = ProblemAges::default();
+        let balancer_problems = || -> Vec<String> {
+            let problems = postroad_actors::status::status(node.components(), None, &[], &ages).problems;
+            let of_balancers = problems.into_iter().filter(|problem| problem.code.starts_with("BALANCER_"));
+            of_balancers.map(|problem| format!("{}: {}", problem.code, problem.message)).collect()
+        };
+
+        // No balancer can start without the supervisor of the balancers.
+        let root = SupervisorHandle::find(node.registry(), "node").unwrap();
+        root.remove("balancers").unwrap();
+        until("the supervisor is gone", seconds(10), || !root.children().iter().any(|id| id == "balancers")).await;
+        places.list(3).await;
+        let is_assigned =
+            || node.context().snapshot().is_some_and(|snapshot| snapshot.content.balancers.contains_key(&orders()));
+        until("the balancer is assigned", seconds(10), is_assigned).await;
+        assert_eq!(balancer_problems(), Vec::<String>::new(), "a start may take a moment");
+
+        sleep(seconds(11)).await;
+        assert!(places.balancer().is_none());
+        assert_eq!(balancer_problems(), ["BALANCER_ERROR: balancer orders on web: it has not started yet"]);
     });
 }
 
