@@ -131,6 +131,9 @@ impl Balancers {
             let found = running.get(name);
             let standing = match (found, listed.contains_key(name)) {
                 (Some(_), _) => BalancerState::Running,
+                // Its start has failed, or the node has yet to apply the snapshot. The error below says that it has not
+                // started.
+                (None, true) if self.configs.contains_key(name) => BalancerState::Running,
                 (None, true) => BalancerState::NotConfigured,
                 (None, false) => BalancerState::NotListed,
             };
