@@ -94,7 +94,7 @@ impl Capability for Alert {
                 rules::delivery_done(records, entry, message, by, is_lost)
             }
         };
-        // Each would be a line of the audit about something that has a place of its own.
+        // No audit line is written, because alerts have records of their own.
         Ok(if has_changed { Applied::Changed { audit: None } } else { Applied::Unchanged })
     }
 
@@ -106,7 +106,7 @@ impl Capability for Alert {
         rules::check(records, cluster)
     }
 
-    /// Who has delivered an alert message may leave: its number remains.
+    /// Alerts never block a removal. A record may go on naming the number of the node that delivered its message.
     fn check_removal(_records: &AlertRecords, _node: NodeId, _name: &Name) -> Result<(), Refusal> {
         Ok(())
     }

@@ -143,7 +143,7 @@ pub fn unknown_key(key: &str, trusted: impl IntoIterator<Item = String>) -> Refu
 pub enum ArchivePart {
     /// The control node has the whole archive, which has `total` bytes.
     Found { total: u64, bytes: Vec<u8> },
-    /// It has only so many bytes, and gives none of them away since their hash is unchecked.
+    /// The control node has only `received` bytes. It sends none of them, because it has not checked their hash.
     Missing { received: u64 },
 }
 

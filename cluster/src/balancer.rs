@@ -38,8 +38,8 @@ pub mod view;
 #[derive(Clone, Copy, Debug)]
 pub struct Balancer;
 
-/// What changes the cluster's database balancers. In the log these are actions with numbers of their own, which are older
-/// than the list of capabilities, so that they are never written in this form.
+/// What changes the cluster's database balancers. The log never holds this type: it has variants of `Action` for these
+/// changes, which are older than the list of capabilities.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerAction {
     /// `Action::BalancerAdd`
@@ -82,7 +82,7 @@ impl Capability for Balancer {
         }
     }
 
-    /// Those that the node runs. Nobody else hears where the databases are.
+    /// The balancers that the node runs. No other node learns the addresses of their databases.
     fn view(records: &Self::Records, node: NodeId, _cluster: &dyn ClusterInfo) -> Self::View {
         let own = records.iter().filter(|(_, record)| record.spec.on.contains(&node));
         let view = |record: &BalancerRecord| BalancerView {

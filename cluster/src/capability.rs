@@ -71,8 +71,8 @@ pub enum Applied {
         /// The audit line, if there is one.
         audit: Option<String>,
     },
-    /// The same, by what the cluster has found out itself. Such lines have a share of the audit, so that they do not push
-    /// out what people did.
+    /// The records were changed by something that the cluster found out itself. Such lines may fill only a share of the
+    /// audit, so that they do not push out what people did.
     Found {
         /// The audit line.
         audit: String,

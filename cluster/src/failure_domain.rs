@@ -130,13 +130,14 @@ pub fn independent_count<'a>(domains: impl IntoIterator<Item = &'a FailureDomain
 /// Where a failure domain belongs among others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// The number of its group: all that share a host, power or network, by any chain. None where one of the three names is
-    /// missing, since nobody knows with whom that one fails.
+    /// The number of its group. Domains are in one group if they share a host, power or network, directly or through
+    /// others. It is `None` if one of the three names is missing, because then nobody knows what fails together with
+    /// it.
     pub group: Option<usize>,
     /// The groups that have a name in common with it, its own among them.
     pub related: BTreeSet<usize>,
-    /// Whether others would be independent of each other without it. Nodes name their own domains, so such a one joins
-    /// nobody, and is a group of its own.
+    /// Whether this domain is the only connection between others that would be independent without it. Nodes name their
+    /// own domains, so such a domain merges no groups and is a group of its own.
     pub is_link: bool,
 }
 
@@ -192,7 +193,7 @@ impl SharedNames {
         Self { firsts, holders, of }
     }
 
-    /// For each name, the lowest one that it is joined with by any chain of these domains.
+    /// For each name, the lowest name that is connected with it through the domains for which `joins` holds.
     fn joined(&self, joins: impl Fn(usize) -> bool) -> Vec<usize> {
         let mut lower: Vec<usize> = (0..self.holders.len()).collect();
         let lowest = |lower: &[usize], mut name: usize| {

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
-/// Durations, of which each is counted at the first bound that it is within. The bounds are a constant of whoever counts.
+/// Counts each duration in the first bucket whose bound it does not exceed. The caller passes the bounds, and always
+/// the same ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Histogram {
     /// By the position of the bound; the last one counts what is beyond all of them.

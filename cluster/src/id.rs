@@ -4,8 +4,8 @@ use core::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// Hides a secret from readers: in `Debug`, in JSON, in which journals and states are shown, and in recordings. Other
-/// bytes hold the value.
+/// Hides a secret in `Debug`, in recordings, and in the JSON that shows journals and states. The bytes that are stored
+/// or sent keep the value.
 macro_rules! hidden {
     ($name:ident as $inner:ty) => {
         impl core::fmt::Debug for $name {

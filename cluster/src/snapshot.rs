@@ -170,8 +170,8 @@ pub struct ActiveSnapshot {
 }
 
 impl ActiveSnapshot {
-    /// Whether another snapshot takes the place of this one: a newer one, or one that removes the control node that signed
-    /// this one, whose version then proves nothing.
+    /// Whether `other` replaces this snapshot. It does if it is newer. It also does if it revokes the control node that
+    /// signed this one, because that node's versions then prove nothing.
     #[must_use]
     pub fn yields_to(&self, other: &Self) -> bool {
         let removed = |signer| other.content.revoked_nodes.contains(&signer);

@@ -142,7 +142,8 @@ pub struct TokenRecord {
     pub revoked: Option<WallTime>,
 }
 
-/// Who may join with a token, or has. The first two have the bytes of the `Option<TokenUse>` that was here before.
+/// Who may join with a token, or has joined. The first two variants are encoded like an `Option<TokenUse>`, which is
+/// what earlier releases have stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenHolder {
     /// Whoever has it may join, under any name.
@@ -234,7 +235,7 @@ impl ClusterState {
         self.may_propose(proposer, &action)?;
         self.require_level(action.needs_level())?;
         let now = if action == Action::TimeReset { at } else { self.time.max(at) };
-        // Before the change, which may remove the proposer.
+        // This is read before the change, which may remove the proposer.
         let bounded = !self.may_change_all(proposer);
         let (what, outcome, author) = match self.change(now, proposer, Version(index), action)? {
             Change::None(outcome) => return Ok(outcome.unwrap_or(Outcome::Done { version: self.version })),

@@ -2,6 +2,9 @@
 //!
 //! Each prober forms an [`Opinion`] of each server from its last attempts to reach it. [`judge`] weighs the opinions: one
 //! voice for each failure domain, without probers that are in doubt themselves.
+//!
+//! A *claim* is the opinion that a server cannot be reached. A quorum of claims makes a *verdict*, which stops new
+//! connections to the server. A *mark* is milder: other servers are only preferred.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +17,7 @@ pub use crate::deprecated::in_vote::*;
 
 mod opinion;
 
-/// The voices that a fleet of three has on each of its hosts.
+/// The number of voices on a server in a fleet of three hosts, since the server's own host has none.
 const PAIR: usize = 2;
 
 /// The thresholds of the vote.
@@ -74,7 +77,8 @@ impl Default for Rules {
 /// What one prober submits.
 #[derive(Clone, Debug, Default)]
 pub struct Ballot {
-    /// The number of its failure domain, as [`crate::failure_domain::groups`] gives it. Without one it only makes marks.
+    /// The number of its failure domain, as [`crate::failure_domain::groups`] gives it. A prober without one has no
+    /// voice in a quorum, but its failures can still mark a server.
     pub domain: Option<usize>,
     /// Whether its failure domain overlaps several others that are otherwise independent.
     pub links_domains: bool,
@@ -101,7 +105,7 @@ pub struct Ballot {
 pub struct Subject {
     /// The failure domains that it shares something with, its own among them.
     pub related: BTreeSet<usize>,
-    /// As that of a prober.
+    /// The number of its zone.
     pub zone: Option<usize>,
     /// Whether it is a checker itself: other checkers do not judge it.
     pub is_checker: bool,
@@ -350,7 +354,8 @@ impl Vote<'_> {
         let of_checkers = || self.about[number].iter().filter(|(prober, _)| trusted.contains(prober));
         let checker_misses = of_checkers().any(|(_, opinion)| *opinion == Opinion::Missed);
         let checker_reaches = of_checkers().any(|(_, opinion)| opinion.is_reached());
-        // A block outlasts the silence of checkers (MH-22), and not the suspension of their word (MH-15).
+        // A blocked server stays blocked while the checkers report nothing on it (MH-22). If a checker is in doubt,
+        // that silence is not enough: a trusted checker must have an opinion of the server (MH-15).
         let is_none_suspended =
             || !trusted.is_empty() && trusted.len() == self.probers.iter().filter(|prober| prober.is_checker).count();
         let still_blocked =

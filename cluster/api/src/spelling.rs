@@ -18,7 +18,7 @@ pub fn closest_match<'a>(written: &str, known: impl IntoIterator<Item = &'a str>
     near.then_some(nearest)
 }
 
-/// The item that `text` names, of those with these ids and names.
+/// The item whose name or id is `text`.
 ///
 /// Where any name has the form of an id, as `n2` has, a typing error would reach another item. There only names count.
 #[doc(hidden)]

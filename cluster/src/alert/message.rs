@@ -86,7 +86,8 @@ impl Problem {
         }
     }
 
-    /// The same as reported by `node` alone. What that has written as the subject is cut, so that its name always fits.
+    /// Marks the problem as one that only `node` reports. A long subject is shortened, so that the node's name always
+    /// fits.
     #[must_use]
     pub fn reported_by(self, node: &str) -> Self {
         let ending = format!("{ON}{node}");
@@ -107,7 +108,8 @@ impl Problem {
         format!("{} {}", self.code, self.subject)
     }
 
-    /// Takes in a problem that it has caused; the worst come first. No single node's word makes it worse.
+    /// Adds `other` as a consequence of this problem. The caller adds the worst ones first. A consequence raises the
+    /// severity, unless only a single node reports it.
     pub(super) fn absorb(&mut self, other: Self) {
         if other.reporter().is_none() {
             self.severity = self.severity.max(other.severity);

@@ -277,8 +277,9 @@ impl Notifier {
         effects.push(Effect::Propose { action });
     }
 
-    /// What people do not know yet. Once one problem has lasted, those that began shortly after it go along; whatever
-    /// comes later waits as long again, so that a spreading fault is not an alert message every few seconds.
+    /// The action that opens alerts for new or worse problems. Once one has lasted for `begins_after`, those that have
+    /// lasted for half of that are included. The next such action waits for `begins_after` again, so that a spreading
+    /// fault does not send a message every few seconds.
     fn begin(&self, now: MonotonicTime) -> Option<AlertAction> {
         let after = self.policy.begins_after;
         if self.begun_at.is_some_and(|at| now.duration_since(at) < after) {
@@ -314,7 +315,7 @@ impl Notifier {
         omitted
     }
 
-    /// Open alerts whose problem is away. A new leader has to observe for as long before it knows that.
+    /// The action that closes the alerts whose problems are gone. A new leader must first observe for `ends_after`.
     fn end(&self, now: MonotonicTime) -> Option<AlertAction> {
         if !self.observations.has_observed_for(now, self.policy.ends_after) {
             return None;
@@ -350,7 +351,8 @@ impl Behavior for Notifier {
             }
             Event::HeartbeatDone { error, is_refused } => {
                 if error.is_some() && !is_refused && self.heartbeat_error.is_none() {
-                    // One lost call must not look like a fleet that is down. More would run into the receiver's rate limit.
+                    // The first failed heartbeat is repeated at once, because one lost call must not look like a fleet
+                    // that is down. Further repeats would run into the receiver's rate limit.
                     self.heartbeat_at = None;
                 }
                 self.heartbeat_error = error;

@@ -39,8 +39,9 @@ pub(super) fn open(
     items
 }
 
-/// Whether one more alert may open. A worse problem takes the place of the mildest, so that nobody hides it behind many
-/// harmless ones: of those that the same node reports, if it has as many as it may, else of all.
+/// Makes room for an alert about `problem`, and returns whether there is room. At a limit it evicts the mildest alert
+/// if that is milder, so that nobody can hide a bad problem behind many harmless ones. If the reporting node is at its
+/// own limit, only an alert of that node is evicted.
 fn make_room(alerts: &mut BTreeMap<String, OpenAlert>, problem: &Problem) -> bool {
     let reporter = problem.reporter();
     let has_same_reporter = |open: &OpenAlert| reporter.is_some() && open.problem.reporter() == reporter;
@@ -80,8 +81,8 @@ fn notify(records: &mut AlertRecords, entry: Entry, kind: AlertKind, mut items: 
     true
 }
 
-/// The alert message that is lost where too many wait: the oldest of the node that alone has caused most of them. So no
-/// node pushes out those about others.
+/// The message to drop from a full outbox: the oldest one of the reporter that has most messages waiting. So one node
+/// cannot push out the messages about others.
 fn surplus(outbox: &BTreeMap<Version, AlertMessage>) -> Option<Version> {
     let mut waiting: BTreeMap<Option<&str>, Vec<Version>> = BTreeMap::new();
     for (id, message) in outbox {

@@ -1,6 +1,8 @@
 //! The decisions of the database balancer: which node is the primary, which ones take reads, and which connections
 //! are closed.
 //!
+//! In this module a *node* is a database server, and not a node of Postroad.
+//!
 //! | what | where |
 //! |---|---|
 //! | what a probe finds | [`evidence`] |
@@ -76,8 +78,8 @@ pub struct DatabaseBalancer {
     pub(crate) numbers: BTreeMap<String, u64>,
     /// Nodes of the first list whose first probe has not finished. Until then only an old primary may be known.
     pub(crate) unheard: BTreeSet<String>,
-    /// The primary whose evidence expired before probes were missed: this balancer itself stood still. The write
-    /// connections to it stay open until a probe tells.
+    /// The primary whose evidence expired without any failed probe, which means that this balancer itself was stalled.
+    /// The write connections to it stay open until a probe shows its state.
     pub(crate) doubted: Option<String>,
 }
 
@@ -168,7 +170,7 @@ impl DatabaseBalancer {
         self.agreed = epochs;
     }
 
-    /// What this balancer has seen and others do not know yet.
+    /// The epochs that this balancer has seen and the cluster has not recorded yet.
     #[must_use]
     pub fn unagreed(&self, now: MonotonicTime) -> KnownEpochs {
         let facts = self.facts(now);
@@ -181,7 +183,7 @@ impl DatabaseBalancer {
         found.collect_map()
     }
 
-    /// Has what a restart must not forget be kept on disk, if it has changed.
+    /// Emits [`Effect::Remember`] if the state that must survive a restart has changed.
     fn remember(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let facts = self.facts(now);
         let kept = self.listed.iter().filter_map(|(node, listed)| {
@@ -234,7 +236,7 @@ impl DatabaseBalancer {
                 self.answers += 1;
                 self.numbers.insert(node.to_owned(), self.answers);
             }
-            // It answered, so it is alive, and otherwise is what it was (DB-14).
+            // A node that refuses the probe is alive, so its last answer stays valid (DB-14).
             Err(failure) => {
                 if failure.cause.is_refusal() && evidence.answer.is_none() {
                     evidence.answer = evidence.remembered.take().map(|answer| (now, answer));
@@ -242,16 +244,19 @@ impl DatabaseBalancer {
                 match &mut evidence.answer {
                     Some((at, answer)) if failure.cause.is_refusal() => {
                         *at = now;
-                        // None is left for reads.
+                        // Applications would be refused too, so the node counts as full and gets no reads.
                         if failure.cause.affects_applications() {
                             answer.connections = answer.connections_max;
                         }
-                        // Its last position no longer shows that it keeps up, and does not show that it lags either.
+                        // The node was behind, and its old position cannot show whether it still is. So its lag becomes
+                        // unknown.
                         if is_behind {
                             answer.position = None;
                         }
                         evidence.failures = 0;
-                        // It may hang, and be replaced by a failover without epochs. Galera's nodes are all primaries.
+                        // A node that keeps the probe waiting may hang, and a failover without epochs may replace it.
+                        // So after several waits its role is only assumed. Galera is exempt, since all its nodes are
+                        // primaries.
                         evidence.waits += u64::from(failure.cause == ProbeErrorKind::Busy && answer.galera.is_none());
                         evidence.assumed |= !known || evidence.waits >= self.settings.unhealthy_after;
                     }

@@ -37,7 +37,7 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 pub struct Orderer {
     me: NodeId,
     survey: Survey,
-    /// That of the state which was surveyed.
+    /// The version of the state that `survey` was made from.
     version: Version,
     phase: Phase,
     /// The number of the only call whose result counts.
@@ -189,7 +189,8 @@ impl Orderer {
         }
     }
 
-    /// If the order is still in the state after the pause, it is ended like that of a node that has restarted.
+    /// Drops the order and waits for `ORDER_PAUSE`. If the state still has the order then, it is abandoned as after a
+    /// restart of this node.
     fn pause(&mut self, refusal: Refusal, effects: &mut Vec<Effect>) {
         self.phase = Phase::Paused;
         effects.extend([Effect::Close, Effect::Log(Notice::NotRecorded(refusal)), Effect::SetTimer(ORDER_PAUSE)]);
@@ -214,7 +215,7 @@ impl Behavior for Orderer {
                 return effects.push(Effect::Survey);
             }
             (Phase::Beginning { host, at }, Event::Answered { answer: Answer::Recorded(order), .. }) => {
-                // It counts from before the log entry, so this node gives up before another may take over.
+                // The deadline counts from before the log entry, so this node gives up before another may take over.
                 effects.push(Effect::SetDeadline(at.saturating_add(ORDER_TIMEOUT)));
                 let run = Run::new(order, host.clone(), *at);
                 let next = run.surveyed(self.version, &self.survey);

@@ -60,7 +60,7 @@ impl CertificateRecords {
         record.map_or(WallTime(0), HostRecord::due).max(self.failed_at.after(pause))
     }
 
-    /// Has the next order replace the account, and ends the order that may still use it.
+    /// Makes the next order replace the account, and ends the order that may still use it.
     pub(crate) fn retire_account(&mut self) {
         self.is_account_outdated = self.account.is_some();
         self.order = None;
@@ -104,7 +104,7 @@ pub struct Order {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
     pub token: String,
-    /// That of the account's key.
+    /// The thumbprint of the account's key.
     pub thumbprint: String,
 }
 
@@ -128,7 +128,7 @@ impl HostRecord {
         current.map_or(WallTime(0), |issued| issued.validity.renewal()).max(self.retry_at)
     }
 
-    /// Has the name ordered at once.
+    /// Makes an order for the name due at once.
     pub(crate) const fn replace_now(&mut self) {
         self.is_outdated = true;
         self.retry_at = WallTime(0);

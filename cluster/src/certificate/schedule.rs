@@ -215,7 +215,9 @@ impl Agenda {
         }
     }
 
-    /// An order of this node is from before its restart. One from the future is from before a reset of the time.
+    /// Decides about an order that is in the state but does not run here. That of another node is abandoned when its
+    /// lease ends. An order of this node is from before its restart, and one from the future is from before a reset of
+    /// the time, so both are abandoned at once.
     fn take_over(order: &Order, me: NodeId, now: WallTime) -> Step {
         let ends = order.began.after(ORDER_LEASE);
         let ends = match crate::mutation::order_fault() {

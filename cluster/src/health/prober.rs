@@ -35,8 +35,8 @@ pub struct Prober {
     pub servers: BTreeMap<Name, ProbedServer>,
     /// Timers so far, for unique keys.
     pub timers: u64,
-    /// The node's own services that have ever answered it, also before this start. Each has its `front` only
-    /// if that has answered too.
+    /// The node's own services that have ever answered its probes, also before this start. An entry has a `front` only
+    /// if that address has answered too.
     #[serde(default, with = "Since::<3>")]
     pub answered: BTreeMap<Name, Target>,
     /// As [`HealthReport::host`].
@@ -159,8 +159,9 @@ fn is_same_check(one: &Target, other: &Target) -> bool {
     (&one.address, &one.probe, one.is_own) == (&other.address, &other.probe, other.is_own)
 }
 
-/// The outcome of a check whose front has answered before. A host may be unable to resolve or reach its own public
-/// address, so only failures of the listener itself count. The path is a matter of the vote.
+/// Turns a successful local check into a failure if the clients' address, which has answered before, refuses the
+/// connection or fails the handshake. Other errors there are left to the vote, because a host may be unable to resolve
+/// or reach its own public address.
 fn with_front(success: ProbeSuccess) -> Result<ProbeSuccess, ProbeError> {
     match &success.front {
         Some(Err(error)) if error.step == ProbeStep::Handshake || error.is_connection_refused() => {
@@ -171,8 +172,8 @@ fn with_front(success: ProbeSuccess) -> Result<ProbeSuccess, ProbeError> {
 }
 
 impl ProbedServer {
-    /// Whether the node's own service is up. If it has never answered, not even `earlier`, the address may be wrong. A
-    /// single failure does not count (MH-10).
+    /// Whether the node's own service is up. It is `None` if the service has never answered, not even in an `earlier`
+    /// run, because the address may be wrong. A single failure does not count (MH-10).
     fn is_healthy(&self, earlier: bool) -> Option<bool> {
         let is_down = self.failed.trailing_ones() >= OWN_FAILURES;
         (self.target.is_own && (self.has_answered || earlier && is_down)).then_some(!is_down)
@@ -311,7 +312,8 @@ impl ProbedServer {
     fn note(&mut self, outcome: Result<ProbeSuccess, ProbeError>) {
         self.count += 1;
         self.failed = ((self.failed << 1) | u16::from(outcome.is_err())) & KEPT;
-        // The first result of an address stands for its past, so that a prober that starts again withdraws no claim.
+        // If the first probe of an address fails, its whole history counts as failed. So a restart of the prober
+        // withdraws no claim.
         let next = |(address, answered): (&IpAddr, &bool)| {
             let before = self.addresses.get(address).copied().unwrap_or(if *answered { 0 } else { KEPT });
             (*address, ((before << 1) | u16::from(!answered)) & KEPT)

@@ -182,7 +182,8 @@ impl Agent {
     fn reported(&mut self, now: MonotonicTime, from: NodeId, mut report: BalancerReport) {
         let agreed = if self.term.is_some() { self.agreed.as_ref() } else { None };
         let Some(balancer) = agreed.and_then(|agreed| agreed.balancers.get(&from)) else { return };
-        // Reports come through two control nodes, and may overtake each other; but a forged one must not outlast all true ones.
+        // Reports come through two control nodes and may overtake each other, so an older one is dropped. That holds
+        // only for one interval, or a report with a forged time would block all true ones.
         let last = self.heard.get(balancer).filter(|last| now.duration_since(last.at) < REPORT_INTERVAL);
         let overtaken_by = last.and_then(|last| last.report.made.since(report.made));
         if overtaken_by.is_some_and(|by| !by.is_zero()) {
@@ -197,8 +198,8 @@ impl Agent {
         self.heard.insert(balancer.clone(), Heard { at: now, report });
     }
 
-    /// By balancer, the moment that its age counts from. Half of the reports decide, so findings are no newer than the
-    /// middle one, however new the balancer's own is.
+    /// For each balancer, the moment from which the age of the findings counts. Half of the reports decide, so the
+    /// findings are no newer than the median report, even if the balancer's own report is.
     fn confirmed_moments(&self, now: MonotonicTime, table: &Table) -> BTreeMap<Name, Timestamp> {
         let mut fresh: Vec<_> = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table)).collect();
         fresh.stable_sort_by_key(|(_, heard)| heard.at);

@@ -135,7 +135,8 @@ impl Routing {
         Err(Unplaced::Stale { version: view.version, age, limit })
     }
 
-    /// Whether every request has the same place as by another routing: a mere confirmation need wake none (CA-8).
+    /// Whether `other` would place every request on the same relay. A mere confirmation then need not wake any request
+    /// (CA-8).
     #[must_use]
     pub fn places_like(&self, other: &Self, now: MonotonicTime) -> bool {
         let summary = |routing: &Self| (routing.view().map(|view| view.version), routing.fresh_table(now).is_ok());
@@ -150,8 +151,9 @@ impl Routing {
         self.merged.place(self.fresh_table(now)?, namespace).ok_or(Unplaced::NoRelay)
     }
 
-    /// Where a request belongs that is open at `current`; nothing if it stays there. Past the maximum age it leaves only a
-    /// relay that goes, and only for one with which this balancer has a session (CA-5).
+    /// The new placement of a request that is open at the relay `current`, or `None` if it stays there. Once the
+    /// snapshot is past its maximum age, the request moves only if its relay is not up, and only to a relay with which
+    /// this balancer has a session (CA-5).
     ///
     /// # Errors
     /// Why it has no relay any more.

@@ -33,7 +33,7 @@ struct Delivery {
     is_complete: bool,
 }
 
-/// The streams of a subscription. Each relay that it is made at is its next generation.
+/// The streams of one subscription. Each time it is made at another relay, it gets the next *generation* number.
 #[derive(Debug, Default)]
 pub struct Handover {
     /// The newest generation that has sent something, and its first group.
@@ -84,7 +84,7 @@ impl Handover {
         }
     }
 
-    /// A generation was let go. What it has sent ahead must keep nothing of the next one from the viewer.
+    /// Forgets the streams of a generation that was given up, so that they do not block those of the next one.
     pub fn forget(&mut self, generation: u32) {
         self.deliveries.retain(|_, delivery| delivery.generation != generation);
     }

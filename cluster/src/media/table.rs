@@ -82,7 +82,7 @@ pub struct RelaySpec {
 }
 
 impl RelaySpec {
-    /// Whether a session with the one is a session with the other.
+    /// Whether both name the same address, and check its certificate in the same way.
     #[must_use]
     pub fn is_same_server(&self, other: &Self) -> bool {
         (&self.address, &self.server_name, &self.fingerprint)
@@ -143,7 +143,8 @@ impl Table {
         namespace.prefix(self.hash_fields as usize)
     }
 
-    /// Whether the namespaces that begin so may be on several relays. One with a pin of its own is an event, and no prefix.
+    /// Whether the namespaces with this prefix may be on several relays. A namespace that has a pin of its own counts
+    /// as one event, and not as a prefix.
     #[must_use]
     pub fn splits(&self, prefix: &Namespace) -> bool {
         let is_below = |pin: &Namespace| pin != prefix && pin.starts_with(prefix);

@@ -19,8 +19,9 @@ use crate::{
     printable::cleaned,
 };
 
-/// A moment on a balancer's own monotonic clock. The agent returns that of the last report with what it has found since, so
-/// the balancer knows how old that is at most, however late it arrives and whatever the wall clocks show.
+/// A moment on a balancer's own monotonic clock. The agent sends the timestamp of the balancer's last report back with
+/// its findings. So the balancer knows their greatest possible age, however late they arrive and whatever the wall
+/// clocks show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timestamp {
     /// The boot of the host, with which the clock begins.

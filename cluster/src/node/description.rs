@@ -78,8 +78,8 @@ impl Configured {
         self.refusal = Some(reason);
     }
 
-    /// No control node has answered. After the last try the next snapshot is the occasion for more: it proves that one
-    /// answers again.
+    /// Schedules another try, because no control node has answered. After the last try it waits for the next snapshot,
+    /// which proves that a control node answers again.
     pub(super) fn failed(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         self.failures += 1;
         if self.failures >= DESCRIPTION_TRIES_MAX {

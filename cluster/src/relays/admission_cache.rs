@@ -81,8 +81,8 @@ impl LinkAdmissions {
         now.duration_since(self.last) < ADMISSION_CACHE_TTL
     }
 
-    /// How many will be opened soon: more than since the last request if that was soon, less if it was long ago,
-    /// since what is left of an old batch was not needed.
+    /// How many flows to expect while the next batch is valid. It is twice the count since the last request if that
+    /// request was recent, and half if it was long ago, since the rest of an old batch was not needed.
     fn expects(&self, now: MonotonicTime) -> usize {
         match now.duration_since(self.since) {
             soon if soon < ADMISSION_CACHE_TTL / 3 => 2 * self.opened,

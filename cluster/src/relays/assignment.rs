@@ -109,8 +109,8 @@ pub fn round_trips(
     shortest
 }
 
-/// The same by recent measurements alone. A circuit at rest measures nothing, so it must not hide from a busy one that a
-/// relay has become far.
+/// Like [`round_trips`], but only from recent measurements. An idle circuit measures nothing, and its old value must
+/// not hide that a busy circuit finds the relay slower.
 pub fn recent_round_trips<'a>(
     channels: impl Iterator<Item = &'a ChannelStatus> + Clone,
 ) -> BTreeMap<NodeId, Option<Duration>> {
@@ -133,9 +133,10 @@ pub(super) fn is_near_enough(round_trip: Duration, closest: Duration) -> bool {
     round_trip < closest + (round_trip * NEARER_PERCENT / 100).max(NEARER_DURATION)
 }
 
-/// The relays that take a pair's new connections, `spread` at most: those that took them `before` as long as no other
-/// is much closer, then the closest, in failure domains of their own first. Relays much farther are spares, except that
-/// one relay is off the control nodes if any is usable (RP-15). Without any relay, nothing changes.
+/// Chooses at most `spread` relays for a pair's new connections. The relays of `before` stay unless another is much
+/// closer. Free places go to the closest relays, those in a failure domain of their own first. Much farther relays are
+/// left out, except that one chosen relay is off the control nodes if any such is usable (RP-15). If no relay is
+/// usable, `before` is returned.
 #[must_use]
 pub fn assign_relays(before: &[NodeId], paths: &BTreeMap<NodeId, PairRelay>, spread: usize) -> Vec<NodeId> {
     let usable = || paths.iter().filter_map(|(relay, path)| Some((*relay, path, path.usable()?)));

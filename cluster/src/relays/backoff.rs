@@ -96,8 +96,8 @@ impl RelayBackoff {
         self.0.get(&(relay, link)).filter(|known| known.until > now).map(|known| known.code)
     }
 
-    /// Whether a tunnel may try it now. Of a relay that refuses, one tunnel in a while may, and this call counts as
-    /// that attempt; the others wait for its result.
+    /// Whether a tunnel may try the relay now. A relay that refuses gets one attempt in each `RELAY_BACKOFF_RETRY`, and
+    /// this call uses that attempt up. Other tunnels wait for its result.
     pub fn allow_attempt(&mut self, now: MonotonicTime, relay: NodeId, link: LinkId) -> bool {
         match self.0.get_mut(&(relay, link)).filter(|known| known.until > now) {
             Some(known) if known.next > now => false,

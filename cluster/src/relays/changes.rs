@@ -84,7 +84,7 @@ pub fn changes(me: NodeId, before: Option<Wanted<'_>>, after: Wanted<'_>) -> Vec
     let drains = after.relays.iter().filter(|(relay, view)| view.draining != drained_before(relay));
     changes.extend(drains.map(|(relay, _)| Change::Drain { relay: *relay }));
     let wanted = endpoints(me, after.links);
-    // Also when the node starts without any: an earlier incarnation may have left some.
+    // The first snapshot sets the endpoints even if there are none, because an earlier incarnation may have left some.
     if before.is_none() || endpoints(me, old.links) != wanted {
         changes.push(Change::Endpoints { wanted });
     }

@@ -103,7 +103,7 @@ impl Circuit {
         }
     }
 
-    /// Gives answers so much longer, because the node runs late. The circuit then also ticks and probes less.
+    /// Extends the timeouts by `grace`, because the node runs late. The circuit then also ticks and probes less.
     #[doc(hidden)]
     pub fn set_grace(&mut self, grace: Duration) {
         self.graces.of_node = grace;
@@ -260,14 +260,16 @@ impl Circuit {
         self.probe_due(now, effects);
     }
 
-    /// The port of `relay` is closed. That may only be a firewall, so the last relay is not given up for it.
+    /// Handles a closed port of `relay`. The cause may only be a firewall, so the circuit leaves only if it has another
+    /// relay.
     fn relay_down(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.path.relay == Some(relay) {
             if self.chooses() && self.best(now, Some(relay)).is_some() {
                 self.fail_over(now, MoveReason::Down, effects);
             }
         } else if let Some(channel) = self.channels.get_mut(&relay) {
-            // Or it would stay a candidate until the next round of probes, and a failover could choose it.
+            // Otherwise the relay would stay a candidate until the next round of probes, and a failover could choose
+            // it.
             channel.invalidate_proofs(now);
             self.probe_due(now, effects);
         }

@@ -70,8 +70,8 @@ impl Notice {
     }
 }
 
-/// Flows whose readers have taken about equally much since their last pause. A flow competes only within its class, so
-/// one that goes on reading leaves the stalled ones behind. The sizes are in bytes.
+/// A class holds the flows whose readers have taken a similar amount since their last pause. A flow competes for its
+/// window only within its class, so stalled readers do not slow down one that keeps reading. The sizes are in bytes.
 struct Class {
     /// What a reader must have taken.
     after: u64,
@@ -129,8 +129,8 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// What a reader takes in the time that a window is for, if it has needed until now for `bytes`. Returns nothing if
-    /// it has needed less than that time, or if the delay is that of the path.
+    /// The bytes that a slow reader takes in the time that a window should last, given that it has needed from `since`
+    /// until now for `bytes`. Returns `None` if it has needed less than that time, or if the path causes the delay.
     fn late_pace(&self, bytes: u64, since: MonotonicTime) -> Option<u64> {
         let allowed = CREDIT_DURATION + self.round_trip * CREDIT_ROUND_TRIPS;
         let needed = self.now.duration_since(since);
@@ -215,7 +215,8 @@ impl Window {
         size.max(scale(CREDIT_BYTES_SLOW)).max(CREDIT_BYTES_MIN)
     }
 
-    /// How much more may be sent in a window of this size. A small remainder is none, or reads would get ever smaller.
+    /// How much more may be sent in a window of this size. Less than an eighth counts as 0, or reads would get ever
+    /// smaller.
     #[must_use]
     pub fn room(&self, size: u64) -> u64 {
         let room = size.saturating_sub(self.under_way());
@@ -245,7 +246,8 @@ impl Window {
         self.asks.is_empty() && self.under_way() > CREDIT_BYTES_MIN
     }
 
-    /// Notes a question and returns its offset, unless all was asked for already or too many are open.
+    /// Records an `Ask` and returns its offset. Returns `None` if every sent byte was asked about, or too many are
+    /// open.
     pub fn ask(&mut self, now: MonotonicTime) -> Option<u64> {
         if self.unasked_bytes() == 0 || self.asks.len() >= CREDIT_ASKS_MAX {
             return None;

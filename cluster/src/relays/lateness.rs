@@ -18,7 +18,7 @@ use crate::limits::{
 /// The shortest recent round trip of one session, which is taken for the time that the path itself needs.
 #[derive(Clone, Copy, Debug)]
 pub struct BaseRoundTrip {
-    /// That of the period before, and of this one.
+    /// The shortest round trip of the previous period, and of the present one.
     shortest: [Duration; 2],
     since: MonotonicTime,
 }
@@ -46,7 +46,8 @@ impl BaseRoundTrip {
 struct Recent(VecDeque<Duration>);
 
 impl Recent {
-    /// Adds a delay, and returns what most of them reach. One slow relay is a reason to leave it, and not to wait for it.
+    /// Adds a delay, and returns the longest delay that most of the recent ones reach. So a single slow relay earns no
+    /// grace: the node should leave it, and not wait for it.
     fn note(&mut self, late: Duration) -> Duration {
         if self.0.len() == LATENESS_PINGS {
             self.0.pop_front();
@@ -74,7 +75,7 @@ impl Grace {
 #[derive(Clone, Debug, Default)]
 pub struct Lateness {
     pings: Recent,
-    /// That of the last two pings to the node's own relay.
+    /// The lateness of the last two pings to the node's own relay.
     own: [Duration; 2],
     by_pings: Grace,
     wakeups: Recent,

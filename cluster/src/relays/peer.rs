@@ -53,8 +53,8 @@ pub struct Peer {
     pub refusals: u32,
     /// Why the last circuit or dial ended, for people.
     pub last_error: Option<String>,
-    /// The upper half of the numbers of all circuits of this incarnation of the dialling end: by it the other end
-    /// tells a further circuit from one of a node that has restarted.
+    /// A number for the present run of the dialling end, which is the upper half of the number of each of its circuits.
+    /// By it the other end distinguishes an additional circuit from one that follows a restart.
     pub(crate) incarnation: Option<u32>,
     /// Which relays of a large pool get its channels.
     #[serde(default, with = "Since::<2>")]
@@ -146,7 +146,8 @@ impl Peer {
         }
     }
 
-    /// A further circuit could not be established: another serves meanwhile, and its relay is tried again later.
+    /// Removes an additional circuit that could not be established. Another one serves meanwhile, and a timer tries the
+    /// relay again.
     fn give_up(&mut self, turn: Turn, circuit: CircuitId, reason: &str, effects: &mut Vec<Effect>) {
         self.remove(circuit, reason, effects);
         self.refusals = self.refusals.saturating_add(1);
@@ -198,8 +199,8 @@ impl Peer {
         self.channel_add(relay, circuit, tokens, effects);
     }
 
-    /// The circuit that makes room for an offered one: one that is not established, of another incarnation of the
-    /// dialler first.
+    /// The circuit to evict for an offered one. It is never an established one, and those from another incarnation of
+    /// the dialling end go first.
     fn spare(&self, offered: CircuitId) -> Option<CircuitId> {
         let free = self.circuits.iter().filter(|(_, known)| known.connection.is_none());
         free.map(|(circuit, _)| *circuit)
@@ -274,7 +275,7 @@ impl Peer {
         self.mark_surplus(effects);
     }
 
-    /// Circuits at a relay, those under way to it too.
+    /// The circuits that `relay` carries, and those that are being opened for it.
     fn at(&self, relay: NodeId) -> impl Iterator<Item = CircuitId> + '_ {
         let is_there = move |circuit: &CircuitId, known: &PairCircuit| match self.reported_circuits.get(circuit) {
             Some(summary) => summary.relay == Some(relay),
@@ -292,8 +293,8 @@ impl Peer {
         idle.map(|(circuit, _)| *circuit).find(|circuit| self.reported_circuits.get(circuit).is_some_and(empty))
     }
 
-    /// One circuit for each relay that takes new connections, and any where there is none such: the one that stays
-    /// open.
+    /// The circuits to keep open: one at each assigned relay. If no assigned relay has one, a single other circuit
+    /// stays.
     fn needed(&self) -> BTreeSet<CircuitId> {
         let serves = |circuit: &CircuitId| self.circuits.get(circuit).is_some_and(PairCircuit::serves);
         let busy = |circuit: &CircuitId| self.reported_circuits.get(circuit).is_some_and(|summary| summary.busy);
@@ -319,7 +320,8 @@ impl Peer {
         }
     }
 
-    /// A circuit that the dialling end has given up before it was established leaves nothing here.
+    /// At the accepting end, removes a circuit that was never established and has no channel left. The dialling end has
+    /// given it up.
     fn forsaken(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let known = if self.is_dialer() { None } else { self.circuits.get(&circuit) };
         if known.is_some_and(|known| known.connection.is_none() && known.added().next().is_none()) {

@@ -45,7 +45,8 @@ pub fn rank(pair: [NodeId; 2], relays: &[RankedRelay<'_>], channels: usize, befo
     order.iter().chain(&left).map(|ranked| ranked.relay).collect()
 }
 
-/// Gives the last channel but one to a relay off the control nodes, if none before it is one (RP-15).
+/// Moves a relay that runs on no control node up to the second-last channel, unless one already ranks that high
+/// (RP-15).
 fn include_remote(order: &mut [RankedRelay<'_>], channels: usize) {
     let last = channels.saturating_sub(2);
     if let Some(place) = order.iter().position(|ranked| !ranked.is_local).filter(|place| *place > last) {

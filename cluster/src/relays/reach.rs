@@ -30,7 +30,8 @@ pub fn unreachable(
         let opinion =
             |measured: &Result<u64, String>| if measured.is_ok() { Opinion::Reached } else { Opinion::Missed };
         let opinions = others.filter_map(|(relay, measured)| Some((*places.get(relay)?, opinion(measured))));
-        // Each node counts, since only what it measures itself is asked for here and no zone is weighed.
+        // Each node is a failure domain of its own here, because only its own measurement matters and zones are not
+        // weighed.
         Ballot { domain: Some(place), opinions: opinions.collect(), ..Ballot::default() }
     };
     let observers: Vec<Ballot> = reports.iter().enumerate().map(observer).collect();

@@ -26,7 +26,8 @@ pub struct CircuitLoad {
 }
 
 impl CircuitLoad {
-    /// An idle circuit counts as nothing: its pair has it where new flows are taken, and would open it there again.
+    /// An idle circuit weighs nothing. Its pair keeps it at a relay that takes new flows, and would open it there
+    /// again.
     const fn weight(&self) -> u64 {
         self.flows
     }
@@ -65,8 +66,7 @@ impl RelayTopology {
         Some(of(circuit.node)? + of(circuit.peer)?)
     }
 
-    /// The round trip, if a circuit would stay on the relay: it leaves one that is so much farther than another by
-    /// itself.
+    /// The round trip over `relay`, or `None` if the circuit would leave that relay by itself for a much nearer one.
     fn holds(&self, circuit: &CircuitLoad, relay: NodeId) -> Option<u64> {
         let to = self.round_trip_us(circuit, relay)?;
         let nearest = self.usable.iter().filter_map(|other| self.round_trip_us(circuit, *other)).min()?;

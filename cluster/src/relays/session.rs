@@ -225,7 +225,7 @@ impl Session {
         }
     }
 
-    /// Gives the relay a while to learn of revocations by itself.
+    /// Starts the timer that forwards revocations to the relay. The delay lets the relay learn of them by itself first.
     fn pass_on_later(&self, turn: Turn, effects: &mut Vec<Effect>) {
         if self.is_up() && self.applied < self.revocations {
             let spread = turn.random_below(3, REVOCATION_FORWARD_JITTER.as_millis() as u64);

@@ -30,7 +30,7 @@ pub struct Supply {
 }
 
 impl Supply {
-    /// Whether the reserved share is used up too; nothing while more than the margin is left.
+    /// `None` while at least the margin is left. Otherwise, whether the share for reserved links is used up too.
     fn shortage(self, margin_max: u64) -> Option<bool> {
         let margin = (self.total.saturating_mul(SHORTAGE_LEFT_PERCENT) / 100).min(margin_max);
         (self.left < margin).then_some(self.left <= margin / RESERVED_SHARE_DIVISOR)
@@ -105,8 +105,9 @@ impl Shedding {
 }
 
 impl Shortage {
-    /// A lack of CPU slows flows down and ends none. So it never refuses a reserved link, and does not count on a relay
-    /// that `is_alone` in its pool, where a refusal would only delay a connection.
+    /// The worst shortage in a measurement. A lack of CPU slows flows down but ends none, so it never refuses a
+    /// reserved link. It is ignored on a relay that `is_alone` in its pool, where a refusal would only delay a
+    /// connection.
     fn of(now: MonotonicTime, resources: Resources, is_alone: bool) -> Option<Self> {
         let found = [
             (Resource::Cpu, (resources.cpu_percent >= SHORTAGE_CPU_PERCENT && !is_alone).then_some(false)),

@@ -1,5 +1,8 @@
 //! Whether packets to an address travel over UDP, or over TCP where a network blocks UDP. The answers that arrive
 //! decide.
+//!
+//! The usual order of the phases is `Udp`, `Connecting`, `Comparing`, `Tcp`, `Returning`, and `Udp` again. An answer
+//! over UDP during `Connecting` or `Comparing` ends the attempt. In `Tcp`, only the answer to a probe leads back.
 
 use core::time::Duration;
 
@@ -99,14 +102,15 @@ pub enum Effect {
     Disconnect,
     /// Ask for an answer over UDP.
     Probe,
-    /// Send what began a connection again, now that it gets through: its next repetition is seconds away.
+    /// Resend the packets that began a connection, because they get through now and their next repetition is seconds
+    /// away.
     Repeat,
     /// Have the session show the relay this node's UDP address now. Its next ping may come after TCP is closed.
     Announce,
 }
 
 impl TcpFallback {
-    /// Gives answers so much longer, because the node runs late.
+    /// Extends the timeouts by `grace`, because the node runs late.
     #[doc(hidden)]
     pub const fn set_grace(&mut self, grace: Duration) {
         self.grace = grace;
@@ -132,7 +136,7 @@ impl TcpFallback {
         blocked.tcp_answered.map(|_| blocked.since)
     }
 
-    /// Whether it knows nothing that a new one would not.
+    /// Whether the address is reached over UDP, and no fallback is under way.
     #[must_use]
     pub const fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Udp) && self.blocked.is_none()
@@ -221,7 +225,7 @@ impl TcpFallback {
         Effect::Connect
     }
 
-    /// A network that blocks UDP now and again is asked for it less and less.
+    /// Switches to TCP. If UDP has returned only lately, the interval between its probes doubles.
     fn give_up_udp(&mut self, now: MonotonicTime) -> Effect {
         let flaps = self.returned.is_some_and(|at| now.duration_since(at) < UDP_FLAPS_WITHIN);
         let longer = if flaps { self.probe_interval * 2 } else { UDP_PROBE_INTERVAL_MIN };
@@ -233,7 +237,8 @@ impl TcpFallback {
         Effect::Repeat
     }
 
-    /// A host that answers over UDP as soon as over TCP was silent itself, which does not count against the network.
+    /// Begins the return to UDP. If UDP answers about as soon as TCP did, the host itself was silent, so the outage
+    /// does not count as blocked UDP.
     fn return_to_udp(&mut self, now: MonotonicTime) {
         self.phase = Phase::Returning { until: now.saturating_add(TCP_LINGER) };
         self.unanswered = None;
@@ -296,7 +301,8 @@ impl TcpFallback {
 
     fn disconnected(&mut self, now: MonotonicTime) -> Option<Effect> {
         match self.phase {
-            // At once only after a connection that has answered: a proxy before a dead relay accepts every one.
+            // Reconnects at once only if the connection has answered, because a proxy in front of a dead relay accepts
+            // every one.
             Phase::Tcp { .. } if self.failures == 0 => {
                 self.phase = Phase::Connecting;
                 self.failures = 1;

@@ -79,7 +79,7 @@ impl ClusterState {
             self.make_room(AUDIT_LINES_FOUND_MAX, |_, by| by == THE_CLUSTER);
         } else if bounded {
             self.make_room(AUDIT_LINES_OF_A_NODE_MAX, |_, by| by == author);
-            // Who was removed may have been an operator.
+            // A removed node does not count as bounded, because it may have been an operator.
             let is_bounded = |state: &Self, by| state.nodes.contains_key(&by) && !state.may_change_all(by);
             self.make_room(AUDIT_LINES_OF_NODES_MAX, is_bounded);
         }
@@ -87,8 +87,8 @@ impl ClusterState {
         self.audit.push(AuditEntry { version: self.version, at: self.time, by: author, what });
     }
 
-    /// Removes the oldest audit lines of the authors that are `meant`, until one more makes `max` at most. A compromised
-    /// node must not push out what others did.
+    /// Removes the oldest lines of the authors for which `meant` holds, until they have fewer than `max`. So a
+    /// compromised node cannot push out what others did.
     fn make_room(&mut self, max: usize, meant: impl Fn(&Self, NodeId) -> bool) {
         let mut audit = core::mem::take(&mut self.audit);
         let count = audit.iter().filter(|line| meant(self, line.by)).count();

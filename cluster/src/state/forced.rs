@@ -1,4 +1,4 @@
-//! The removal of a node whatever depends on it, for a host that was stolen or is lost.
+//! The forced removal of a node, for a host that was stolen or is lost. Nothing that depends on the node can block it.
 
 use postroad_core::{collect::Collect, time::WallTime};
 
@@ -23,7 +23,8 @@ impl ClusterState {
     #[must_use]
     pub fn forced_removal(&self, node: NodeId) -> ForcedRemoval {
         let entry = Entry { version: Version(self.version.0 + 1), at: self.time };
-        // What a host has read does not depend on the level, although what the log does about it does.
+        // What the host has read is worked out at a level that records former control nodes, because it is the same at
+        // every level. The changes depend on the cluster's actual level.
         let mut newest = self.clone();
         newest.level = self.level.max(former_control::LEVEL);
         ForcedRemoval { changes: self.clone().remove_with_dependants(entry, node), ..newest.known_to(node) }
@@ -62,7 +63,7 @@ impl ClusterState {
         }
         self.nodes.remove(&node);
         self.issuers.remove(&node);
-        // The log of a control node holds what proves each token.
+        // A control node's log holds the verifier of each token, which is enough to join with it.
         if was_control && self.revoke_open_tokens(entry.at) {
             changes.push("all unused tokens are revoked".to_owned());
         }

@@ -13,7 +13,8 @@ use crate::{
 };
 use postroad_core::{level::Level, time::WallTime};
 
-/// How the key of a record begins that waits for a host. Nobody can sign for a public key that was made of words.
+/// The first bytes of the placeholder key of a record that waits for a host. Nobody can sign for a key that is made of
+/// words.
 const NO_HOST: &[u8; 24] = b"it waits for a new host:";
 
 impl ClusterState {

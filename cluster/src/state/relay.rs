@@ -67,8 +67,8 @@ impl ClusterState {
         )))
     }
 
-    /// What the leader proposes so that its successors know when the policy of an offline relay ends. `heard` has the
-    /// last report of each node to this leader, which has led `since` then.
+    /// The actions that record when the policy of each offline relay ends, so that later leaders know it. `heard` has
+    /// the time of each node's last report to this leader, and `since` is when this leader began to lead.
     #[must_use]
     pub fn offline_changes(&self, heard: &BTreeMap<NodeId, WallTime>, since: WallTime, now: WallTime) -> Vec<Action> {
         let change = |(relay, record): (&NodeId, &NodeRecord)| {

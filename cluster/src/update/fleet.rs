@@ -181,8 +181,8 @@ impl Fleet {
         self.leader == Some(node) && self.control_voters.len() > 1
     }
 
-    /// Why a relay or control node may not go out of service now (RP-45). `is_skipped` are the nodes for which the
-    /// run does not wait unless they vote.
+    /// Why a relay or control node may not go out of service now (RP-45). The run does not wait for an absent candidate
+    /// of a lease for which `is_skipped` holds, but it always waits for voters.
     pub(super) fn hold(&self, node: NodeId, is_skipped: impl Fn(NodeId) -> bool) -> Option<String> {
         let others_missing = |voters: &BTreeMap<NodeId, bool>| -> Vec<NodeId> {
             voters.iter().filter(|(other, votes)| **other != node && !**votes).map(|(other, _)| *other).collect()
@@ -254,7 +254,8 @@ impl Fleet {
         relays.any(|(relay, _)| self.has_dialling_user(*relay) && self.reason_not_to_drain(*relay).is_some())
     }
 
-    /// What a relay has not taken up again, by the reports after the entry at which it was back.
+    /// Which duty a replaced relay has not resumed yet, as a clause. `entry` recorded its return, and only reports from
+    /// after that entry show that it is reached and votes.
     pub(super) fn missing_duty(&self, relay: NodeId, entry: Version) -> Option<String> {
         let Some(member) = self.members.get(&relay).filter(|member| member.seen.is_some()) else {
             return Some("it does not report".to_owned());

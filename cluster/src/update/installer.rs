@@ -31,8 +31,8 @@ pub struct Installer {
     pub progress: Option<Progress>,
     /// The handovers that this process has begun for the order.
     pub tries: u32,
-    /// If no handover has started this process: the attempt that had ordered a replacement by then, and why the last
-    /// worker has ended.
+    /// Set if this process was started by a restart and not by a handover. It has the attempt that had ordered a
+    /// replacement by then, and the reason for which the last worker ended.
     #[serde(default, with = "Since::<3>")]
     pub restart: Option<(Version, String)>,
 }

@@ -129,7 +129,8 @@ impl<'a> Latest<'a> {
                 .archive_for(&new.architecture)
                 .is_some_and(|old| old.description.program_sha256 != new.program_sha256)
         });
-        // Nodes tell releases apart by their versions, so these would pass for updated, and for the first node.
+        // Nodes distinguish releases only by their versions. So the changed nodes would count as updated, and as the
+        // first node that has proven the new program.
         if *version == target.version && is_other_build {
             let found =
                 format!("the last update has installed another program that calls itself {version} on {changed}");
@@ -149,7 +150,8 @@ impl<'a> Latest<'a> {
         })
     }
 
-    /// A run that has finished is expected to give way, and one of the same release is continued.
+    /// Warnings about replacing this run. There are none if it has finished, or if the new run continues the same
+    /// release.
     fn warnings(&self, target: &Target) -> Vec<String> {
         let Self { run, changed, can_restore } = self;
         let version = &run.target.version;
@@ -194,7 +196,7 @@ fn planned(target: &Target, fleet: &Fleet, id: NodeId, member: &Member) -> Plann
     }
 }
 
-/// How many minor versions `version` is behind `target`. The first of a major version follows any of the one before.
+/// How many minor versions `version` is behind `target`. Version 2.0 counts as one after any 1.x.
 fn minors_behind(version: &str, target: &str) -> u64 {
     let Some(own) = ReleaseVersion::parse(version) else { return 0 };
     let Some(target) = ReleaseVersion::parse(target) else { return 0 };

@@ -1,4 +1,13 @@
 //! The run of an update as the cluster has agreed on it.
+//!
+//! A *run* is one update of the whole fleet. It has a [`Step`] for each node, which goes through these phases:
+//!
+//! ```text
+//! Waiting ─▶ Preparing ─▶ Held ─▶ Draining ─▶ Replacing ─▶ Rejoining ─▶ Observing ─▶ Done
+//! ```
+//!
+//! A node skips the phases that it does not need, and only relays drain and rejoin. A node has its *turn* from
+//! `Preparing` until it is `Done`. `coordinator/decision.rs` decides each transition.
 
 use std::collections::BTreeMap;
 

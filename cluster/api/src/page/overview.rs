@@ -30,7 +30,8 @@ pub struct LastReport {
 }
 
 impl LastReport {
-    /// How far its clock is ahead of this node's, which shows `now`, in milliseconds, up to the round trip.
+    /// How many milliseconds the node's clock is ahead of this node's, which shows `now`. It is accurate to one round
+    /// trip.
     pub fn clock_ahead_ms(&self, now: WallTime) -> Option<i64> {
         let stats = self.stats.as_ref()?;
         // Both clocks have continued since its report.

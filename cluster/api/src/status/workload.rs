@@ -190,7 +190,7 @@ impl WorkloadStatus {
         self.data.is_none() && self.free().any(|candidate| candidate.is_pending)
     }
 
-    /// Whether the loss of any host with a replica would take along the majority that a takeover needs.
+    /// Whether, for every replica, the loss of its host would also break the majority that a takeover needs.
     #[doc(hidden)]
     #[must_use]
     pub fn lacks_majority_for_takeover(&self) -> bool {
@@ -252,7 +252,7 @@ impl WorkloadStatus {
         self.only_node.as_ref().is_some_and(|only| nodes.any(|node| node != only))
     }
 
-    /// Whether replicas are missing although all that could run do.
+    /// Whether replicas are missing only because no further node could run one.
     #[must_use]
     pub fn has_no_node_left(&self) -> bool {
         self.state == WorkloadState::Degraded

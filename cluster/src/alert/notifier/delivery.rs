@@ -110,7 +110,7 @@ impl Deliveries {
         error: Option<DeliveryError>,
         effects: &mut Vec<Effect>,
     ) {
-        // A result from before this node lost the lead and won it again is about nothing that is being sent.
+        // A result for another message is ignored. It is from before this node lost the lead and won it again.
         let Some(queue) = self.0.get_mut(&integration).filter(|queue| queue.sending == Some(message)) else {
             return;
         };

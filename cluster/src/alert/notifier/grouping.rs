@@ -29,8 +29,9 @@ enum Membership {
 }
 
 impl Grouping {
-    /// The problems with their consequences inside. A consequence may show before its cause, and outlast it. So where alerts
-    /// begin sooner than that, one without a cause is held back for the difference.
+    /// Returns the problems, with each consequence merged into its cause. A consequence may appear up to
+    /// `CAUSE_LAG_MAX` before its cause, and may outlast it. So if `begins_after` is shorter than that lag, a possible
+    /// consequence without a cause is held back for the difference.
     pub(super) fn group(
         &mut self,
         now: MonotonicTime,
@@ -44,7 +45,7 @@ impl Grouping {
             problems.into_iter().map(|problem| (problem.key(), problem)).collect_map();
         let mut consequences = Vec::new();
         let mut held = Vec::new();
-        // People who were notified of a problem are notified of its end too.
+        // A problem with an open alert is not merged, because people must be notified of its end too.
         for (key, cause) in causes.iter().filter(|(key, _)| !open.contains_key(*key)) {
             let Some(problem) = problems.get(key) else { continue };
             let was = before.get(key).copied();
@@ -66,7 +67,8 @@ impl Grouping {
                 held.push(key);
             }
         }
-        // An alert has not ended where a worse problem of its subject has replaced it, of which nobody gets an alert.
+        // An open alert stays open if its problem has given way to one of the same subject that is at least as bad, but
+        // is merged or held back and so gets no alert.
         let unsent =
             consequences.iter().map(|(_, problem)| problem).chain(held.iter().filter_map(|key| problems.get(*key)));
         let unsent: Vec<&Problem> = unsent.collect();
@@ -94,7 +96,8 @@ fn began_together(cause: &Problem, problem: &Problem) -> bool {
     cause.since.since(problem.since) <= CAUSE_LAG_MAX && problem.since.since(cause.since) <= CONSEQUENCE_LAG_MAX
 }
 
-/// A new leader may date both differently, and learns from the alert that they belong together.
+/// Whether `cause` already lists `problem` as a consequence. A new leader may give the two other start times, and
+/// learns from the open alert that they belong together.
 fn lists(cause: &Problem, problem: &Problem) -> bool {
     cause.consequences.worst.iter().any(|listed| listed.code == problem.code && listed.subject == problem.subject)
 }

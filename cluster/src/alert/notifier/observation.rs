@@ -11,7 +11,8 @@ use crate::alert::{
     message::{Problem, Severity},
 };
 
-/// This problem has lasted by the time that it shows. A leader whose own worker keeps ending could not wait any longer.
+/// The code of a problem that gets its alert without the usual wait, because it has already lasted when it is first
+/// reported. A leader whose own worker keeps ending would never finish that wait.
 const HAS_LASTED: &str = "WORKER_RESTARTS";
 
 /// The problems that were there lately.
@@ -65,7 +66,7 @@ impl Observations {
         self.last = now;
     }
 
-    /// The problems without new ones of nodes that have caused too many.
+    /// Drops the new problems of each node that already has `OBSERVED_PER_NODE_MAX` under observation.
     fn within_bounds(&self, mut problems: Vec<Problem>) -> Vec<Problem> {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for reporter in self.seen.values().filter_map(|observation| observation.problem.reporter()) {
@@ -83,7 +84,8 @@ impl Observations {
         problems
     }
 
-    /// What is there now and has been for so long in all, the worst first; each as bad as it was for so long.
+    /// The present problems that have lasted for `after` in total, the worst first. Each gets the highest severity that
+    /// it has had for that long.
     pub(super) fn lasting(&self, after: Duration) -> Vec<Problem> {
         let lasting = |observation: &Observation| {
             let after = if observation.problem.code == HAS_LASTED { Duration::ZERO } else { after };

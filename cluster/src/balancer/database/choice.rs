@@ -252,8 +252,9 @@ impl<'a> ChoiceInput<'a> {
         self.nodes.get(node).is_some_and(|evidence| evidence.assumed)
     }
 
-    /// The highest epoch that the node has ever had. What other balancers say of it counts only while it does not
-    /// answer this one: it knows its epoch itself, and a compromised one could exclude every primary for ever.
+    /// The highest epoch that the node has ever had. The reports of other balancers count only while the node does not
+    /// answer this one. The node knows its epoch best, and a compromised balancer could otherwise exclude every primary
+    /// for ever.
     fn epoch_max(&self, node: &str) -> u64 {
         let Some(evidence) = self.nodes.get(node) else { return 0 };
         let answers = self.known(node).is_ok() && !evidence.assumed;
@@ -351,8 +352,9 @@ fn galera_writer(nodes: &[(&String, &ProbeAnswer)]) -> Option<Target> {
     let first = members.iter().position(|member| member.unsynced.is_none()).unwrap_or(0);
     let (node, answer) = nodes.get(first)?;
     let count = nodes.len() as u64;
-    // Parts that were bootstrapped separately have the same id, so only their sizes tell. An arbitrator makes a part look
-    // whole, so the writer must also count a majority itself. It need not count all: its answer may be from before a join.
+    // Parts of a cluster that were bootstrapped separately have the same id, so only their sizes distinguish them. An
+    // arbitrator makes a part look whole, so the writer itself must also count a majority. It need not count all
+    // members, because its answer may be from before a join.
     let is_one = members.windows(2).all(|pair| pair[0].cluster == pair[1].cluster)
         && members.iter().any(|member| member.size >= count)
         && members[first].size > count / 2;

@@ -1,4 +1,4 @@
-//! When write connections are closed: once a probe has told, and never only because this balancer stood still.
+//! When write connections are closed: after the result of a probe, and never only because this balancer was stalled.
 
 use postroad_core::time::MonotonicTime;
 
@@ -17,7 +17,7 @@ impl DatabaseBalancer {
         }
     }
 
-    /// Whether the latest probe, of `node`, has settled what became of the primary while this balancer stood still.
+    /// Whether the latest probe, of `node`, has settled what became of the primary while this balancer was stalled.
     /// `was_starting` says that some first probes were outstanding before it.
     pub(super) fn is_doubt_settled(&self, node: &str, was_starting: bool) -> bool {
         if !self.unheard.is_empty() {
@@ -29,7 +29,9 @@ impl DatabaseBalancer {
             && (evidence.failures == 0 || evidence.failures >= self.settings.unhealthy_after)
     }
 
-    /// Some evidence has expired. Probes that are missed exclude a node before that, so none may have run.
+    /// Decides again after some evidence has expired. Failed probes would have excluded the node sooner, so this
+    /// balancer may have been stalled. If no primary is left, the write connections therefore stay open until a probe
+    /// settles that.
     pub(super) fn expired(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let before = self.routed_primary();
         if !self.decide(now, effects) {
@@ -46,8 +48,9 @@ impl DatabaseBalancer {
         self.routing.write.as_ref().ok().map(|target| target.node.clone())
     }
 
-    /// Writes no longer go to `before`. After this balancer has stood still, the result of a probe may arrive before the
-    /// timer of the evidence, and must then close no more than that would.
+    /// Closes the write connections to the former primary `before`, unless its evidence has only expired and there is
+    /// no new primary. After a stall, the result of a probe may arrive before the expiry timer, and must not close more
+    /// than that timer would.
     pub(super) fn leave_primary(&mut self, now: MonotonicTime, before: Option<String>, effects: &mut Vec<Effect>) {
         let is_stale = |node: &String| matches!(self.facts(now).known(node), Err(NodeExclusion::Stale { .. }));
         if self.routing.write.is_err() && before.as_ref().is_some_and(is_stale) {

@@ -126,8 +126,8 @@ pub enum Replica {
 }
 
 impl Replica {
-    /// Whether `node`, which gave that answer, is this replica of a primary of that epoch. A name that several have does
-    /// not tell whom they follow; one that follows an old primary has its older epoch.
+    /// Whether this entry in the list of a primary at `epoch` stands for `node`, which gave `answer`. Several replicas
+    /// may stream under one name, so the epoch is compared too: one that follows an old primary has an older epoch.
     #[must_use]
     pub fn is(&self, node: &str, answer: &ProbeAnswer, epoch: u64) -> bool {
         match self {
@@ -298,7 +298,7 @@ pub enum LeaderLock {
 pub struct LockEvidence {
     /// Whether the node had it when its agent last said so.
     held: bool,
-    /// Answers in a row since that were none, or came from an agent that has just started.
+    /// How many queries in a row have since got no answer, or an answer from an agent that has just started.
     missed: u64,
     /// Why there is no answer.
     why: Option<String>,
@@ -308,7 +308,8 @@ pub struct LockEvidence {
 }
 
 impl LockEvidence {
-    /// Takes in what the agent says now. One that was away has first to find out whether the lock is still its own.
+    /// Records the agent's latest answer. An agent that was away must first find out whether the lock is still its own,
+    /// so its "not held" counts only as one more miss.
     pub fn update(&mut self, lock: LeaderLock) {
         let no_load_balance = lock == LeaderLock::NoLoadBalance;
         match lock {

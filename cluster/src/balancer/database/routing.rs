@@ -47,7 +47,7 @@ pub struct ReadTarget {
     /// Connections that were open then.
     pub connections: u64,
     pub connections_max: u64,
-    /// The number of that answer, so that connections opened since can be told from those it counted.
+    /// The number of that answer. It distinguishes the connections that were opened since from those that it counted.
     pub answer: u64,
 }
 

@@ -153,7 +153,8 @@ impl Run {
         Next::Call(match self.task {
             Task::Open if self.account == Account::Missing => Task::CreateAccount,
             Task::Open => Task::LogIn,
-            // Whoever has its key could otherwise order for the names that it has proven.
+            // An outdated account is deactivated. Whoever has its key could otherwise order for the names that it has
+            // proven.
             Task::LogIn if self.account == Account::Outdated => Task::Deactivate,
             Task::LogIn => Task::Place,
             Task::Deactivate => Task::ConfirmDeactivation,
@@ -195,13 +196,13 @@ impl Run {
         self.retry_after = retry_after;
         match (&self.task, setback) {
             (Task::RecordFailure(_), Setback::Cluster(refusal)) => Next::NotRecorded(refusal),
-            // It waits out an election, since authorities limit new certificates.
+            // Storing is retried until an election is over, because authorities limit how many certificates they issue.
             (Task::Store, Setback::Cluster(refusal))
                 if refusal.code.kind().may_help_elsewhere() && now.duration_since(self.began) < ORDER_LEASE =>
             {
                 self.wait(Awaited::Retry, ORDER_PAUSE, effects)
             }
-            // That says nothing about the order (RFC 8555, 6.5).
+            // A refused nonce says nothing about the order, so the step is repeated (RFC 8555, 6.5).
             (_, setback) if setback.is("badNonce") && self.retries < NONCE_RETRIES => {
                 self.retries += 1;
                 self.wait(Awaited::Retry, NONCE_PAUSE, effects)
@@ -247,7 +248,7 @@ impl Run {
     fn give_up(&self, setback: Setback, effects: &mut Vec<Effect>) -> Next {
         let (cause, mut reason, is_refusal) = setback.explain();
         if cause == FailureCause::Validation && !self.silent.is_empty() {
-            // First, because the end of a long reason is cut off.
+            // The silent nodes come first, because the end of a long reason is cut off.
             let silent = some(&self.silent);
             reason =
                 format!("{silent} did not confirm the challenge, and the name's DNS records may lead there; {reason}");

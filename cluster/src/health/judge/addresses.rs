@@ -69,7 +69,8 @@ impl AddressVote<'_> {
         found
     }
 
-    /// `probers` are those with a fresh opinion of the server.
+    /// Judges the addresses of one server and adds the result to `found`. `probers` are those with a fresh opinion of
+    /// it.
     fn of_server(&self, server: usize, probers: &[(usize, NodeId)], found: &mut AddressFindings) {
         let (name, record) = self.numbers.servers[server];
         let heard: Vec<(usize, &ProbeMemory)> =
@@ -110,8 +111,9 @@ impl AddressVote<'_> {
         }
     }
 
-    /// A verdict records its groups, and not which address each has missed. So a group goes on accusing the addresses at
-    /// which it fails now, and a new leader, who has heard no run of failures yet, brings nobody back (MH-22).
+    /// Reconstructs the bad addresses behind a verdict, which records its groups but not which address each has missed.
+    /// Each group goes on accusing the addresses at which it fails now. So a new leader, which has seen no run of
+    /// failures yet, does not put the server back into service (MH-22).
     fn behind_verdict(&self, server: usize, heard: &[(usize, &ProbeMemory)]) -> BadAddresses {
         let mut accused = BadAddresses::new();
         for group in &self.subjects[server].accusers {
@@ -124,7 +126,8 @@ impl AddressVote<'_> {
         accused
     }
 
-    /// The groups that accuse an address, if it is bad. There are none if a checker misses it, or nobody reaches it.
+    /// The groups that accuse an address, or `None` if the address is good. The list is empty if the address is bad
+    /// only because a checker misses it, or because nobody reaches it.
     fn accusers(
         &self,
         server: usize,

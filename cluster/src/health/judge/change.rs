@@ -29,8 +29,8 @@ fn is_reached(last: &LastVote, name: &Name) -> bool {
 }
 
 impl Judge {
-    /// Where many servers fail at once, clients should get one change of their routes, not one for each server. So new
-    /// verdicts wait while others seem to follow.
+    /// The results of the vote that differ from the agreed state. New verdicts are held back for a while if more
+    /// servers seem about to fail, so that clients get one change of their routes and not one for each server.
     pub(super) fn news(
         &self,
         now: MonotonicTime,
@@ -129,8 +129,9 @@ impl Judge {
         marks
     }
 
-    /// The probers whose failures are probably their own fault, and so make no marks (MH-12): those that the vote has
-    /// discarded for it, and those with trouble at half of their servers, which others reach without any.
+    /// The probers whose failures are probably their own fault, and so mark no server (MH-12). These are the ones that
+    /// the vote has discarded as late or contradicted, and the ones that have trouble with half of their servers while
+    /// most probers reach those servers well.
     fn sick_probers(&self, numbers: &Numbers<'_>, judgement: &Judgement, last: &LastVote) -> BTreeSet<NodeId> {
         let discarded =
             judgement.discarded.iter().filter(|(_, doubt)| matches!(doubt, Doubt::Late | Doubt::Contradicted { .. }));

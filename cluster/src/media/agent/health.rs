@@ -15,8 +15,9 @@ use crate::{
 
 type Reports<'a> = BTreeMap<&'a Name, &'a BalancerReport>;
 
-/// A relay is as bad as half of the balancers find it, since all have to use the same. A balancer that reaches no relay has
-/// lost its own network, and counts only if all have. Where that leaves no relay, one balancer is enough to keep one.
+/// Gives each relay the median of the states that the balancers report, because all of them must use the same state. A
+/// balancer that reaches no relay has lost its own network, and counts only if that is true of all. If this leaves no
+/// relay, each relay gets the best state that any balancer reports.
 pub(super) fn judge(table: &Table, before: &Findings, reports: &Reports<'_>) -> Findings {
     let mut connected = reports.clone();
     connected.retain(|_, report| {
@@ -41,14 +42,15 @@ fn state(report: &BalancerReport, relay: &Name) -> Option<RelayState> {
     report.relays.get(relay).map(|health| health.state)
 }
 
-/// `deciding` says which of so many opinions counts, where the best is the first.
+/// Picks one reported state for each relay. The states are sorted best first, and `deciding` maps their number to the
+/// index of the one that counts.
 fn vote(table: &Table, before: &Findings, voters: &Reports<'_>, deciding: fn(usize) -> usize) -> Findings {
     let health = table.relays.keys().filter_map(|relay| {
         let mut opinions: Vec<&RelayHealth> = voters.values().filter_map(|report| report.relays.get(relay)).collect();
         opinions.stable_sort_by_key(|opinion| (opinion.state, &opinion.successor));
         let known = before.health.get(relay);
         let found = opinions.get(deciding(opinions.len())).copied().or(known)?;
-        // Other words for the same state make no new version.
+        // If only the wording of the reason differs, the old one stays, so that no new version is made.
         let same = known.filter(|known| (known.state, &known.successor) == (found.state, &found.successor));
         (found.state != RelayState::Up).then(|| (relay.clone(), same.unwrap_or(found).clone()))
     });

@@ -148,7 +148,7 @@ impl RelayAssignment {
         self.probations.get(&relay).map_or(Duration::ZERO, |probation| probation.left(now))
     }
 
-    /// The usable relays that have nothing against them `after` so much more time.
+    /// The usable relays that are not impaired, have no failed move, and whose probation ends within `after`.
     fn trusted(&self, now: MonotonicTime, after: Duration) -> BTreeMap<NodeId, PairRelay> {
         self.usable(|relay, path| {
             !path.is_impaired && !self.failures.contains_key(&relay) && self.probation_left(now, relay) <= after
@@ -160,7 +160,7 @@ impl RelayAssignment {
         usable.map(|(relay, path)| (*relay, path.clone())).collect_map()
     }
 
-    /// The relays to choose from. If none is trusted, the assigned ones stay while they work, and any other follows.
+    /// The relays to choose from: the trusted ones, or else the assigned ones that are usable, or else all usable ones.
     fn eligible(&self, now: MonotonicTime, after: Duration) -> BTreeMap<NodeId, PairRelay> {
         let mut eligible = self.trusted(now, after);
         if eligible.is_empty() {
@@ -266,7 +266,8 @@ impl RelayAssignment {
         let is_off_control_nodes = self.chosen.iter().all(|relay| paths.get(relay).is_some_and(|path| !path.is_local));
         let reason = |&PlacedCircuit { relay, reason }: &PlacedCircuit| {
             let path = paths.get(&relay)?;
-            // It began there before the first assignment, or failed over. An operator's choice stands.
+            // A circuit on a control node began there before the first assignment, or failed over to it. It moves away,
+            // unless it was moved there on purpose, as by an operator.
             let is_left_on_control_node = is_off_control_nodes && path.is_local && reason != Some(MoveReason::Assigned);
             let has_failed = self.probations.get(&relay).is_some_and(|probation| probation.has_failed_lately(now));
             match path.away {

@@ -76,7 +76,7 @@ pub(super) struct Channel {
     betrayed_until: MonotonicTime,
     /// Whether the relay was last reported as a candidate.
     pub(super) told: bool,
-    /// That of its circuit.
+    /// The grace of its circuit: how much longer than usual answers may take.
     #[serde(skip)]
     pub(super) grace: Duration,
 }
@@ -91,8 +91,9 @@ impl Channel {
         Self { grace, ..self }
     }
 
-    /// Whether the last probe that was due came back, and one has done so since the last silence. A proof does not age:
-    /// at rest, the sessions of both ends watch the relay.
+    /// Whether the relay may carry the circuit: its session is up, and a probe has come back that was sent after the
+    /// last lost probe and the last silence. That proof does not expire, because at rest the sessions of both ends
+    /// watch the relay.
     pub(super) fn candidate(&self) -> bool {
         self.connected
             && self.proven.is_some_and(|proven| {
@@ -318,7 +319,8 @@ impl Channel {
         lost
     }
 
-    /// How large a probe is that tests the path: the circuit's size, and every other one small where that never comes back.
+    /// The size of the next probe, which is that of the circuit's packets. While those get lost, every second probe is
+    /// small.
     fn probe_bytes(&self, packet_bytes: u32) -> u32 {
         let stuck = self.missed_in_row > u32::from(PATH_PROBE_BURST) || self.small_since.is_some();
         if stuck && self.last_probe_bytes == packet_bytes {

@@ -1,5 +1,9 @@
 //! Detects periods in which nothing is acknowledged: which relays to probe, and when to blame the circuit's current
 //! relay.
+//!
+//! A *silence* is a time in which data is in flight and nothing is acknowledged. After half of the timeout, `check`
+//! probes the circuit's relay and some others. If the circuit's relay answers, `contradicted` doubles the timeout. If
+//! it does not, `judge` fails over once the timeout has passed.
 
 use core::time::Duration;
 
@@ -35,7 +39,7 @@ pub(super) struct FailureDetector {
     pub(super) sent_before: u64,
     /// When something was acknowledged last, or began to be in flight.
     pub(super) progress: MonotonicTime,
-    /// Why the circuit has left or lost its relay since then, first reason first.
+    /// The first reason for which the circuit has left or lost its relay since then.
     pub(super) stalled: Option<MoveReason>,
     /// How often probes came back during the silence; each time the timeout was doubled, up to a bound.
     pub(super) patience: u32,
@@ -74,8 +78,8 @@ impl Circuit {
             if self.duplicate.is_some() && self.moved < now {
                 self.duplicate = None;
             }
-            // Probes that were lost in the silence would condemn the relay, unless a later one clears it. A late node has no
-            // round for that, and after the timeout probes are rare.
+            // The probes that were lost in the silence count against the relay until a later one comes back, so one is
+            // sent now. A late node puts its rounds off, and after the timeout probes are rare.
             let are_probes_rare = !self.grace.is_zero() || has_timed_out;
             if let Some(relay) = self.path.relay
                 && self.failure_detector.checks > 0
@@ -186,8 +190,8 @@ impl Circuit {
         }
     }
 
-    /// The timeout has passed, and the relay has not answered. It is left for one that has, or if there is no other
-    /// relay. An end that gets no answer from any has lost its own network, which proves nothing about relays.
+    /// Handles a timeout in which the relay has not answered. The circuit fails over if another relay has answered, or
+    /// if there is no other. If all others are silent too, this end has lost its own network, and keeps probing.
     fn judge(&mut self, now: MonotonicTime, asks_again: bool, effects: &mut Vec<Effect>) {
         let others = self.candidates(now, self.path.relay);
         if !self.connected || others.is_empty() || others.iter().any(|other| !other.silent) {
@@ -221,7 +225,8 @@ impl Circuit {
         if self.failure_detector.patience == 0 {
             self.failure_detector.sent_before = self.failure_detector.sent;
         } else if self.failure_detector.sent == self.failure_detector.sent_before {
-            // What is really under way is sent again. If nothing was, nothing has stalled, whatever the counters say.
+            // QUIC resends whatever is really in flight. It has resent nothing, so nothing has stalled, whatever the
+            // counters say.
             self.failure_detector.progress = now;
             self.failure_detector.stalled = None;
         }

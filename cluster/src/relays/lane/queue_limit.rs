@@ -16,7 +16,8 @@ struct Timed {
     acknowledged: u64,
 }
 
-/// The least until the receiver starts, since nothing can be timed before. Then there is none until a record takes too long.
+/// The limit on a lane's bytes in flight. It is at its minimum until the receiver starts, since nothing can be timed
+/// before. From then on there is no limit until a record takes too long.
 #[derive(Debug)]
 pub(super) struct QueueLimit {
     delay_max: Duration,

@@ -192,7 +192,7 @@ impl Sender {
         }
     }
 
-    /// Gives acknowledgements so much longer, because the node runs late.
+    /// Extends the wait for acknowledgements by `grace`, because the node runs late.
     #[doc(hidden)]
     pub const fn set_grace(&mut self, grace: Duration) {
         self.grace = grace;
@@ -219,8 +219,9 @@ impl Sender {
         (self.end.is_none() && self.queue_limit.allows(self.sealed - self.acknowledged)).then_some(self.record_bytes)
     }
 
-    /// Why the lane ends, once the flow may go on on its stream. A receiver that has not started would take those bytes
-    /// for the ones before the lane. And only its answer tells a lost lane from a flow that it has reset.
+    /// Why the lane ends, or `None` until the flow may continue on its stream. That needs `Started` from the receiver,
+    /// which would otherwise mistake the next bytes for those before the lane. After an abort it needs `Received`,
+    /// because only that answer distinguishes a lost lane from a flow that the receiver has reset.
     #[must_use]
     pub fn end(&self) -> Option<LaneEnd> {
         self.end.filter(|_| if self.is_aborted { self.is_settled } else { self.has_started })

@@ -129,7 +129,8 @@ impl Demand {
     }
 }
 
-/// Whether one flow has earned a lane of its own. Beside a trunk only a transfer has, and no row of answers.
+/// Decides whether one flow has earned a lane of its own. While there is a trunk, only one long transfer earns it, and
+/// a series of answers to requests does not.
 #[derive(Debug, Default)]
 pub struct OwnDemand {
     burst: Burst,

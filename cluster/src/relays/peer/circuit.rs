@@ -16,7 +16,8 @@ use crate::{
 pub struct PairCircuit {
     /// The relay that it was opened for; none for the first one, which may use any.
     pub assigned_relay: Option<NodeId>,
-    /// Its channel there must open before all others, so that it begins on its assigned relay.
+    /// Whether it waits for its channel at the assigned relay. That one must open first, so that the circuit begins
+    /// there.
     pub waits: bool,
     /// Channels by relay.
     pub channels: BTreeMap<NodeId, Channel>,
@@ -133,8 +134,8 @@ impl Peer {
         effects.push(Effect::ChannelAdd { relay, circuit, tokens });
     }
 
-    /// Removes a channel from the socket. Its entry stays, so that it is requested again; a circuit of the other end
-    /// that has no channel left and is not established is given up there.
+    /// Removes a channel from the socket, but keeps its entry so that it is requested again. At the accepting end, a
+    /// circuit that is not established and has no channel left is given up after a timeout.
     pub(super) fn channel_remove(&mut self, relay: NodeId, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let channel = self.circuits.get_mut(&circuit).and_then(|known| known.channels.get_mut(&relay));
         let Some(channel) = channel.filter(|channel| channel.added) else { return };

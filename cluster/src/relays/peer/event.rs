@@ -203,7 +203,8 @@ impl postroad_core::behavior::Event for Event {
 
     fn class(&self) -> DeliveryClass {
         match self {
-            // As many as relays and the peer like: while too many wait, the relays wait too.
+            // Relays and the peer can send any number of these. As requests, they make the relays wait while too many
+            // are queued.
             Self::ChannelOffered { .. } | Self::ChannelClosed { .. } => DeliveryClass::Request,
             _ => DeliveryClass::Internal,
         }

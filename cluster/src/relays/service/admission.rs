@@ -154,8 +154,9 @@ pub(super) fn read(presented: &GrantVerification) -> Result<&Grant, Step> {
     }
 }
 
-/// The live route of a grant. A grant may be ahead of the policy and then waits for it (RP-32): it is for a newer
-/// generation, or for a link that was created no earlier than the policy. Any other is for a route that was revoked.
+/// The live route of a grant. A grant that is ahead of the policy waits for the next policy (RP-32). It is ahead if it
+/// is for a newer generation, or for an unknown link and was issued no earlier than the policy. Any other mismatch
+/// means that the route was revoked.
 pub(super) fn route<'a>(held: &'a ActivePolicy, grant: &Grant) -> Result<&'a PolicyRoute, Step> {
     match held.policy.routes.get(&grant.link) {
         Some(route) if route.generation == grant.generation => Ok(route),

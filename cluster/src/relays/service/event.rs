@@ -109,7 +109,7 @@ pub enum Event {
         /// Whether the pool has no other relay in service.
         is_alone: bool,
     },
-    /// Silent nodes get so much longer from now on, because the relay runs late.
+    /// From now on, silent nodes get this much extra time, because the relay runs late.
     #[doc(hidden)]
     Grace { ms: u64 },
 }
@@ -178,7 +178,7 @@ pub enum Effect {
         /// When it runs out.
         after_ms: u64,
     },
-    /// Has the switch admit a lane, if the channel is the session's and there is room, and answers with the outcome.
+    /// Make the switch admit a lane, if the channel is the session's and there is room, and answer with the outcome.
     SwitchLane {
         /// The request.
         reply: ReplyId,

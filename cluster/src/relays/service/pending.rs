@@ -97,7 +97,7 @@ impl Relay {
     }
 
     fn once_more(&mut self, turn: Turn, number: u64, effects: &mut Vec<Effect>) {
-        // An earlier one of the same turn may have ended this one's connection.
+        // The request may be gone, because an earlier request of the same turn may have ended its connection.
         let Some(mut waiting) = self.waiting.remove(&number) else { return };
         match self.decide(turn, waiting.asker, &waiting.request, &waiting.grant, effects) {
             Step::Answer(response) => {
@@ -121,7 +121,8 @@ impl Relay {
 
     /// A snapshot was accepted.
     pub(super) fn policy_came(&mut self, turn: Turn, held: ActivePolicy, effects: &mut Vec<Effect>) {
-        // What is far ahead was of a control node that is removed by now.
+        // An older policy is ignored, unless the active one is far ahead. Then the active one came from a control node
+        // that has since been removed.
         let outdated = |active: &ActivePolicy| active.version.0.saturating_sub(held.version.0);
         if self.policy.as_ref().is_some_and(|active| (1..=VERSION_AHEAD_MAX).contains(&outdated(active))) {
             return;

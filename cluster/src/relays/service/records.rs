@@ -52,7 +52,8 @@ impl Connection {
         is_unasked.then(|| self.last_activity.saturating_add(self.silence_before_ping()))
     }
 
-    /// A relay that has not run for a while asks before it drops: the node's pings may be waiting in its socket.
+    /// When the silent connection is dropped. The relay always pings first: if it was stalled itself, the node's pings
+    /// may be waiting in its socket.
     pub(super) fn drop_due(&self, grace: Duration) -> MonotonicTime {
         if self.ping_due().is_some() {
             return MonotonicTime::NEVER;

@@ -22,7 +22,7 @@ use crate::{
 
 type Findings = BTreeSet<Finding>;
 
-/// How a finding begins that is about what the removal of a node has taken with it.
+/// The first words of a finding about what was removed together with a node.
 const IS_GONE: &str = "is gone, so ";
 
 fn kept(subject: String, what: impl Into<String>) -> Finding {
@@ -68,7 +68,7 @@ impl ClusterState {
         let subjects: BTreeSet<&str> = news.iter().map(|finding| finding.subject.as_str()).collect_set();
         let what = format!("{node} shows changes after the backup: {}", crate::printable::some(subjects));
         let change = if news.is_empty() { Change::Made { what: None, outcome: None } } else { Change::Found { what } };
-        // What needs the operator sorts first, so it is never left out for something that was kept.
+        // Findings that need the operator sort first, so they are never left out in favour of changes that were kept.
         restore.findings.extend(news.into_iter().take(room));
         self.restore = Some(restore);
         change

@@ -11,7 +11,7 @@ use crate::{
     state::{ClusterState, capability::hooks_by_stage},
 };
 
-/// How a finding ends that is about a link which the restore has brought back.
+/// The last words of a finding about a link that the restore has brought back.
 pub(super) const HAS_IT_AGAIN: &str = "and has it again";
 
 impl ClusterState {

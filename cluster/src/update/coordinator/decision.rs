@@ -128,7 +128,8 @@ impl Situation<'_> {
         }
     }
 
-    /// Holds a node that the cluster cannot do without. The run fails rather than take it nonetheless.
+    /// Holds a node that the cluster cannot do without. If the hold lasts too long, the run fails and leaves the node
+    /// unchanged.
     fn held(&self, node: NodeId, step: &Step) -> Option<Transition> {
         let hold = self.fleet.hold(node, |other| self.is_skipped(other));
         let reason = hold.or_else(|| self.fleet.must_step_down(node).then(|| LEADS.to_owned()))?;

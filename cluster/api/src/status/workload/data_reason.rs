@@ -37,7 +37,7 @@ impl WorkloadStatus {
         let data = self.data.as_ref()?;
         let after = u64::from(data.promote_after_seconds?);
         let loss = u64::from(data.max_loss_seconds?);
-        // The limit counts up to the owner's silence, and the promotion comes later.
+        // `--max-loss` counts only until the owner falls silent, so the wait for the promotion is added to it.
         let silence = if data.is_unreachable(&data.owner) { after } else { 0 };
         let is_fresh = data.copy?.age_seconds <= loss + silence;
         data.promotable().filter(|_| is_fresh && !data.is_doubted)
@@ -96,7 +96,7 @@ impl WorkloadStatus {
 
     /// Why its data could not leave its owner now, if so.
     pub(super) fn why_data_stays(&self, data: &DataStatus) -> Option<String> {
-        // A move needs no pause, so one that is too short does not matter.
+        // A move needs no pause of the replica, so `PauseTooShort` is no obstacle.
         let lasts = |trouble: &&TroubleStatus| !matches!(trouble.kind, DataFault::PauseTooShort | DataFault::Failed);
         let trouble =
             |node: &str| data.trouble_of(node).filter(lasts).map(|trouble| format!("{node}: {}", trouble.reason));
