@@ -63,8 +63,8 @@ use postroad_transport::{
 };
 
 use self::{
-    connections::Connections, frontend::Frontend, memory::MemoryStore, probe::DatabaseProbes, prober::ProberHandler,
-    status::BalancerStatus,
+    connections::Connections, frontend::Frontend, memory::PersistentMemory, probe::DatabaseProbes,
+    prober::ProberHandler, status::BalancerStatus,
 };
 pub use crate::deprecated::in_balancer::*;
 use crate::{
@@ -126,13 +126,13 @@ pub struct Options {
 #[derive(Debug)]
 struct Shared {
     /// The path of its supervisor in the tree.
-    place: String,
+    path: String,
     clock: Arc<dyn Clock>,
     network: Arc<dyn Network>,
     config: BalancerConfig,
-    memory: Option<MemoryStore>,
+    memory: Option<PersistentMemory>,
     /// The highest epochs that the balancers of the cluster have seen.
-    agreed: Mutex<KnownEpochs>,
+    agreed_epochs: Mutex<KnownEpochs>,
     connections: Arc<Connections>,
     splicer: Splicer,
     frontends: Vec<Arc<Frontend>>,
@@ -149,17 +149,17 @@ struct Shared {
 
 impl Shared {
     fn new(
-        place: String,
+        path: String,
         parcel_kind: String,
         clock: Arc<dyn Clock>,
         network: Arc<dyn Network>,
         config: BalancerConfig,
-        memory: Option<MemoryStore>,
+        memory: Option<PersistentMemory>,
     ) -> Arc<Self> {
         let wanted = [(Port::Rw, Some(config.rw)), (Port::Ro, config.ro)];
         let frontends = wanted.into_iter().filter_map(|(port, address)| Some(Arc::new(Frontend::new(port, address?))));
         Arc::new(Self {
-            place,
+            path,
             splicer: Splicer::new(Arc::clone(&network), Arc::clone(&clock), SpliceTimeouts::default()),
             connections: Arc::new(Connections::new(config.capacity)),
             frontends: frontends.collect(),
@@ -168,7 +168,7 @@ impl Shared {
             network,
             config,
             memory,
-            agreed: Mutex::default(),
+            agreed_epochs: Mutex::default(),
             probers: AtomicU64::new(0),
             intake: Intake::default(),
             parcel_kind,
@@ -179,15 +179,15 @@ impl Shared {
 
     /// The behavior of a balancer that knows only what is on its disk and in its node's snapshot.
     fn behavior(&self, nodes: Nodes) -> DatabaseBalancer {
-        let memory = self.memory.as_ref().map(MemoryStore::load).unwrap_or_default();
+        let memory = self.memory.as_ref().map(PersistentMemory::load).unwrap_or_default();
         let mut balancer = DatabaseBalancer::new(self.config.settings.clone(), nodes, memory);
-        balancer.agree(lock(&self.agreed).clone());
+        balancer.agree(lock(&self.agreed_epochs).clone());
         balancer
     }
 
     /// The path of the deciding actor in the tree.
     fn database(&self) -> String {
-        format!("{}/database", self.place)
+        format!("{}/database", self.path)
     }
 
     fn frontend(&self, port: Port) -> Option<&Arc<Frontend>> {
@@ -232,7 +232,7 @@ impl std::error::Error for StartError {}
 pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<BalancerHandle, StartError> {
     let clock = Arc::clone(&options.clock);
     let network = Arc::clone(&options.network);
-    let memory = options.store.map(|store| MemoryStore::new(store, "nodes"));
+    let memory = options.store.map(|store| PersistentMemory::new(store, "nodes"));
     let shared = Shared::new("balancer".to_owned(), PARCEL_KIND.to_owned(), clock, network, options.config, memory);
     for listener in &shared.frontends {
         let port = listener.port;
@@ -261,7 +261,7 @@ fn children(shared: &Arc<Shared>, nodes: Nodes) -> Vec<ChildSpec> {
                 DatabaseHandler { shared: Arc::clone(&of), listed: Arc::clone(&listed), probers: BTreeMap::new() };
             let successor = lock(&of.successor).take();
             let mut balancer = successor.unwrap_or_else(|| of.behavior(nodes));
-            balancer.agree(lock(&of.agreed).clone());
+            balancer.agree(lock(&of.agreed_epochs).clone());
             Ok((balancer, handler))
         }),
     ]
@@ -279,9 +279,9 @@ impl DatabaseHandler {
     /// Adds and removes probers until they are those of `nodes`.
     fn watch(&mut self, nodes: Nodes, me: &Me) -> Result<(), AddError> {
         lock(&self.listed).clone_from(&nodes);
-        let place = format!("{}/probers", self.shared.place);
-        let supervisor = me.registry().and_then(|registry| SupervisorHandle::find(&registry, &place));
-        let supervisor = supervisor.ok_or_else(|| SendError::Down { path: place.into() })?;
+        let path = format!("{}/probers", self.shared.path);
+        let supervisor = me.registry().and_then(|registry| SupervisorHandle::find(&registry, &path));
+        let supervisor = supervisor.ok_or_else(|| SendError::Down { path: path.into() })?;
         self.probers.retain(|node, (address, _)| nodes.get(node) == Some(address));
         // Those of an earlier incarnation go as well.
         let stay: Vec<&String> = self.probers.values().map(|(_, child)| child).collect();
@@ -410,8 +410,8 @@ impl BalancerHandle {
     }
 
     /// Tells it the highest epochs that the balancers of the cluster have seen.
-    fn agree(&self, epochs: &KnownEpochs) {
-        let changed = core::mem::replace(&mut *lock(&self.shared.agreed), epochs.clone()) != *epochs;
+    fn set_agreed_epochs(&self, epochs: &KnownEpochs) {
+        let changed = core::mem::replace(&mut *lock(&self.shared.agreed_epochs), epochs.clone()) != *epochs;
         // An actor that is restarted begins with them.
         if let Some(database) = self.database()
             && changed
@@ -421,7 +421,7 @@ impl BalancerHandle {
     }
 
     /// The epochs that it has seen and the cluster does not know yet.
-    fn unagreed(&self) -> KnownEpochs {
+    fn epochs_to_propose(&self) -> KnownEpochs {
         let published = self.database().and_then(|database| database.published());
         published.map(|(database, _)| database.unagreed(self.shared.clock.now())).unwrap_or_default()
     }

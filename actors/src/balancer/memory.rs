@@ -6,12 +6,12 @@ use postroad_store::{KeyWrite, NodeStore, Table};
 
 /// The place of one balancer.
 #[derive(Clone, Debug)]
-pub(super) struct MemoryStore {
+pub(super) struct PersistentMemory {
     store: NodeStore,
     key: Vec<u8>,
 }
 
-impl MemoryStore {
+impl PersistentMemory {
     /// The place of the balancer `name` in `store`.
     pub(super) fn new(store: NodeStore, name: &str) -> Self {
         Self { store, key: format!("balancer/{name}").into_bytes() }

@@ -25,7 +25,7 @@ use postroad_runtime::{
 };
 
 use super::{
-    BalancerConfig, BalancerHandle, PARCEL_KIND, Shared, children, memory::MemoryStore, status::BalancerStatus,
+    BalancerConfig, BalancerHandle, PARCEL_KIND, Shared, children, memory::PersistentMemory, status::BalancerStatus,
 };
 use crate::{
     addresses::BALANCERS,
@@ -70,13 +70,13 @@ impl Balancers {
         lock(&self.running).get(name).map(|running| Arc::clone(&running.handle))
     }
 
-    /// Starts and stops balancers until exactly those in `wanted` run. A changed list of nodes drops no connection
+    /// Starts and stops balancers until exactly those in `assigned` run. A changed list of nodes drops no connection
     /// (DB-44).
-    fn reconcile(&self, wanted: &BTreeMap<Name, BalancerView>, epochs: &BTreeMap<Name, KnownEpochs>) {
+    fn reconcile(&self, assigned: &BTreeMap<Name, BalancerView>, epochs: &BTreeMap<Name, KnownEpochs>) {
         let mut running = lock(&self.running);
         let supervisor = SupervisorHandle::find(&self.node.registry, BALANCERS);
         running.retain(|name, running| {
-            let stays = wanted.contains_key(name);
+            let stays = assigned.contains_key(name);
             if !stays {
                 tracing::info!(balancer = %name, "balancer stopped: no longer assigned to this node");
                 running.handle.end();
@@ -85,7 +85,7 @@ impl Balancers {
             }
             stays
         });
-        for (name, view) in wanted {
+        for (name, view) in assigned {
             match (running.get_mut(name), self.configs.get(name)) {
                 (Some(known), _) => {
                     known.changed = view.changed;
@@ -97,7 +97,7 @@ impl Balancers {
                     balancer = %name,
                     "balancer assigned but not configured here: add [balancers] {name} = FILE"
                 ),
-                (None, Some(config)) => match self.begin(supervisor.as_ref(), name, config, view, epochs.get(name)) {
+                (None, Some(config)) => match self.start(supervisor.as_ref(), name, config, view, epochs.get(name)) {
                     Ok((handle, child)) => {
                         tracing::info!(balancer = %name, rw = %config.rw, nodes = view.databases.len(), "balancer started");
                         running.insert(name.clone(), Running { handle, child, changed: view.changed });
@@ -107,9 +107,9 @@ impl Balancers {
             }
         }
         for (name, running) in running.iter() {
-            running.handle.agree(epochs.get(name).unwrap_or(&KnownEpochs::new()));
+            running.handle.set_agreed_epochs(epochs.get(name).unwrap_or(&KnownEpochs::new()));
         }
-        for name in self.configs.keys().filter(|name| !wanted.contains_key(*name)) {
+        for name in self.configs.keys().filter(|name| !assigned.contains_key(*name)) {
             tracing::info!(balancer = %name, "balancer configured but not assigned: postroad balancer add");
         }
     }
@@ -123,13 +123,13 @@ impl Balancers {
                 .map(|(name, balancer)| (name.clone(), (Arc::clone(&balancer.handle), balancer.changed)))
                 .collect()
         };
-        let listed = self.node.snapshot().map(|accepted| accepted.content.balancers.clone()).unwrap_or_default();
-        let mut names: Vec<&Name> = self.configs.keys().chain(listed.keys()).chain(running.keys()).collect();
+        let assigned = self.node.snapshot().map(|accepted| accepted.content.balancers.clone()).unwrap_or_default();
+        let mut names: Vec<&Name> = self.configs.keys().chain(assigned.keys()).chain(running.keys()).collect();
         names.stable_sort();
         names.dedup();
-        let view = |name: &Name| {
+        let status_of = |name: &Name| {
             let found = running.get(name);
-            let standing = match (found, listed.contains_key(name)) {
+            let standing = match (found, assigned.contains_key(name)) {
                 (Some(_), _) => BalancerState::Running,
                 // Its start has failed, or the node has yet to apply the snapshot. The error below says that it has not
                 // started.
@@ -144,13 +144,13 @@ impl Balancers {
                 }
                 BalancerState::NotListed => None,
                 BalancerState::Running => {
-                    status.as_ref().map_or_else(|| Some("it has not started yet".to_owned()), error)
+                    status.as_ref().map_or_else(|| Some("it has not started yet".to_owned()), describe_error)
                 }
             };
             let changed = found.map(|(_, changed)| changed.0);
             BalancerRoleStatus { name: name.to_string(), standing, changed, error, status }
         };
-        names.into_iter().map(view).collect()
+        names.into_iter().map(status_of).collect()
     }
 
     fn handles(&self) -> Vec<Arc<BalancerHandle>> {
@@ -164,7 +164,7 @@ impl Balancers {
         }
     }
 
-    fn begin(
+    fn start(
         &self,
         supervisor: Option<&SupervisorHandle>,
         name: &Name,
@@ -176,11 +176,11 @@ impl Balancers {
         // One that is stopping keeps its id for a moment.
         let child = format!("{name}-{}", self.started.fetch_add(1, Ordering::Relaxed));
         let clock = Arc::clone(&self.node.clock);
-        let place = format!("{BALANCERS}/{child}");
+        let path = format!("{BALANCERS}/{child}");
         let network = Arc::clone(&self.node.network);
-        let memory = MemoryStore::new(self.node.store.clone(), name.as_str());
-        let shared = Shared::new(place, format!("{PARCEL_KIND}/{name}"), clock, network, config.clone(), Some(memory));
-        *lock(&shared.agreed) = epochs.cloned().unwrap_or_default();
+        let memory = PersistentMemory::new(self.node.store.clone(), name.as_str());
+        let shared = Shared::new(path, format!("{PARCEL_KIND}/{name}"), clock, network, config.clone(), Some(memory));
+        *lock(&shared.agreed_epochs) = epochs.cloned().unwrap_or_default();
         shared.take_over(&*self.node.handover.port, &view.databases);
         let specs = children(&shared, view.databases.clone());
         let spec = ChildSpec::supervisor(&child, Restart::Permanent, move |_| specs.clone());
@@ -192,16 +192,17 @@ impl Balancers {
 }
 
 /// What an operator should know of a running balancer.
-fn error(status: &BalancerStatus) -> Option<String> {
-    let shut = status.ports.iter().find_map(|port| {
+fn describe_error(status: &BalancerStatus) -> Option<String> {
+    let closed_port = status.ports.iter().find_map(|port| {
         let failure = port.failure.as_ref()?;
         Some(format!("it does not listen on {} for {}: {failure}", port.address, port.port.as_str()))
     });
-    let unwatched = || {
+    let refused_probe = || {
         let (node, why) = status.nodes.iter().find_map(|node| Some((&node.report.node, node.report.refusal()?)))?;
         Some(format!("{node} keeps its role, but cannot be watched: {why}"))
     };
-    shut.or_else(|| status.no_primary.as_ref().map(|why| format!("writes are refused: {why}"))).or_else(unwatched)
+    let no_primary = || status.no_primary.as_ref().map(|why| format!("writes are refused: {why}"));
+    closed_port.or_else(no_primary).or_else(refused_probe)
 }
 
 impl Component for Balancers {
@@ -225,14 +226,14 @@ impl Component for Balancers {
 
     fn proposals(&self) -> Vec<Action> {
         let running = lock(&self.running);
-        let found = running.iter().map(|(name, running)| (name.clone(), running.handle.unagreed()));
-        let news = found.filter(|(_, epochs)| !epochs.is_empty());
-        news.map(|(balancer, epochs)| Action::DatabaseEpochs { balancer, epochs }).collect()
+        let found = running.iter().map(|(name, running)| (name.clone(), running.handle.epochs_to_propose()));
+        let to_propose = found.filter(|(_, epochs)| !epochs.is_empty());
+        to_propose.map(|(balancer, epochs)| Action::DatabaseEpochs { balancer, epochs }).collect()
     }
 
     fn report(&self, report: &mut FleetReport) {
-        let views = self.views().into_iter();
-        report.balancers = views.filter_map(|view| Some((view.name.parse().ok()?, view.report()?))).collect();
+        let statuses = self.views().into_iter();
+        report.balancers = statuses.filter_map(|status| Some((status.name.parse().ok()?, status.report()?))).collect();
     }
 
     fn status(&self, _input: &StatusInput<'_>) -> Vec<BalancerRoleStatus> {
@@ -277,8 +278,8 @@ fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<
     for (id, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {
         let node = input.name(*id);
         // A compromised node could invent others, until the problems of the fleet no longer fit into a status.
-        let runs = |name: &Name| state.balancers.get(name).is_some_and(|balancer| balancer.spec.on.contains(id));
-        for (name, balancer) in report.balancers.iter().filter(|(name, _)| runs(name)) {
+        let is_assigned = |name: &Name| state.balancers.get(name).is_some_and(|balancer| balancer.spec.on.contains(id));
+        for (name, balancer) in report.balancers.iter().filter(|(name, _)| is_assigned(name)) {
             let Some(error) = &balancer.error else { continue };
             let message = format!("balancer {name} on {node}: {error}");
             let hint = format!("See the state of each database node: postroad balancer show {name}, on {node}");

@@ -9,16 +9,16 @@ pub use crate::deprecated::in_balancer_status::*;
 pub(super) fn collect(shared: &Shared, report: Report) -> BalancerStatus {
     let (rw, ro) = shared.connections.totals();
     let counts = shared.connections.counts();
-    let ports = shared.frontends.iter().map(|listener| PortStatus {
-        port: listener.port,
-        address: listener.address(),
-        failure: listener.failure(),
-        totals: if listener.port == Port::Rw { rw } else { ro },
+    let ports = shared.frontends.iter().map(|frontend| PortStatus {
+        port: frontend.port,
+        address: frontend.address(),
+        failure: frontend.failure(),
+        totals: if frontend.port == Port::Rw { rw } else { ro },
     });
     let nodes = report.nodes.into_iter().map(|report| {
         let open = counts.get(&report.node).copied().unwrap_or_default();
-        let active = report.active.saturating_mul(shared.config.settings.active_weight);
-        NodeStatus { score: (open.rw + open.ro).saturating_add(active), open, report }
+        let weighted_active = report.active.saturating_mul(shared.config.settings.active_weight);
+        NodeStatus { score: (open.rw + open.ro).saturating_add(weighted_active), open, report }
     });
     BalancerStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
