@@ -110,7 +110,7 @@ impl State {
         output.finish()
     }
 
-    pub(crate) async fn save(&self, work: &Work<'_>) -> Result<(), Error> {
+    pub(crate) async fn store_on_thread(&self, work: &Work<'_>) -> Result<(), Error> {
         let state = self.clone();
         work.run(move |disk| state.store(disk)).await
     }
@@ -119,7 +119,7 @@ impl State {
     pub(crate) async fn change(&mut self, work: &Work<'_>, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
         let before = self.clone();
         change(self);
-        if *self == before { Ok(()) } else { self.save(work).await }
+        if *self == before { Ok(()) } else { self.store_on_thread(work).await }
     }
 
     /// Notes what a copy holds. Roots that it lacks were dropped, and are no longer the copier's to touch.
@@ -128,7 +128,7 @@ impl State {
         self.roots.retain(|name, _| roots.contains(name));
     }
 
-    pub(crate) fn shown(&self) -> Record {
+    pub(crate) fn reported_record(&self) -> Record {
         Record { copy: if self.is_damaged { None } else { self.record.copy }, ..self.record.clone() }
     }
 }

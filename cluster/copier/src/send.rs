@@ -126,7 +126,7 @@ pub(crate) async fn send(
     state.offered = Some(finished);
     state.counter = finished.generation.counter;
     state.set_digests(work.roots(), &digests);
-    state.save(work).await?;
+    state.store_on_thread(work).await?;
     let age = clock.now().duration_since(moment);
     let after_accept = moment.duration_since(accepted);
     wire.send(Frame::Commit(Commit { finished, digests, age, after_accept })).await?;

@@ -42,7 +42,7 @@ impl Site {
 
     /// What the host has recorded. It needs no data, so `files` may have no roots.
     pub async fn record(&mut self, files: &Arc<dyn Files>) -> Result<Option<Record>, Error> {
-        Ok(recover(&self.work(files)).await?.as_ref().map(State::shown))
+        Ok(recover(&self.work(files)).await?.as_ref().map(State::reported_record))
     }
 
     /// Records that the host owns whatever the roots hold. It fails if one is missing.
@@ -61,7 +61,7 @@ impl Site {
             stored::remove(disk, INDEX)?;
             stored::sync_names(disk)?;
             next.store(disk)?;
-            Ok(next.shown())
+            Ok(next.reported_record())
         });
         founded.await
     }
@@ -101,7 +101,7 @@ impl Site {
             index.forget_stored(disk)?;
             index.store_if_room(disk)?;
             next.store(disk)?;
-            Ok(next.shown())
+            Ok(next.reported_record())
         });
         taken.await
     }
@@ -129,7 +129,7 @@ impl Site {
                 stored::remove(disk, INDEX)?;
                 state.store(disk)?;
                 journal::clear(disk)?;
-                Ok(state.shown())
+                Ok(state.reported_record())
             });
             return begun.await;
         };
@@ -150,7 +150,7 @@ impl Site {
                 state.offered = None;
                 // The last writes may not be on the disk yet, so the copy counts only once it is checked.
                 state.is_damaged = true;
-                state.save(&work).await?;
+                state.store_on_thread(&work).await?;
             }
             (Role::Owner { .. } | Role::Replaced, _) => return Err(kept()),
         }
@@ -161,7 +161,7 @@ impl Site {
             let known = state.roots.clone();
             work.run(move |disk| roots::vacant(disk, &known)).await?;
         }
-        Ok(state.shown())
+        Ok(state.reported_record())
     }
 
     /// Records that an owner was replaced. Its data stays untouched.
@@ -175,7 +175,7 @@ impl Site {
             }
         };
         state.change(&work, step_down).await?;
-        Ok(state.shown())
+        Ok(state.reported_record())
     }
 
     /// Empties the recorded roots of a standby or of a replaced owner. The host is then a standby without a copy.
@@ -198,7 +198,7 @@ impl Site {
             next.roots.retain(|name, _| !disk.files.roots().contains(name));
             next.record.role = Role::Standby;
             next.store(disk)?;
-            Ok(Some(next.shown()))
+            Ok(Some(next.reported_record()))
         });
         discarded.await
     }
@@ -231,9 +231,9 @@ impl Site {
             sent
         };
         let (state, index) = tidy_after_failure(&work, converse(pumps, Box::pin(talk)).await).await?;
-        state.save(&work).await?;
+        state.store_on_thread(&work).await?;
         work.on(&index, Index::store_if_room).await?;
-        Ok(state.shown())
+        Ok(state.reported_record())
     }
 
     /// Takes a copy as a standby. The caller has checked that the peer is the owner.
@@ -253,7 +253,7 @@ impl Site {
                     _ => return Err(Error::Failed("the host is not ready for copies yet".into())),
                 };
                 receive(&work, &mut wire, &mut state, platform).await?;
-                Ok(state.shown())
+                Ok(state.reported_record())
             };
             let received = received.await;
             wire.close("the standby", received.as_ref().err()).await;
@@ -341,5 +341,5 @@ async fn confirmed(work: &Work<'_>, mut state: State, term: u64) -> Result<Recor
         raise(state, term);
     };
     state.change(work, confirm).await?;
-    Ok(state.shown())
+    Ok(state.reported_record())
 }

@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 
 pub use accept::{InboundPeer, Joiner};
 pub use connect::{ConnectError, ConnectFailure, ExpectedPeer};
-pub(crate) use connect::{first_ids, first_of_two};
+pub(crate) use connect::{dial_up_to_twice, set_connection_id_source};
 pub use reset::{PublicResets, ResetToken};
 
 use crate::{

@@ -182,7 +182,7 @@ pub fn pump_tethered<'a>(
                 return Pumped::Ended(end);
             }
         };
-        let goes_on = (failure.is_none() || !sides.sink.is_shut) && poll_fn(|_| tether.poll_outcome()).await;
+        let goes_on = (failure.is_none() || !sides.sink.is_shut) && poll_fn(|_| tether.poll_is_detached()).await;
         if let Some(end) = &failure {
             sides.code = end.code();
             if goes_on {
@@ -217,7 +217,7 @@ fn upstream_failed(end: FlowEnd, send: &mut SendStream, tether: &Tether) -> Resu
 
 /// Lets the opposite direction go on if only the application takes no more. An error ends the flow at once.
 fn downstream_failed(end: FlowEnd, recv: &mut RecvStream, sink: &Sink, tether: &Tether) -> Result<FlowEnd, FlowEnd> {
-    if !matches!(end, FlowEnd::TcpReset(_)) || !sink.is_readable() || !tether.release() {
+    if !matches!(end, FlowEnd::TcpReset(_)) || !sink.is_readable() || !tether.end_unless_in_handover() {
         return Err(end);
     }
     // An error means that the stream has ended already.

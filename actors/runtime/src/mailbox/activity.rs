@@ -33,17 +33,17 @@ impl Activity {
         let now = second(now);
         if now > self.newest {
             // What lies between was quiet; after a minute of it, everything did.
-            for gone in (self.newest + 1).max((now + 1).saturating_sub(SECONDS as u64))..=now {
-                let place = (gone % SECONDS as u64) as usize;
-                self.turns[place] = 0;
-                self.busy_us[place] = 0;
+            for elapsed in (self.newest + 1).max((now + 1).saturating_sub(SECONDS as u64))..=now {
+                let slot = (elapsed % SECONDS as u64) as usize;
+                self.turns[slot] = 0;
+                self.busy_us[slot] = 0;
             }
             self.newest = now;
         }
-        let place = (self.newest % SECONDS as u64) as usize;
-        self.turns[place] = self.turns[place].saturating_add(1);
+        let slot = (self.newest % SECONDS as u64) as usize;
+        self.turns[slot] = self.turns[slot].saturating_add(1);
         let took = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        self.busy_us[place] = self.busy_us[place].saturating_add(took);
+        self.busy_us[slot] = self.busy_us[slot].saturating_add(took);
     }
 
     /// The turns of each of the last `seconds` whole seconds before `now`, oldest first.
@@ -61,14 +61,14 @@ impl Activity {
 
     /// Turns a second, and the share of the time that they took, over the last `seconds` whole seconds.
     pub(crate) fn load(&self, now: MonotonicTime, seconds: usize) -> (f64, f64) {
-        let sum = |of| self.read(of, now, seconds).map(u64::from).sum::<u64>() as f64;
+        let sum = |counters| self.read(counters, now, seconds).map(u64::from).sum::<u64>() as f64;
         let duration = seconds.clamp(1, SECONDS - 1) as f64;
         (sum(&self.turns) / duration, (sum(&self.busy_us) / (duration * 1e6)).min(1.0))
     }
 
     fn read<'a>(
         &'a self,
-        of: &'a [u32; SECONDS],
+        counters: &'a [u32; SECONDS],
         now: MonotonicTime,
         seconds: usize,
     ) -> impl Iterator<Item = u32> + 'a {
@@ -77,7 +77,7 @@ impl Activity {
         let first = end.saturating_sub(seconds.min(SECONDS - 1) as u64);
         (first..end).map(move |at| {
             let kept = at <= self.newest && at + SECONDS as u64 > self.newest;
-            if kept { of[(at % SECONDS as u64) as usize] } else { 0 }
+            if kept { counters[(at % SECONDS as u64) as usize] } else { 0 }
         })
     }
 }
@@ -92,29 +92,29 @@ mod tests {
 
     #[test]
     fn seconds_are_counted_and_quiet_ones_are_zero() {
-        let mut pulse = Activity::default();
-        pulse.add(at(100), Duration::from_millis(250));
-        pulse.add(at(100), Duration::from_millis(250));
-        pulse.add(at(103), Duration::from_secs(9));
-        assert_eq!(pulse.turns(at(104), 5), [0, 2, 0, 0, 1]);
-        assert_eq!(pulse.turns(at(101), 1), [2]);
+        let mut activity = Activity::default();
+        activity.add(at(100), Duration::from_millis(250));
+        activity.add(at(100), Duration::from_millis(250));
+        activity.add(at(103), Duration::from_secs(9));
+        assert_eq!(activity.turns(at(104), 5), [0, 2, 0, 0, 1]);
+        assert_eq!(activity.turns(at(101), 1), [2]);
         let mut sums = [1, u32::MAX, 1];
-        pulse.add_to(at(103), &mut sums);
+        activity.add_to(at(103), &mut sums);
         assert_eq!(sums, [3, u32::MAX, 1]);
-        let (rate, busy) = pulse.load(at(102), 2);
+        let (rate, busy) = activity.load(at(102), 2);
         assert!((rate - 1.0).abs() < 1e-9 && (busy - 0.25).abs() < 1e-9, "{rate} {busy}");
-        assert!((pulse.load(at(104), 1).1 - 1.0).abs() < 1e-9, "more than all of the time is all of it");
+        assert!((activity.load(at(104), 1).1 - 1.0).abs() < 1e-9, "more than all of the time is all of it");
     }
 
     #[test]
     fn what_is_older_than_a_minute_is_gone() {
-        let mut pulse = Activity::default();
+        let mut activity = Activity::default();
         for second in 0..200 {
-            pulse.add(at(second), Duration::ZERO);
+            activity.add(at(second), Duration::ZERO);
         }
-        assert_eq!(pulse.turns(at(200), 60), [1; 59]);
-        pulse.add(at(1_000), Duration::ZERO);
-        assert_eq!(pulse.turns(at(1_001), 59).iter().sum::<u32>(), 1);
-        assert_eq!(pulse.turns(at(5_000), 59), [0; 59]);
+        assert_eq!(activity.turns(at(200), 60), [1; 59]);
+        activity.add(at(1_000), Duration::ZERO);
+        assert_eq!(activity.turns(at(1_001), 59).iter().sum::<u32>(), 1);
+        assert_eq!(activity.turns(at(5_000), 59), [0; 59]);
     }
 }

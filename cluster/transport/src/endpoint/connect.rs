@@ -119,7 +119,7 @@ impl Endpoint {
         let attempt = || dial(&self.shared, address, protocol, expect, Arc::clone(&transport));
         let dialling = async {
             // Circuits have no firewall in between that their relays do not know of.
-            if protocol == Protocol::Flow { attempt().await } else { first_of_two(&**clock, attempt).await }
+            if protocol == Protocol::Flow { attempt().await } else { dial_up_to_twice(&**clock, attempt).await }
         };
         let outcome = tokio::select! {
             biased;
@@ -134,7 +134,7 @@ impl Endpoint {
 ///
 /// A firewall may let packets out and none in. Then the other end knows the first attempt by an address at which it reaches nobody,
 /// and keeps to that also when packets travel over TCP by now.
-pub(crate) async fn first_of_two<T, F: Future<Output = T>>(clock: &dyn Clock, attempt: impl Fn() -> F) -> T {
+pub(crate) async fn dial_up_to_twice<T, F: Future<Output = T>>(clock: &dyn Clock, attempt: impl Fn() -> F) -> T {
     let mut first = pin!(attempt());
     tokio::select! {
         biased;
@@ -149,7 +149,7 @@ pub(crate) async fn first_of_two<T, F: Future<Output = T>>(clock: &dyn Clock, at
 }
 
 /// The first connection id, from the entropy port.
-pub(crate) fn first_ids(config: &mut ClientConfig, entropy: Arc<dyn Entropy>) {
+pub(crate) fn set_connection_id_source(config: &mut ClientConfig, entropy: Arc<dyn Entropy>) {
     config.initial_dst_cid_provider(Arc::new(move || {
         let mut id = [0; 20];
         entropy.fill(&mut id);
@@ -170,7 +170,7 @@ async fn dial(
     let tls = tls::client_config(Some(&shared.identity), Arc::new(verifier), &shared.clock, protocol, shared.reads);
     let mut config = ClientConfig::new(tls);
     config.transport_config(transport);
-    first_ids(&mut config, Arc::clone(&shared.entropy));
+    set_connection_id_source(&mut config, Arc::clone(&shared.entropy));
     let connecting = shared
         .quinn
         .connect_with(config, address, SERVER_NAME)

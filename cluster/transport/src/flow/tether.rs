@@ -90,15 +90,18 @@ impl Tether {
     }
 
     /// Keeps later handovers from a flow that only sends its last bytes. Returns false if one has begun already.
-    pub(super) fn release(&self) -> bool {
+    pub(super) fn end_unless_in_handover(&self) -> bool {
         let end = |flags: u8| (flags & (NAMED | MARKED) == 0).then_some(flags | ENDED);
         self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end).is_ok()
     }
 
     /// Whether a flow whose stream has ended in both directions goes on on another one.
-    pub(super) fn poll_outcome(&self) -> Poll<bool> {
-        let is_over = |flags: u8| flags & MARKED == 0 && flags & (NAMED | DRAINS) != NAMED;
-        let end = |flags| is_over(flags).then_some(flags | ENDED);
+    pub(super) fn poll_is_detached(&self) -> Poll<bool> {
+        let end = |flags: u8| {
+            let is_marked = flags & MARKED != 0;
+            let awaits_answer = flags & NAMED != 0 && flags & DRAINS == 0;
+            if is_marked || awaits_answer { None } else { Some(flags | ENDED) }
+        };
         match self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end) {
             Ok(_) => Poll::Ready(false),
             Err(flags) if flags & MARKED != 0 => Poll::Ready(true),
@@ -135,15 +138,15 @@ mod tests {
     #[test]
     fn a_flow_that_has_finished_cannot_be_marked() {
         let tether = Tether::default();
-        assert_eq!(tether.poll_outcome(), Poll::Ready(false));
+        assert_eq!(tether.poll_is_detached(), Poll::Ready(false));
         assert!(!tether.name() && !tether.mark());
     }
 
     #[test]
-    fn a_flow_is_either_released_or_handed_over() {
-        let (released, named) = (Tether::default(), Tether::default());
-        assert!(released.release() && !released.name() && !released.mark());
-        assert!(named.name() && !named.release());
+    fn a_flow_is_either_ended_or_handed_over() {
+        let (ended, named) = (Tether::default(), Tether::default());
+        assert!(ended.end_unless_in_handover() && !ended.name() && !ended.mark());
+        assert!(named.name() && !named.end_unless_in_handover());
     }
 
     #[test]
@@ -151,9 +154,9 @@ mod tests {
         for (answer, goes_on) in [(Tether::stop as fn(&Tether), true), (Tether::drain, false)] {
             let tether = Tether::default();
             assert!(tether.name());
-            assert_eq!(tether.poll_outcome(), Poll::Pending);
+            assert_eq!(tether.poll_is_detached(), Poll::Pending);
             answer(&tether);
-            assert_eq!(tether.poll_outcome(), Poll::Ready(goes_on));
+            assert_eq!(tether.poll_is_detached(), Poll::Ready(goes_on));
         }
     }
 }

@@ -26,7 +26,7 @@ use quinn::{AsyncUdpSocket, ClientConfig, VarInt};
 use super::{JoinError, Joined, PROOF_LABEL, SeedFailure};
 use crate::{
     connection::{CloseReason, exporter, frame},
-    endpoint::{endpoint_config, first_ids, first_of_two, transport},
+    endpoint::{dial_up_to_twice, endpoint_config, set_connection_id_source, transport},
     network::race::race,
     runtime::DriverRuntime,
     tls::{self, JoinVerifier, Protocol, SERVER_NAME, SeedVerification, VerifierOutput},
@@ -149,7 +149,7 @@ async fn reach(
     let attempt = |seed| async move {
         let dialled = tokio::select! {
             biased;
-            dialled = first_of_two(&*options.clock, || dial(quinn, options, reads, seed)) => dialled,
+            dialled = dial_up_to_twice(&*options.clock, || dial(quinn, options, reads, seed)) => dialled,
             () = options.clock.timeout(JOIN_SEED_TIMEOUT) => Err(SeedFailure::TimedOut(JOIN_SEED_TIMEOUT)),
         };
         let failed = |failure| attempts.lock().unwrap_or_else(PoisonError::into_inner).push((seed, failure));
@@ -203,7 +203,7 @@ async fn dial(
     let mut config =
         ClientConfig::new(tls::client_config(None, Arc::new(verifier), &options.clock, Protocol::Join, reads));
     config.transport_config(transport::patient_control());
-    first_ids(&mut config, Arc::clone(&options.entropy));
+    set_connection_id_source(&mut config, Arc::clone(&options.entropy));
     let connecting = quinn
         .connect_with(config, seed, SERVER_NAME)
         .map_err(|error| SeedFailure::Malformed(format!("this address cannot be dialled: {error}")))?;
