@@ -49,8 +49,8 @@ pub trait EffectHandler<B: Behavior>: Send + 'static {
         false
     }
 
-    /// The last event of an incarnation that is asked to stop; with it, the actor has to end by [`Handle::stop`], within
-    /// the time of its rule. Without it, the actor ends after its present event.
+    /// The event that the behavior gets when the actor is asked to stop. If there is one, the actor must then call
+    /// [`Handle::stop`] within its stop timeout. Otherwise the actor ends after its current event.
     fn on_stop(&self) -> Option<B::Event> {
         None
     }
@@ -79,7 +79,7 @@ pub(crate) struct ActorStart {
     pub(crate) entry: Arc<ActorEntry>,
     pub(crate) parts: Box<dyn AnyParts>,
     pub(crate) report: Option<ExitReport>,
-    /// What its start is part of.
+    /// The trace that the start belongs to.
     pub(crate) trace: Option<TraceId>,
 }
 
@@ -102,13 +102,13 @@ impl ActorStart {
     }
 }
 
-/// How an event comes to its turn.
+/// The circumstances in which an event reached the actor.
 struct Delivery {
-    /// Who sent it, and what it is part of; nothing where nobody counts.
+    /// The sender and the trace; `None` if the actor is not instrumented.
     envelope: Option<Envelope>,
     /// Since when it waited, and when it was taken, if it was in the mailbox.
     waited: Option<(MonotonicTime, MonotonicTime)>,
-    /// The wall time right before it was taken, unless that is where the turn before ended.
+    /// The wall time right before the event was dequeued; `None` if the end of the previous turn served as that moment.
     wall: Option<WallTime>,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct Running {
     entry: Arc<ActorEntry>,
     supervisor: Option<ActorCell>,
     incarnation: u64,
-    /// What its start is part of, until its first event.
+    /// The trace that the start belongs to, kept until the first event.
     start: Option<TraceId>,
     /// The last turn, and whether the mailbox does not know of its end yet.
     finished: Option<FinishedTurn>,
@@ -156,7 +156,7 @@ impl Running {
         Ok(true)
     }
 
-    /// While this lives, what runs on this thread is done by this actor.
+    /// Makes this actor the sender of everything that this thread sends, until the guard is dropped.
     fn during(&self, trace: Option<TraceId>) -> Option<ContextGuard> {
         (!self.entry.uninstrumented)
             .then(|| ContextGuard::new(TraceContext { trace, by: Some(self.entry.path.clone()) }))
@@ -203,7 +203,7 @@ impl Running {
             self.parts.decide(turn, event, false);
             return self.perform(kind);
         };
-        // What is part of nothing begins a trace, made of the turn's own random bits.
+        // An event without a trace begins a new one, whose id comes from the turn's random bits.
         let trace = trace.unwrap_or_else(|| TraceId::unsampled(turn.random));
         let duration =
             tracing::debug_span!("turn", node = %entry.node, path = %entry.path, kind, sender = %sender, %trace);
@@ -263,7 +263,7 @@ impl Running {
         })
     }
 
-    /// Publishes the state unless that was done too often lately, and always if there is a copy already.
+    /// Publishes the state if the rate limit allows it. A `copy` that was made anyway is always published.
     fn publish_if_due(&mut self, copy: Option<Arc<dyn AnyState>>, now: MonotonicTime) {
         if self.publishes_from <= now || copy.is_some() {
             self.publish(copy, now);
@@ -326,7 +326,7 @@ impl Drop for Running {
             self.entry.publish(self.parts.copy_state(), after, serde_json::Value::Null);
         }
         self.parts.on_failure();
-        // Whoever ended normally or failed has been closed by now.
+        // An incarnation that ended normally or failed is closed already, so only a killed one is closed here.
         let late = self.entry.close(self.incarnation, Exit::Killed);
         if let Some(supervisor) = self.supervisor.take()
             && late
@@ -400,7 +400,7 @@ impl Actor for ActorLoop {
             Message::Wake => {
                 let more = running.batch(&myself);
                 if matches!(more, Ok(true)) {
-                    // Others first, and a stop or a kill, which ractor checks for between two messages.
+                    // Let other tasks run. ractor also checks for a stop or a kill, but only between two messages.
                     tokio::task::yield_now().await;
                     running.entry.wake_again();
                 }

@@ -153,9 +153,9 @@ impl From<SendError> for AskError {
 /// Names a type without holding a value of it, so it is `Send` and `Sync` whatever the type.
 type Invariant<T> = PhantomData<fn(T) -> T>;
 
-/// A handle of an actor with the behavior `B` that replies with `R`. What an actor's handler is given is bound to the
-/// present incarnation and good for nothing after it; [`Handle::address`] and [`ActorRegistry::find`] give lasting
-/// ones.
+/// A handle of an actor with the behavior `B` that replies with `R`. The handle that an actor's own handler gets is
+/// valid only for the current incarnation. Handles from [`Handle::address`] and [`ActorRegistry::find`] stay valid
+/// across restarts.
 pub struct Handle<B: Behavior, R = ()> {
     address: Address,
     types: Invariant<(B, R)>,
@@ -241,7 +241,8 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         self.address.entry.is_up(self.address.incarnation)
     }
 
-    /// Sends `event`, without waiting. A state is kept for an actor that is down; anything else is refused then.
+    /// Sends `event` without waiting. While the actor is down, only events of the class `Latest` are kept for it, and
+    /// all others are refused.
     pub fn send(&self, event: B::Event) -> Result<(), SendError> {
         self.address.send(AnyEvent::new(event))
     }
@@ -259,12 +260,12 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         self.address.entry.reply(id, Box::new(reply))
     }
 
-    /// Sends `event` to the actor itself at `moment`. A timer of the same `key` replaces the older one, which then does
-    /// not come, even if it has already fired and waits. Ends with the incarnation. What a timer leads to is part of no
-    /// trace from before, else whatever sets the next one would never end.
+    /// Sends `event` to the actor itself at `moment`. It cancels an older timer with the same `key`, even one whose
+    /// event is already in the mailbox. The timer ends with the incarnation. Its event begins a new trace, because the
+    /// trace of a repeating timer would otherwise never end.
     ///
-    /// An actor that has as many timers or tasks as it may have has lost count, and fails; so for all methods below that
-    /// say nothing else.
+    /// An actor that exceeds its limit of timers or tasks has a defect, and fails. The same holds for the methods
+    /// below, unless they say otherwise.
     pub fn set_timer(&self, moment: MonotonicTime, key: u64, event: B::Event) {
         self.address.set_timer(moment, key, AnyEvent::new(event));
     }
@@ -284,7 +285,7 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
     /// Runs `work` beside the actor, and sends it the resulting event, or `expired` if that took longer than `within`.
     /// Ends with the incarnation; if it panics, so does the actor. The work is part of the trace of the present turn.
     ///
-    /// An actor that has as many tasks as it may have gets `expired` at once: how much it awaits may be up to others.
+    /// An actor at its limit of tasks gets `expired` at once and does not fail, because others may cause that load.
     pub fn spawn_for_event(
         &self,
         within: Duration,
@@ -307,7 +308,7 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         self.address.fail_on(self.try_spawn_on(runtime, work));
     }
 
-    /// The same for who can do without it: an actor with too many tasks goes on.
+    /// Like [`Handle::spawn_on`], for optional work: an actor with too many tasks gets an error and does not fail.
     ///
     /// # Errors
     /// If it has as many as it may have, or is not running.
@@ -325,7 +326,7 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         self.address.fail_on(self.try_spawn_in_trace(work));
     }
 
-    /// The same for who can do without it, as [`Handle::try_spawn_on`].
+    /// Like [`Handle::spawn_in_trace`], but an actor with too many tasks gets an error and does not fail.
     ///
     /// # Errors
     /// If it has as many as it may have, or is not running.

@@ -53,8 +53,8 @@ pub struct EventMetadata {
     pub waited: Duration,
     /// What it is part of.
     pub trace: TraceId,
-    /// Whether both clocks were read for its turn at once, the wall's first. Else the turn's moment is where the one before
-    /// ended, some time before the wall's was read.
+    /// Whether both clocks were read together for this turn, the wall clock first. Otherwise the turn's monotonic time
+    /// is the end of the previous turn, which lies some time before its wall time.
     pub at_once: bool,
 }
 
@@ -74,7 +74,7 @@ struct Kept<B: Behavior> {
     metadata: EventMetadata,
     took: Option<Duration>,
     event: B::Event,
-    /// Where its effects end in those of its segment; they begin where the entry's before end.
+    /// The end of its effects in the segment's list. They begin where the previous entry's effects end.
     effects_end: usize,
     failure: Option<String>,
 }
@@ -88,7 +88,7 @@ struct Segment<B: Behavior> {
     /// Whether an incarnation begins with it, so that its base does not follow from what was before.
     begins: bool,
     entries: Vec<Kept<B>>,
-    /// The effects of all entries in one list: a list for each would be asked of the allocator with every message.
+    /// The effects of all entries. They share one list, because a list per entry would cost an allocation per message.
     effects: Vec<B::Effect>,
     bytes: usize,
 }
@@ -219,7 +219,7 @@ impl<B: Behavior> Journal<B> {
         let mut entries = Vec::new();
         let mut effects = Vec::new();
         while self.segments.len() >= JOURNAL_ENTRIES_MAX / JOURNAL_CHECKPOINT_EVERY {
-            // The room of what is dropped serves what comes.
+            // The new segment reuses the buffers of the dropped one.
             if let Some(oldest) = self.segments.pop_front() {
                 entries = oldest.entries;
                 effects = oldest.effects;
@@ -330,8 +330,8 @@ impl<B: Behavior> Journal<B> {
 
     /// What led to the state after event `to`, from the checkpoint before it.
     pub fn recording(&self, to: u64) -> Result<Recording<B>, ReplayError> {
-        // After the very last event the present incarnation's state is meant, even if it has taken no event yet.
-        // A checkpoint that no event has followed is no news of what led to it.
+        // For the latest event, use the current incarnation's state, even if that has handled no event yet. Skip a
+        // checkpoint that has no entries, because a recording from it would not show what led to the state.
         let starts = |segment: &&Segment<B>| segment.begins || !segment.entries.is_empty();
         let found = if to == self.number {
             self.segments.iter().rev().find(starts).or_else(|| self.segments.back())

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! You write a behavior and its [`EffectHandler`](actor::EffectHandler). A supervisor makes both anew each time it
-//! restarts the actor. The actor's path, mailbox, journal and handles stay the same.
+//! restarts the actor, and each such run is an *incarnation*. The actor's path, mailbox, journal and handles stay the
+//! same. A *turn* is the handling of one event.
 //!
 //! Start with [`actor`], or run `cargo run -p postroad-runtime --example counter`. It shows an actor that fails, is
 //! restarted, and is replayed.

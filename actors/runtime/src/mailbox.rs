@@ -168,7 +168,7 @@ impl<E: Classified> Mailbox<E> {
         if let Some(place) = self.states.get(&key)
             && let Some(waiting) = self.queue.get_mut((place - self.taken) as usize)
         {
-            // The place and the wait are the older one's: a state that is renewed all the time is not starved.
+            // The new state keeps the older one's position and waiting time, so frequent updates cannot starve it.
             waiting.event = queued.event;
             waiting.envelope = queued.envelope;
             waiting.sent = queued.sent;
@@ -328,7 +328,7 @@ struct Counters {
 /// How long events waited in the last minute.
 #[derive(Clone, Copy, Debug, Default)]
 struct Waits {
-    /// The newest slice that was counted in, since boot.
+    /// The latest slice in which a wait was counted, numbered from the host's boot.
     newest: u64,
     slices: [Histogram; SLICES],
 }

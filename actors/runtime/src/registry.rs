@@ -169,14 +169,14 @@ impl ActorRegistry {
         Some(self.actor(path)?.state_at(number))
     }
 
-    /// The newest `most` events of the actor at `path`, oldest first.
+    /// The newest `max` events of the actor at `path`, oldest first.
     #[must_use]
     pub fn journal(&self, path: &str, max: usize) -> Option<Vec<JournalEntryView>> {
         Some(self.actor(path)?.journal(max))
     }
 
-    /// The events of all actors that are part of a trace, with the actors' paths, at most `most`; and how the two
-    /// clocks stood to each other meanwhile.
+    /// At most `max` events of a trace, from all actors and with their paths. Also returns the offset between the wall
+    /// clock and the monotonic clock.
     #[must_use]
     pub fn traced(&self, trace: TraceId, max: usize) -> (Vec<(Arc<str>, JournalEntryView)>, ClockOffset) {
         let actors: Vec<_> = lock(&self.0.table).records.values().map(|record| record.actor.clone()).collect();
@@ -284,7 +284,8 @@ impl ActorRegistry {
         lock(&self.0.table).records.get(path).map(|record| record.actor.clone())
     }
 
-    /// The entry at `path`, taken over from an actor that was there before and `fits`, or `new`.
+    /// Registers an actor at `path`, and returns its entry. An earlier actor's entry is reused if `fits` accepts it,
+    /// and otherwise `new` makes one.
     pub(crate) fn settle<A: AnyActor + 'static>(
         &self,
         path: &Arc<str>,

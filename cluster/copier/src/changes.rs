@@ -139,7 +139,8 @@ impl Changes {
         Ok(())
     }
 
-    /// Has a file that would be changed made anew instead, and says whether it is such a one. All its blocks must follow.
+    /// Turns the pending change of a file into a removal and a new file. Returns false if the file has no pending
+    /// change, or is removed first anyway. After true, the caller must add all its blocks.
     pub(crate) fn renew(&mut self, key: &Key) -> bool {
         self.by_key.get_mut(key).is_some_and(|change| !std::mem::replace(&mut change.is_removed, true))
     }
@@ -148,8 +149,8 @@ impl Changes {
         self.by_key.get(key).is_some_and(|change| change.blocks.contains_key(&number))
     }
 
-    /// Takes the operations out. Their blocks stay in the store. Each name occurs once, and what is cut or removed is
-    /// written whole afterwards, so they give the same files however much of them was applied before.
+    /// Takes the operations out, and leaves their blocks in the store. Applying them again after a crash gives the same
+    /// files, because each name occurs once, and whatever is cut or removed is written whole afterwards.
     pub(crate) fn take(&mut self) -> Vec<Batch> {
         let mut batches = Batches::default();
         for (key, change) in std::mem::take(&mut self.by_key) {

@@ -45,7 +45,7 @@ pub struct Stamp {
 pub struct About {
     pub kind: Kind,
     pub stamp: Stamp,
-    /// When the inode was made, which tells it from an earlier one with the same number; 0 if that is not recorded.
+    /// When the inode was created, or 0 if that is unknown. It distinguishes inodes that have had the same number.
     pub born: i64,
     /// The permission bits.
     pub mode: u32,
@@ -88,7 +88,7 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
     /// The time that a file would be stamped with now.
     fn now(&self) -> i64;
 
-    /// Nothing if there is nothing.
+    /// The metadata of a place, or `None` if nothing exists there.
     fn about(&self, place: Place<'_>) -> io::Result<Option<About>>;
 
     /// What a directory holds, in any order. Entries that vanish meanwhile are left out.

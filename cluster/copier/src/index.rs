@@ -105,7 +105,8 @@ impl Index {
         Ok(())
     }
 
-    /// An owner whose disk is nearly full goes without, and reads more for the next copy. It must still be able to move.
+    /// Stores a changed index, unless the disk is nearly full. That is no error, because an owner must still be able to
+    /// move its data. Its next copy only has to read more.
     pub(crate) fn store_if_room(&mut self, disk: &Disk) -> Result<(), Error> {
         if self.is_changed && room::available(disk, Root::Own)? >= self.weight() { self.store(disk) } else { Ok(()) }
     }
@@ -200,7 +201,7 @@ impl Index {
         }
     }
 
-    /// Trusts only stamps of which this holds, from this epoch on.
+    /// Shortens the trust in each stamp to the time that `until` returns, where `None` ends it. Records the new epoch.
     pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&Seen) -> Option<i64>) {
         for entry in self.entries.values_mut() {
             entry.seen.until = entry.seen.until.min(until(&entry.seen));
@@ -209,8 +210,9 @@ impl Index {
         self.is_changed = true;
     }
 
-    /// A clock that was set back repeats stamps. And `fdatasync` puts a write on the disk without its stamp, so after a
-    /// power cut a file may be newer than its stamp says.
+    /// Distrusts all stamps if the epoch has changed, as it does when the clock is set or the host reboots. A clock
+    /// that was set back repeats stamps. And `fdatasync` puts a write on the disk without its stamp, so after a power
+    /// cut a file may be newer than its stamp says.
     pub(crate) fn follow_clock(&mut self, epoch: i64) {
         if self.epoch.abs_diff(epoch) > CLOCK_STEP_MAX as u64 {
             self.trust_only(epoch, |_| None);
@@ -259,7 +261,8 @@ impl Index {
         hashers.iter().map(|hasher| shortened(hasher.finalize())).collect()
     }
 
-    /// Whether it could be the files of one moment, which passes over running programs need not give.
+    /// Whether the index has every root, the target of every hard link, and the hash of every block. A pass over
+    /// running programs may leave such gaps.
     pub(crate) fn is_complete(&self, roots: usize) -> bool {
         let is_whole = |(key, entry): (&Key, &Entry)| match &entry.item.shape {
             Shape::Link { first } => *first < key.path && self.item(&key.with(first)).and_then(Item::size).is_some(),

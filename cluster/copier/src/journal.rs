@@ -27,8 +27,8 @@ pub(crate) fn write(disk: &Disk, mut changes: Changes) -> Result<(), Error> {
     output.finish()
 }
 
-/// Applies the complete journal. Unless it was just written, anything may have happened to the files since, so the next
-/// check reads those that it touches.
+/// Applies the complete journal. Unless it `is_fresh`, anything may have happened to the files since it was written.
+/// The files that it touches then get no trusted stamps, so the next check reads them.
 pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<(), Error> {
     let names = disk.files.roots();
     state.digests.retain(|name, _| names.contains(name));

@@ -4,6 +4,11 @@
 //! keeps an *index* of what its files hold. The owner walks its files, and reads those whose metadata does not prove
 //! them unchanged. It then sends *operations* that make the standby's index and files equal to its own.
 //!
+//! A *root* is one directory or single file of the data. A file's *stamp* is its inode, size and two times. A
+//! *generation* is a finished copy. A *term* is a number that the cluster raises when the ownership of the data
+//! changes, so that a standby can refuse a former owner. A *move* hands the data to the standby, with a last copy that
+//! is read after the program has stopped.
+//!
 //! Start with [`Site`], which is one workload's data on one host. Its methods send and receive copies.
 //!
 //! - `send`, `passes`, `scan`: the owner's side, which reads the files until they are those of one moment

@@ -137,8 +137,8 @@ impl Passes<'_, '_> {
         0..self.work.roots().len()
     }
 
-    /// Reads while the programs run, as long as the rest shrinks. If the stamps prove that nothing has changed, the files
-    /// are those of the moment that it returns, and need no pause.
+    /// Repeats passes while the programs run, as long as the amount left to read shrinks. If the stamps prove that
+    /// nothing has changed, no freeze is needed, and it returns the moment at which the files matched the index.
     async fn approach(&mut self, mut walked: TimedWalk, is_move: bool) -> Result<Option<MonotonicTime>, Error> {
         let mut previous = u64::MAX;
         let mut has_waited = false;
@@ -261,8 +261,8 @@ impl Passes<'_, '_> {
         }
     }
 
-    /// Reads files that stand still, and returns the fingerprint of their stamps. It trusts none of those that it reads,
-    /// since they are not written back.
+    /// Reads files that nothing writes to, and returns the fingerprint of their stamps. The files that it reads get no
+    /// trusted stamps, because they are not synced.
     async fn last_pass(
         &mut self,
         roots: Range<usize>,

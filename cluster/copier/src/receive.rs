@@ -161,7 +161,7 @@ fn check_commit(
     if generation.term != offer.term || !(is_later || is_planted(CopyFault::OldTermAccepted)) {
         return Err(Error::of_peer("a generation that is not later than the one here"));
     }
-    // Time on the way would make the copy seem younger by the first measure, and older by the second.
+    // Network delay makes the owner's `age` too small and this host's own measure too large. The larger one counts.
     let age = commit.age.max(work.clock.now().duration_since(accepted.saturating_add(commit.after_accept)));
     Ok(Finished { taken: work.clock.wall().before(age), ..commit.finished })
 }
@@ -226,7 +226,7 @@ impl Intake {
         Self { index, writer, journal, sources: None, room: Room::default(), growth, weight: 0, tried: BTreeSet::new() }
     }
 
-    /// Returns whether the owner needs a listing, and that.
+    /// Prepares for the operations. Returns whether the owner needs a listing of the index, and that listing.
     fn begin(&mut self, disk: &Disk, mut lists: bool) -> Result<(bool, Vec<Batch>), Error> {
         self.weight = self.index.weight();
         if self.writer.is_some() {
@@ -290,7 +290,7 @@ impl Intake {
         Ok(())
     }
 
-    /// What fails only when the journal is applied would leave neither generation.
+    /// Checks that an item can be stored. A failure while the journal is applied would leave neither generation whole.
     fn try_item(&mut self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
         // The disk still has what the journal is going to remove, so only the index knows which names are new.
         let is_new = self.index.item(key).is_none() && !key.path.is_empty();
@@ -322,7 +322,7 @@ impl Intake {
         disk.at("make", key.place(), |files| files.check_creatable(key.place(), &about, &file.attributes))
     }
 
-    /// Has the journal replace a file that it would change, since that has names which are not the copier's.
+    /// Makes the journal replace a file instead of writing into it, because the file has hard links outside the data.
     fn unshare(&mut self, disk: &Disk, key: &Key) -> Result<(), Error> {
         let Some(entry) = self.index.entries.get(key).filter(|entry| entry.item.size().is_some()) else {
             return Ok(());

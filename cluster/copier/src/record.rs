@@ -1,4 +1,12 @@
-//! What a host records beside the data.
+//! The record file that a host keeps beside the data: its role, its term, and the copy that it has.
+//!
+//! A copy changes the records of both hosts, in this order:
+//!
+//! 1. The owner sends all operations, stores the copy as [`State::offered`], and sends `Commit`.
+//! 2. The standby syncs its journal, and stores the copy as [`Record::copy`] with [`State::is_applying`] set. From
+//!    here on the copy survives a power cut. A first copy is written in place, and needs no journal.
+//! 3. The standby applies the journal, clears `is_applying`, and answers `Done`.
+//! 4. The owner stores the copy as its own [`Record::copy`].
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +21,7 @@ use crate::{
     work::{Disk, Work},
 };
 
-/// A finished copy. Later ones are greater.
+/// Identifies a finished copy, by the owner's term and a counter. Later copies compare as greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Generation {
     pub term: u64,
@@ -34,45 +42,47 @@ pub enum Role {
 /// What a host stores beside the data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Tells the workload from an earlier one with its name.
+    /// The number of the log entry that added the workload. It distinguishes workloads that have had the same name.
     pub workload: u64,
-    /// The highest term that the host knows. It takes no copy of a lower one.
+    /// The highest term of ownership that the host knows. The host refuses copies of a lower term.
     pub term: u64,
     pub role: Role,
     /// The copy that a standby has whole, or the last one that an owner has sent.
     pub copy: Option<Finished>,
 }
 
+/// Describes a finished copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finished {
     pub generation: Generation,
-    /// The moment that it shows, by this host's clock.
+    /// The moment at which the owner's files were as in this copy, by this host's clock.
     pub taken: WallTime,
-    /// The move whose last copy it is.
+    /// The id of the move, if this is the last copy of one.
     pub ends_move: Option<u64>,
     pub files: u64,
     pub bytes: u64,
     /// How many bytes were sent for it.
     pub sent: u64,
-    /// The longest freeze that it took.
+    /// The longest time for which the workload was frozen during this copy.
     pub pause: Duration,
     /// How many files differed unexpectedly when both hosts last hashed everything. They were sent again.
     pub differences: u64,
 }
 
-/// The record, and what only the copier needs. Replacing it is the one step by which anything counts.
+/// The content of the record file: the [`Record`], and what only the copier needs. The file is replaced atomically, and
+/// that is the commit point of every copy and every change of role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) record: Record,
-    /// The roots that hold this workload's files, be they a whole copy or not.
+    /// The name and identity of each root that holds this workload's files, even if they are only part of a copy.
     pub(crate) roots: Identities,
-    /// What each root holds in a standby's copy, or in the one that an owner has offered.
+    /// A hash of each root's content in a standby's copy, or in the copy that an owner has offered.
     pub(crate) digests: BTreeMap<String, Hash>,
-    /// The last copy that an owner has ended. The standby may have it, even if its answer was lost.
+    /// The last copy for which an owner was about to send `Commit`. The standby may have it, even if no answer came.
     pub(crate) offered: Option<Finished>,
     /// The highest counter that this host has given to a generation.
     pub(crate) counter: u64,
-    /// The journal is complete, and is the copy in the record.
+    /// The journal holds all changes that lead to `record.copy`, but may not be applied to the files yet.
     pub(crate) is_applying: bool,
     /// The files were not those of the copy when they were last checked.
     pub(crate) is_damaged: bool,
@@ -104,6 +114,7 @@ impl State {
         input.next()?.ok_or_else(damaged).map(Some)
     }
 
+    /// Replaces the record file durably. It blocks.
     pub(crate) fn store(&self, disk: &Disk) -> Result<(), Error> {
         let mut output = Output::begin(disk, RECORD)?;
         output.push(self)?;
@@ -115,19 +126,21 @@ impl State {
         work.run(move |disk| state.store(disk)).await
     }
 
-    /// Stores a change, if it is one.
+    /// Applies `change`, and stores the state if it differs. After an error `self` may differ from the file, and must
+    /// be dropped. Every call of a `Site` loads the state anew, so a repeated call stores the change again.
     pub(crate) async fn change(&mut self, work: &Work<'_>, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
         let before = self.clone();
         change(self);
         if *self == before { Ok(()) } else { self.store_on_thread(work).await }
     }
 
-    /// Notes what a copy holds. Roots that it lacks were dropped, and are no longer the copier's to touch.
+    /// Records the hashes of a copy's roots. It forgets all other roots, so the copier leaves their files alone.
     pub(crate) fn set_digests(&mut self, roots: &[String], digests: &[Hash]) {
         self.digests = roots.iter().cloned().zip(digests.iter().copied()).collect_map();
         self.roots.retain(|name, _| roots.contains(name));
     }
 
+    /// The record as callers get it, in which a damaged copy counts as no copy.
     pub(crate) fn reported_record(&self) -> Record {
         Record { copy: if self.is_damaged { None } else { self.record.copy }, ..self.record.clone() }
     }

@@ -1,4 +1,4 @@
-//! Tells the roots that hold a workload's files from others at the same paths.
+//! Distinguishes the roots that hold a workload's files from other directories or files at the same paths.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,7 @@ pub(crate) enum Identity {
     File,
 }
 
+/// The identity of each recorded root, by the root's name.
 pub(crate) type Identities = BTreeMap<String, Identity>;
 
 impl Identity {

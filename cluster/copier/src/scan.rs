@@ -21,8 +21,8 @@ use crate::{
     work::{Disk, Shared, Work},
 };
 
-/// Until when a stamp that was read at `now` will prove that its file is unchanged. One from the future does so until
-/// the clock comes near it.
+/// Until when a stamp that was read at `now` proves that its file is unchanged; `None` if the stamp is too young. A
+/// stamp from the future is trusted until the clock comes near it.
 pub(crate) fn aged(stamp: Stamp, now: i64) -> Option<i64> {
     if stamp.changed < now.saturating_sub(YOUNG) || is_planted(CopyFault::YoungStampTrusted) {
         return Some(i64::MAX);

@@ -122,7 +122,8 @@ pub(crate) async fn send(
         pause,
         differences: if is_thorough { surprises.saturating_add(accept.differences) } else { earlier_differences },
     };
-    // From the commit on the standby may have this generation, so its number is used up, and a move may have ended.
+    // Once `Commit` is sent, the standby may have this generation. So record first that its number is used, and that it
+    // may have ended a move.
     state.offered = Some(finished);
     state.counter = finished.generation.counter;
     state.set_digests(work.roots(), &digests);

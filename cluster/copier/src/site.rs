@@ -302,7 +302,7 @@ async fn load(work: &Work<'_>) -> Result<Option<State>, Error> {
     loaded.await
 }
 
-/// The same, after a complete journal was applied. That waits for a call which has the roots.
+/// Like `load`, but also applies a complete journal. A call without roots leaves the journal to a later call.
 async fn recover(work: &Work<'_>) -> Result<Option<State>, Error> {
     match load(work).await? {
         Some(mut state) if state.is_applying && !work.roots().is_empty() => {

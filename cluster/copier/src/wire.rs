@@ -40,7 +40,7 @@ pub(crate) enum Frame {
     Listed,
     /// How many bytes a first copy will have in each root.
     Expect(Vec<u64>),
-    /// Has the standby put what it has on its disk, which shortens the gap of a move.
+    /// Asks the standby to sync what it has received, which shortens the downtime of a move.
     Flush,
     Flushed,
     Commit(Commit),
@@ -245,7 +245,8 @@ async fn read_frames(mut stream: impl AsyncRead + Unpin, clock: &dyn Clock, fram
     }
 }
 
-/// A peer's sentence stays one line of text, and its loss is not this host's.
+/// Adapts an error that the peer has sent. Its text becomes one printable line, and `Lost` becomes `Failed`, because
+/// this host's data is not lost.
 fn heard(error: Error) -> Error {
     let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
     match error.reworded(|text| text.chars().take(SENTENCE_CHARS_MAX).map(printable).collect()) {

@@ -1,4 +1,4 @@
-//! Runs what blocks on threads, and knows when all of it has ended.
+//! Runs blocking file operations on threads, and knows when all of them have ended.
 
 use std::{
     io,
@@ -98,7 +98,7 @@ impl<T> Clone for Shared<T> {
     }
 }
 
-/// The jobs of one call.
+/// Runs the blocking jobs of one call of a `Site`. Dropping it cancels them at their next [`Disk::go_on`].
 pub(crate) struct Work<'a> {
     threads: &'a dyn Threads,
     pub(crate) clock: &'a dyn Clock,

@@ -17,7 +17,7 @@ use crate::{level::Level, limits::MESSAGE_BYTES_MAX, trace::TraceId};
 pub trait Message: Serialize + DeserializeOwned + Sized {
     /// What it is, for errors.
     const NAME: &'static str;
-    /// The first byte of a message that is told from others on the same stream by it. Such a message has no levels.
+    /// A fixed first byte that distinguishes this message from others on the same stream. Such a message has no levels.
     const TAG: Option<u8> = None;
 
     /// At level 1 only: how many fields were added at its end before there were levels. Each is one zero byte while it is
@@ -27,7 +27,7 @@ pub trait Message: Serialize + DeserializeOwned + Sized {
     /// As a [`part`] of another message: the level from which it has any bytes there.
     const SINCE: Level = Level::FIRST;
 
-    /// Whether this one ends with those fields: of the variants of an enum perhaps only some do.
+    /// Whether this value ends with the [`Message::ADDED`] fields. In an enum, only some variants may have them.
     fn has_added(&self) -> bool {
         true
     }
@@ -55,11 +55,11 @@ impl<K: Ord + Serialize + DeserializeOwned, M: Message> Message for BTreeMap<K, 
     const NAME: &'static str = M::NAME;
 }
 
-/// Messages that carry a trace by a variant `Traced`, which holds any other one as bytes: a message that holds itself
-/// would let a sender choose how deep a reader nests, and a stack has an end.
+/// Implements [`Message`] for an enum whose variant `Traced` carries a trace, and any other variant as bytes. A
+/// recursive type would let a sender nest messages until the reader's stack overflows.
 ///
-/// `carries_traces!(Request, "request", added: 1, in: Request::Report(_))` is for one of which some variants end with
-/// [`Message::ADDED`] fields.
+/// `carries_traces!(Request, "request", added: 1, in: Request::Report(_))` is for an enum in which some variants end
+/// with [`Message::ADDED`] fields.
 #[macro_export]
 macro_rules! carries_traces {
     ($type:ident, $what:literal) => {
@@ -151,8 +151,8 @@ impl fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-/// bincode counts what a value takes in memory: up to 8 bytes for a number that is sent in one. So that whatever is
-/// short enough is also read, its limit is that much higher; the bytes themselves are counted before.
+/// bincode's limit counts decoded bytes, and a number that is sent in one byte may take 8. So this limit is 8 times
+/// that of a message, whose encoded length is checked before decoding.
 const DECODED_BYTES_MAX: usize = 8 * MESSAGE_BYTES_MAX;
 
 fn config() -> impl bincode::config::Config {

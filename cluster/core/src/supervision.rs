@@ -139,7 +139,7 @@ impl Supervision {
         if !child.wanted {
             self.forget(place, exit, effects);
         } else if self.ending.is_some() {
-            // Whatever ends while all end stays down.
+            // The supervisor is stopping all its children, so this one is not restarted.
         } else if asked {
             self.to_start.insert(place);
         } else {
@@ -211,7 +211,7 @@ impl Supervision {
                 effects.push(Effect::Kill { id: id.clone(), run });
                 effects.push(Effect::OverdueAt { id, run, at: turn.now.saturating_add(SUPERVISION_KILL_WITHIN) });
             }
-            // It sits in a turn that does not return. Its gate is shut, so it can do nothing more than end.
+            // The killed child is stuck in a turn. It can take no event and perform no effect, so it counts as ended.
             Phase::Stopping { killed: true } => self.exited(turn, place, Exit::Killed, effects),
             _ => {}
         }

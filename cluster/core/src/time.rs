@@ -72,17 +72,17 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// Completes at `deadline`, at once if that has passed.
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer;
 
-    /// How much longer than usual others get to answer, because this process runs late. No lease may count on it.
+    /// The extra time that peers get to answer while this process runs late. Leases must not rely on it.
     #[doc(hidden)]
     fn grace(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Takes how late one of its timers has woken a task, for the grace.
+    /// Reports how late a timer has woken its task. The grace is computed from these reports.
     #[doc(hidden)]
     fn note_wakeup(&self, _late: Duration) {}
 
-    /// Completes when an answer that is due within `wait` has stayed away: after that time and the grace.
+    /// A timeout for an answer: it completes after `wait` plus the grace.
     #[doc(hidden)]
     fn timeout(&self, wait: Duration) -> Timer {
         self.sleep_until(self.now().saturating_add(wait))

@@ -32,12 +32,12 @@ pub struct StoppedMember {
 pub struct LostMember {
     /// The control node.
     pub node: NodeId,
-    /// Why a record of its name is still in the cluster, and waits for a host; nothing if it was removed.
+    /// Why the node could not be removed, so that its record stays and waits for a new host; `None` if it was removed.
     pub kept_since: Option<String>,
 }
 
 impl StoppedMember {
-    /// Reads the disk. Entries whose majority is unknown count: it may have existed.
+    /// Reads the disk. It also applies entries that are not known to be committed, because they may have been.
     ///
     /// # Errors
     /// If the disk fails or holds no group.
@@ -56,7 +56,7 @@ impl StoppedMember {
         Ok(member)
     }
 
-    /// Makes an empty disk that of the only member of a group whose state is given, as after a restore.
+    /// Writes `state` to an empty disk, with this node as the group's only member, as after a restore.
     ///
     /// # Errors
     /// If the disk fails. The call may then be repeated.
@@ -124,7 +124,7 @@ impl StoppedMember {
         if self.state.time > wall.after(CLOCK_AHEAD_MAX) {
             self.state.apply(next(), command(Action::TimeReset));
         }
-        // The lost hosts have what proves each token, and perhaps the only record that one was used or revoked.
+        // The lost hosts can prove every join token, and may have the only record that one was used or revoked.
         self.state.distrust_lost_controls(self.state.time.max(wall));
         let mut left = Vec::new();
         for node in lost {

@@ -69,7 +69,7 @@ struct Memory {
     /// Whether `committed` is newer than the database's.
     committed_waits: bool,
     is_catching_up: bool,
-    /// Whether that differs from the database's.
+    /// Whether `is_catching_up` differs from the value in the database.
     catching_up_waits: bool,
 }
 
@@ -449,7 +449,7 @@ impl Committer for LogCommitter {
     }
 
     fn close(&self) {
-        // If this is not written now, the value is only older after the next start.
+        // An error is harmless: the next start only finds an older commit index.
         if lock(&self.memory).committed_waits {
             let _ = self.commit_with(&[]);
         }

@@ -15,9 +15,10 @@ use crate::{backend::FailureLatch, error::StoreError};
 /// The thread that writes to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
-    /// A thread for each database, which commits in groups: production.
+    /// Each database has a thread, which commits in groups. Production uses this.
     Thread,
-    /// The caller, one commit a call: the simulation, where threads would make the order random.
+    /// The caller writes, with one commit per call. The simulation uses this, since threads would make the order
+    /// random.
     Inline,
 }
 

@@ -1,5 +1,7 @@
-//! Congestion control of a circuit: Cubic that starts over at each move, and treats a long queue as congestion but not the
-//! losses of a dead relay or a lossy path; and the feedback by which the circuit's socket knows what is in flight.
+//! Congestion control of a circuit, and the feedback by which the circuit's socket knows what is in flight.
+//!
+//! The controller is Cubic, and starts over at each *move* of the circuit to another relay. It treats a long queue as
+//! congestion, but not the losses of a dead relay or a lossy path.
 //!
 //! quinn sends no acknowledgement while it has data for which the window has no room. After a move the data in flight,
 //! which the resend buffer sends again, exceeds the new window: with data in both directions each end would wait for
@@ -232,7 +234,7 @@ impl CircuitController {
         self.moved.is_some_and(|moved| sent < moved)
     }
 
-    /// Takes a long wait of a packet for congestion. Not below the first window: the queue may be somebody else's.
+    /// Treats a long delay as congestion, but only above the initial window, because other traffic may cause the queue.
     fn check_delay(&mut self, now: Instant, sent: Instant) {
         let is_late = self.queue_delay.is_late(now, now.saturating_duration_since(sent));
         if is_late && self.cubic.window() > CIRCUIT_FIRST_WINDOW_BYTES {
@@ -240,14 +242,15 @@ impl CircuitController {
         }
     }
 
-    /// Whether the peer's packets allow one more beyond the window. An unnoticed move counts: nothing was sent since.
+    /// Whether one packet may exceed the window, because a packet of the peer has not been answered yet. That is
+    /// allowed only just after a move, also one that the controller has not noticed because it has sent nothing since.
     fn goes_beyond(&self) -> bool {
         let moved = self.feedback.moves.load(Ordering::Acquire) != self.seen_moves;
         (moved || self.beyond > 0) && self.feedback.received_when_asked.load(Ordering::Acquire) != self.answered
     }
 }
 
-/// The round trip of a circuit's present path while no queue stands.
+/// The round trip of a circuit's present path without any delay in queues.
 pub(crate) fn base_round_trip(circuit: &quinn::Connection) -> Option<Duration> {
     let controller = circuit.congestion_state().into_any().downcast::<CircuitController>().ok()?;
     Some(controller.queue_delay.base())

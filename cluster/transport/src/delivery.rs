@@ -114,7 +114,8 @@ impl Delivery {
             bytes.clear();
             self.has_input_ended = count == 0;
             self.discarded += count;
-            // An echo of all that can be left is less. A peer that only writes must learn that nobody listens.
+            // A reader that echoes all remaining bytes stays below this limit. One that only writes must learn that
+            // nobody listens.
             if self.discarded > FLOW_PENDING_BYTES_MAX {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }

@@ -48,14 +48,14 @@ pub struct EndpointOptions {
     pub identity: SharedIdentity,
     /// This node's trust anchors.
     pub trust: SharedTrust,
-    /// The protocols that are accepted: on a listening socket control, relay and join as the node's roles are, on a
-    /// node's outbound socket circuits.
+    /// The protocols that are accepted. On a listening socket they depend on the node's roles. A node's outbound socket
+    /// accepts only circuits.
     pub protocols: Vec<Protocol>,
     /// The timeouts and windows of accepted connections: [`transport::listener`], or those of circuits. Where the two
     /// ends differ in their idle timeout, the shorter one counts.
     pub transport: Arc<TransportConfig>,
-    /// The transport of each connection by the address that dials, in place of `transport`: circuits have one each. An
-    /// address without one is refused.
+    /// Chooses the timeouts and windows for each accepted connection by the peer's address, in place of `transport`.
+    /// Each circuit has its own. A peer for which it returns `None` is refused.
     pub transport_of: Option<TransportSelector>,
     /// A secret that outlives restarts: the connection ids and the stateless resets are derived from it, so that the
     /// peers of a restarted process learn at once that their connections are gone.
@@ -68,7 +68,7 @@ impl fmt::Debug for EndpointOptions {
     }
 }
 
-/// The transport for a dialling address.
+/// Returns the timeouts and windows for a connection from an address.
 pub type TransportSelector = Arc<dyn Fn(SocketAddr) -> Option<Arc<TransportConfig>> + Send + Sync>;
 
 /// What an endpoint has counted since it began.
@@ -98,6 +98,7 @@ struct Shared {
     identity: SharedIdentity,
     trust: SharedTrust,
     server: ServerConfig,
+    /// The highest format level that this node reads.
     reads: Level,
     transport_of: Option<TransportSelector>,
     half_open: AtomicUsize,
@@ -113,7 +114,7 @@ impl Endpoint {
         Self::reading(Level::NEWEST, socket, options)
     }
 
-    /// The same for a node that reads the format levels up to `reads`.
+    /// Like [`Endpoint::new`], for a node whose highest format level is `reads`.
     pub fn reading(reads: Level, socket: Arc<dyn AsyncUdpSocket>, options: EndpointOptions) -> io::Result<Self> {
         let EndpointOptions { clock, entropy, identity, trust, protocols, transport, transport_of, secret } = options;
         let mut config = endpoint_config(&*entropy, &secret);
@@ -152,7 +153,7 @@ impl Endpoint {
         self.shared.quinn.local_addr()
     }
 
-    /// Closes every connection and accepts no more. The peers read code and reason.
+    /// Closes every connection and accepts no more. Each peer is sent `code` and `reason`.
     pub fn close(&self, code: CloseCode, reason: &str) {
         let text = format!("{}: {reason}", code.as_str());
         self.shared.quinn.close(VarInt::from_u32(code as u32), text.as_bytes());
@@ -201,9 +202,11 @@ pub(crate) fn endpoint_config(entropy: &dyn Entropy, secret: &[u8; 32]) -> Endpo
     let mut config = EndpointConfig::new(reset::reset_key(secret));
     let mut seed = [0; 32];
     entropy.fill(&mut seed);
-    // The fixed bit distinguishes QUIC from channel packets on the same port.
+    // QUIC's fixed bit must stay set. It distinguishes QUIC from the relayed packets of circuits, which use the same
+    // port.
     config.rng_seed(Some(seed)).grease_quic_bit(false);
-    // Nodes of earlier releases send larger packets unless the handshake names this limit.
+    // Nodes of earlier releases send larger packets unless the handshake names this limit. quinn refuses only values
+    // outside QUIC's range, which begins at 1,200 bytes.
     config.max_udp_payload_size(CIRCUIT_PACKET_BYTES as u16).expect("QUIC allows 1,200 bytes");
     config
 }

@@ -68,7 +68,8 @@ pub type Receiver = RecvStream;
 #[derive(Debug)]
 pub enum Pumped {
     Ended(FlowEnd),
-    /// Both ends have all that the other has sent, and the flow goes on on another stream.
+    /// A handover has ended the stream. Both ends have all that the other has sent, and the flow continues on a new
+    /// one.
     Detached(Box<LocalEnd>),
     /// The other end has finished. What is pending, and the end of file, have yet to reach the application.
     Delivering(Box<LocalEnd>),
@@ -141,7 +142,7 @@ pub fn pump_tethered<'a>(
     lanes: Option<&'a dyn LaneSource>,
     tether: &'a Arc<Tether>,
 ) -> impl Future<Output = Pumped> + Send + 'a {
-    // Outside the future, which would otherwise have room for both the whole and its halves.
+    // Split outside the future, which would otherwise reserve memory for both `end` and its halves.
     let last_words = LastWords::new(counters.clock(), counters.sent_bytes() > 0 || !first.is_empty());
     let (mut source, mut sink) = end.split(tether, last_words, counters);
     // As a trait object, it is compiled in this crate, which is fully optimized, and not in its caller's.
@@ -155,7 +156,7 @@ pub fn pump_tethered<'a>(
         .await;
         let result = {
             let Sides { sink, send, recv, .. } = &mut sides;
-            // Pinned here, or each idle flow would have room for them twice.
+            // Pinned here, or each idle flow's future would reserve memory for both directions twice.
             let up = pin!(async {
                 let sent = async {
                     if !first.is_empty() {
@@ -204,7 +205,8 @@ pub fn pump_tethered<'a>(
     pumping
 }
 
-/// Lets the opposite direction go on if only the other end takes no more. An error ends the flow at once.
+/// Handles a failure of the direction to the peer. `Ok` lets the opposite direction go on, because the peer has only
+/// stopped reading. `Err` ends the flow at once.
 fn upstream_failed(end: FlowEnd, send: &mut SendStream, tether: &Tether) -> Result<FlowEnd, FlowEnd> {
     if matches!(end, FlowEnd::TcpReset(_)) || tether.is_marked() {
         return Err(end);
@@ -215,7 +217,8 @@ fn upstream_failed(end: FlowEnd, send: &mut SendStream, tether: &Tether) -> Resu
     Ok(end)
 }
 
-/// Lets the opposite direction go on if only the application takes no more. An error ends the flow at once.
+/// Handles a failure of the direction to the application. `Ok` lets the opposite direction go on, because the
+/// application has only stopped reading. `Err` ends the flow at once.
 fn downstream_failed(end: FlowEnd, recv: &mut RecvStream, sink: &Sink, tether: &Tether) -> Result<FlowEnd, FlowEnd> {
     if !matches!(end, FlowEnd::TcpReset(_)) || !sink.is_readable() || !tether.end_unless_in_handover() {
         return Err(end);
@@ -239,7 +242,7 @@ async fn upstream(
 ) -> Result<(), FlowEnd> {
     let Some(mut lane) = on_stream(read, send, flow, lanes, None).await? else { return Ok(()) };
     let Some(source) = lanes else { return Ok(()) };
-    // Few flows get this far, so none of the others has room for it.
+    // Boxed, so that the many flows without a lane reserve no memory for this future.
     Box::pin(async move {
         loop {
             let mut sending = Sending::new(lane, counters.sent_bytes(), source.after_bytes());

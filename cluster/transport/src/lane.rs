@@ -28,16 +28,16 @@ pub use self::{
     receiving::{LaneSlot, ReservedSlot},
 };
 
-/// A lane that is being opened; nothing if there is none. A task, so that it opens while the flow waits for its stream.
+/// The task that opens a lane, and yields `None` if it gets none. It runs while the flow waits for its stream.
 pub type OpeningLane = JoinHandle<Option<Box<Lane>>>;
 
 /// Where a flow gets lanes from.
 pub trait LaneSource: Send + Sync {
-    /// How much the flow has to send within a second to get one.
+    /// How many bytes the flow must send within a second to get a lane.
     fn after_bytes(&self) -> u64;
     /// Opens one for what this end sends.
     fn open(&self) -> OpeningLane;
-    /// Where those arrive that the other end opens.
+    /// The slot in which lanes arrive that the other end opens.
     fn slot(&self) -> &LaneSlot;
 
     /// The trunk for a large read of so many bytes, if the flow's circuit has one.

@@ -2,7 +2,8 @@
 //! and bytes. Which relay or circuit takes them is decided in `postroad_cluster::relays`.
 //!
 //! Start with [`endpoint`], which dials and accepts connections, and with [`flow`], which carries an application's
-//! connection. `ARCHITECTURE.md` explains sessions, circuits, flows and lanes.
+//! connection. `ARCHITECTURE.md` explains sessions, circuits, flows and lanes. A *channel* is the path of one circuit
+//! through one relay. A circuit *moves* when it changes to another channel, which raises its path's *generation*.
 //!
 //! | module | job |
 //! |---|---|

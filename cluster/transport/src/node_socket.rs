@@ -327,13 +327,13 @@ impl NodeSocket {
         self.common.deaf.store(true, Ordering::Relaxed);
     }
 
-    /// Has a circuit leave a relay that refuses connections.
+    /// Makes a circuit leave a relay that refuses connections.
     pub fn relay_down(&self, key: CircuitKey, relay: NodeId) -> Result<(), CircuitError> {
         self.cell(key)?.event(Event::RelayDown { relay });
         Ok(())
     }
 
-    /// Has a circuit probe a relay soon.
+    /// Makes a circuit probe a relay soon.
     pub fn probe(&self, key: CircuitKey, relay: NodeId) -> Result<(), CircuitError> {
         self.cell(key)?.event(Event::RelayInDoubt { relay });
         Ok(())

@@ -197,7 +197,7 @@ struct Watched {
 }
 
 impl Splice {
-    /// The client sends in bulk. A small read between its large ones then costs no copies.
+    /// Makes the direction from the client use a pipe from the start, so that even its small reads are not copied.
     pub(crate) const fn in_bulk(mut self) -> Self {
         self.up.is_bulk = true;
         self

@@ -30,8 +30,8 @@ pub struct Anchors {
     pub cluster: Name,
     /// The certificates of its authorities in DER; an unreadable or foreign one is skipped.
     pub authorities: Vec<Vec<u8>>,
-    /// Nodes whose certificates and snapshot keys are all revoked. What such a node *issued* stays valid, so that the
-    /// nodes that have a certificate from it go on; whom it certifies for another key is refused by that key.
+    /// Nodes whose certificates and snapshot keys are all revoked. Certificates that such a node has *issued* stay
+    /// valid, so that their holders keep working. If it certifies a node for another key, that key is refused.
     pub revoked_nodes: BTreeSet<NodeId>,
 }
 

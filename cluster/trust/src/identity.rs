@@ -27,9 +27,9 @@ pub struct PeerIdentity {
     pub serial: Serial,
     /// The key that issued its certificate.
     pub issuer: PublicKey,
-    /// When the chain expires, in whole seconds: with the first of its certificates.
+    /// When the first certificate of the chain expires, in whole seconds.
     pub expires: WallTime,
-    /// When the chain becomes valid, in whole seconds: with the last of its certificates.
+    /// When the last certificate of the chain becomes valid, in whole seconds.
     pub starts: WallTime,
 }
 

@@ -304,9 +304,9 @@ impl ActorEntry {
         }
     }
 
-    /// The next event of the incarnation, unless it has to fail; the actor's loop asks until there is none. `finished` is
-    /// the turn before, if its end was not noted yet: the next one begins where it ended, which saves a reading of the
-    /// clock. Otherwise the wall time of its beginning is given too.
+    /// Dequeues the incarnation's next event, or returns why the incarnation must fail. `finished` is the previous
+    /// turn, if its end is not recorded yet. The next turn then begins at that end, which saves reading the clock.
+    /// Without `finished`, the wall time at which the turn begins is returned too.
     pub(crate) fn next(&self, incarnation: u64, finished: Option<FinishedTurn>) -> Result<Option<Next>, String> {
         let mut ended = finished;
         let mut wall = None;

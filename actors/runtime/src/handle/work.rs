@@ -41,7 +41,7 @@ impl Work {
         self.next
     }
 
-    /// Whether `fired` is what its key was last set to, and if so, it is spent.
+    /// Whether `fired` comes from the latest timer that was set for its key. If so, that timer is removed.
     pub(super) fn spend(&mut self, fired: TimerFiring) -> bool {
         let holds = self.timers.get(&fired.key).is_some_and(|(serial, _)| *serial == fired.serial);
         if holds {

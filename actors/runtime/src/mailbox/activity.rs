@@ -1,4 +1,6 @@
-//! What an actor did in each of the last sixty seconds, counted where its turns end: nobody has to sample it.
+//! How many events an actor handled in each of the last sixty seconds, and how long that took.
+//!
+//! A *turn* is the handling of one event. Each turn is counted when it ends, so no task has to sample the actor.
 
 use std::time::Duration;
 
@@ -7,10 +9,10 @@ use postroad_core::time::MonotonicTime;
 /// How many seconds are kept.
 pub(crate) const SECONDS: usize = 60;
 
-/// The last [`SECONDS`] seconds of one actor: turns, and the time that they took.
+/// The number and the total duration of one actor's turns, in ring buffers with one slot for each second.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Activity {
-    /// The newest second that was counted in, since boot.
+    /// The latest second in which a turn ended, counted from the host's boot.
     newest: u64,
     turns: [u32; SECONDS],
     busy_us: [u32; SECONDS],
@@ -28,11 +30,11 @@ const fn second(at: MonotonicTime) -> u64 {
 }
 
 impl Activity {
-    /// A turn has ended at `now` after `took`, which counts for the second of its end.
+    /// Counts a turn that ended at `now`. Its whole duration `took` is added to that second.
     pub(crate) fn add(&mut self, now: MonotonicTime, took: Duration) {
         let now = second(now);
         if now > self.newest {
-            // What lies between was quiet; after a minute of it, everything did.
+            // Clear the slots that are reused for the seconds since the last turn. No slot is cleared twice.
             for elapsed in (self.newest + 1).max((now + 1).saturating_sub(SECONDS as u64))..=now {
                 let slot = (elapsed % SECONDS as u64) as usize;
                 self.turns[slot] = 0;
@@ -59,7 +61,7 @@ impl Activity {
         }
     }
 
-    /// Turns a second, and the share of the time that they took, over the last `seconds` whole seconds.
+    /// The turns per second, and the share of the time that they took, over the last `seconds` whole seconds.
     pub(crate) fn load(&self, now: MonotonicTime, seconds: usize) -> (f64, f64) {
         let sum = |counters| self.read(counters, now, seconds).map(u64::from).sum::<u64>() as f64;
         let duration = seconds.clamp(1, SECONDS - 1) as f64;
@@ -72,7 +74,7 @@ impl Activity {
         now: MonotonicTime,
         seconds: usize,
     ) -> impl Iterator<Item = u32> + 'a {
-        // The present second is not over, so the one before it is the newest that compares.
+        // The current second is left out, because its count is not complete yet.
         let end = second(now);
         let first = end.saturating_sub(seconds.min(SECONDS - 1) as u64);
         (first..end).map(move |at| {

@@ -113,8 +113,8 @@ impl Consensus {
         }
     }
 
-    /// Runs `check`, and again after each heartbeat while some member is silent: a new leader has no answers yet, which
-    /// is no reason to refuse. After an election's time it is.
+    /// Runs `check`, and repeats it after each heartbeat while it refuses and some member is silent. A new leader has
+    /// no answers yet, so such a refusal is final only after an election timeout.
     async fn agreeing<T>(
         &self,
         check: impl Fn(&MembershipView) -> Result<T, Refusal>,

@@ -184,8 +184,9 @@ impl Consensus {
 
     /// Refuses entries whose time is far ahead of this member's clock, and with them their leader, so that the others
     /// elect another one. The cluster's time never goes back, so a majority's clocks have to agree before it moves.
-    /// Committed entries are accepted, since then it is this clock that is behind, and those of earlier terms: the clock
-    /// that they are of may have been set right since.
+    ///
+    /// Committed entries are accepted, because then this member's clock is the one that is wrong. Entries of earlier
+    /// terms are accepted too, because their leader's clock may have been corrected since.
     fn check_times(&self, leader: NodeId, request: &AppendEntriesRequest<Types>) -> Result<(), Failure> {
         let committed = request.leader_commit.map(|committed| committed.index);
         let term = request.vote.leader_id.term;
@@ -208,7 +209,7 @@ impl Consensus {
         self.check_clock(leader)
     }
 
-    /// Refuses a member whose clock has shown to be ahead, for as long as some elections take.
+    /// Refuses a member whose clock was found to be ahead, for the duration of a few elections.
     fn check_clock(&self, from: NodeId) -> Result<(), Failure> {
         let known = *self.0.clock_ahead.lock().unwrap_or_else(PoisonError::into_inner);
         match known {

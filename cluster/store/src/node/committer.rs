@@ -85,7 +85,7 @@ impl NodeCommitter {
             }
             Ok(())
         });
-        // Only now, so that nobody reads a value that an unwritten one replaces.
+        // A reopened database is published only after the write, so that nobody reads a value that the write replaces.
         *lock(&self.database) = database;
         written
     }

@@ -7,7 +7,7 @@ use postroad_cluster::limits::{ACCEPTED_ROUND_TRIP_MAX, QUEUE_DELAY_ACCEPTED_AFT
 /// The round trips of one path.
 #[derive(Clone, Debug)]
 pub(super) struct QueueDelay {
-    /// That without queues: the shortest one.
+    /// The shortest round trip, which counts as the one without queues.
     base: Duration,
     /// Since when every packet was late.
     late_since: Option<Instant>,

@@ -1,5 +1,5 @@
-//! Tells the losses of a lossy path from those of congestion. Cubic takes every loss for congestion: with 0.5 % of loss it
-//! sends some 25 kB for each round trip, however wide the path is.
+//! Distinguishes random losses on a path from congestion. Cubic treats every loss as congestion: with 0.5 % of loss it
+//! sends some 25 kB per round trip, whatever the path's bandwidth is.
 
 use std::time::Duration;
 

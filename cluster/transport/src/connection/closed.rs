@@ -99,8 +99,8 @@ impl CloseReason {
         }
     }
 
-    /// The reason in the error of a handshake. Until that is complete anybody on the way can forge a close, so it is no word of
-    /// the peer's.
+    /// The reason in the error of a handshake. It is not attributed to the peer, because anybody on the path can forge
+    /// a close until the handshake is complete.
     pub(crate) fn of_handshake(error: &ConnectionError) -> Self {
         Self { by: ClosedBy::Network, ..Self::of(error) }
     }

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::budget::{Account, Budget, Charge};
 
-/// One end of a circuit whose two nodes know credit.
+/// The credit state at one end of a circuit whose two nodes both support credit.
 #[derive(Debug)]
 pub struct CircuitCredit {
     pub(super) account: Arc<Account>,

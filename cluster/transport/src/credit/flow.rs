@@ -43,7 +43,7 @@ struct State {
     charge: Charge,
     /// What the application on this host has taken.
     taken: u64,
-    /// The open questions of the other end.
+    /// The offsets in the other end's `Ask` notices that are not answered yet.
     asks: VecDeque<u64>,
     /// The oldest of them at the last review.
     reviewed_ask: Option<u64>,
@@ -158,7 +158,8 @@ impl FlowCredit {
         self.plan_review(state);
     }
 
-    /// Does what was put off. Returns whether the flow is to be woken, because the other end waits.
+    /// The delayed check of a flow: it asks for credit if that is due, and tells the other end if the reader here is
+    /// slow. Returns whether the flow must be woken, because the other end has waited since the last review.
     pub(super) fn review(&self) -> bool {
         let state = &mut *self.lock();
         state.awaits_review = false;

@@ -130,10 +130,11 @@ impl Endpoint {
     }
 }
 
-/// Begins a second attempt if the first one is not done after a while, and returns the outcome of whichever is done first.
+/// Dials, and begins a second attempt if the first is not done after a while. Returns the outcome of whichever ends
+/// first.
 ///
-/// A firewall may let packets out and none in. Then the other end knows the first attempt by an address at which it reaches nobody,
-/// and keeps to that also when packets travel over TCP by now.
+/// A firewall may let UDP packets out and none in. The peer then keeps answering the first attempt at an address that
+/// it cannot reach, even after this node has fallen back to TCP.
 pub(crate) async fn dial_up_to_twice<T, F: Future<Output = T>>(clock: &dyn Clock, attempt: impl Fn() -> F) -> T {
     let mut first = pin!(attempt());
     tokio::select! {
@@ -148,7 +149,7 @@ pub(crate) async fn dial_up_to_twice<T, F: Future<Output = T>>(clock: &dyn Clock
     }
 }
 
-/// The first connection id, from the entropy port.
+/// Makes quinn draw the first connection id from the entropy port.
 pub(crate) fn set_connection_id_source(config: &mut ClientConfig, entropy: Arc<dyn Entropy>) {
     config.initial_dst_cid_provider(Arc::new(move || {
         let mut id = [0; 20];

@@ -52,8 +52,8 @@ thread_local! {
     static LAST_ID: Cell<Option<ConnectionId>> = const { Cell::new(None) };
 }
 
-/// The stateless resets of a port for other protocols than ours. A later process with the same secret resets the connections of
-/// this one, so no other port may have that secret.
+/// The stateless resets of a public UDP port, which serves outside clients and not other nodes. A later process with
+/// the same secret resets the connections of this one, so no other port may have that secret.
 #[derive(Debug)]
 pub struct PublicResets(Arc<hmac::Key>);
 
@@ -81,8 +81,8 @@ impl PublicResets {
     }
 }
 
-/// quinn asks whether an unknown id may be one of ours just before it sends a reset, and nowhere else: answering no
-/// when there are no tokens is the bound.
+/// Limits the rate of stateless resets. quinn validates an unknown id only just before it sends a reset, so this
+/// generator calls the id invalid while the token bucket is empty.
 struct BoundedIds<G> {
     ids: G,
     bucket: Mutex<Bucket>,

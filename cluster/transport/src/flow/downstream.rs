@@ -70,7 +70,7 @@ pub(super) async fn downstream(
         let count = 2 + more.transpose()?.flatten().unwrap_or(0);
         out.write(&mut chunks[..count]).await?;
     }
-    // A piece has brought the end of file. The sender takes the stop of its stream for the word that it has arrived.
+    // A piece has brought the end of file. The sender learns that it has arrived when this end stops the stream.
     Ok(())
 }
 
@@ -99,7 +99,7 @@ impl Out<'_> {
             let offset = self.counters.received_bytes();
             let before_piece = self.pieces.next_offset().map_or(Some(u64::MAX), |next| next.checked_sub(offset));
             match before_piece.ok_or(LaneError::Peer)? {
-                // Few flows get pieces, so none of the others has room for this.
+                // Boxed, so that the many flows without pieces reserve no memory for this future.
                 0 => Box::pin(self.write_pieces(offset)).await?,
                 _ if chunks.iter().all(Bytes::is_empty) => return Ok(()),
                 bytes_max => self.write_some(chunks, usize::try_from(bytes_max).unwrap_or(usize::MAX)).await?,

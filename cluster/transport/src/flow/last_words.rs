@@ -45,8 +45,8 @@ impl LastWords {
         Poll::Ready(matches!(self.state, State::Reset))
     }
 
-    /// Reads by `read`, unless the connection was reset. `is_known_reset` says that a write has taken the socket's error,
-    /// in place of which a read finds an end of file.
+    /// Calls `read`, unless the connection was reset. `is_known_reset` says that a write has consumed the socket's
+    /// error, so that an end of file from `read` really is a reset.
     pub(super) fn read(&mut self, is_known_reset: bool, read: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
         let due = match self.state {
             State::Holding(_) => return Err(io::ErrorKind::WouldBlock.into()),

@@ -16,7 +16,7 @@ pub(crate) fn note(bytes: usize) {
     }
 }
 
-/// Only a change of it has a meaning.
+/// The wrapping count of this thread's small messages. Callers only check whether it has changed.
 pub(crate) fn count() -> u32 {
     COUNT.get()
 }

@@ -97,7 +97,7 @@ impl<'a> Route<'a> {
         self.lanes.is_some_and(|lanes| self.demand.add(now, bytes, received, lanes.after_bytes(), lanes.shares()))
     }
 
-    /// No lane was to be had.
+    /// Notes that no lane could be opened, which delays the next attempt.
     pub(super) fn pause(&mut self) {
         self.demand.pause(self.counters.last_activity());
     }

@@ -114,7 +114,8 @@ impl Sink {
 
     fn give_credit(&self) {
         let Some(credit) = &self.tether.credit else { return };
-        // A handover needs the stream's end. The rest of a sender that is gone is only fetched while there is room.
+        // Pending bytes earn credit too when the stream must be read to its end. A handover always needs that. The last
+        // bytes of a sender that is gone are fetched only while the budget has room.
         let wants_rest =
             self.tether.drains() && (self.tether.is_in_handover() || credit.used_bytes() < FLOW_BUDGET_BYTES / 2);
         let untaken = if wants_rest { 0 } else { self.pending_bytes() as u64 };
@@ -147,7 +148,7 @@ impl Sink {
         backlog.len() - before
     }
 
-    /// Short flows never fill their sockets, and are spared the system call.
+    /// Limits the socket's unsent bytes once the flow has carried that many. Short flows are spared the system call.
     fn limit_socket(&mut self) {
         if !self.has_limited_socket && self.accepted >= FLOW_UNSENT_BYTES_MAX.into() && self.tether.credit.is_some() {
             self.has_limited_socket = true;

@@ -1,4 +1,14 @@
-//! How a handover takes a flow off its stream. Each step only sets a flag, so two handovers at once cannot undo each other.
+//! How a handover takes a flow off its stream, so that the flow can continue on a new one.
+//!
+//! The node that hands over and its peer each have a [`Tether`] for the flow, and take these steps:
+//!
+//! 1. The node calls [`Tether::name`], and sends the peer the list of its streams.
+//! 2. The peer calls [`Tether::mark`] for each flow that has not finished there, and answers with those streams.
+//! 3. The node calls `mark` and [`Tether::stop`] for them, and [`Tether::drain`] for the others, which simply end.
+//! 4. The node tells the peer to call `stop` too. Both finish the stream and read it to its end. The flow is then
+//!    *detached*, and the application's connection stays open.
+//!
+//! Each step only sets flags, so handovers at both ends at once cannot undo each other.
 
 use std::{
     sync::{
@@ -10,23 +20,29 @@ use std::{
 
 use crate::{credit::FlowCredit, lane::trunk::FlowPieces};
 
+/// This node lists the stream in a handover. The flow must not end before the peer has answered.
 const NAMED: u8 = 1;
+/// The end of the stream means that the flow is detached, and is not passed to the application as an end of file.
 const MARKED: u8 = 2;
+/// The flow reads its stream to the end, and buffers what the application does not take.
 const DRAINS: u8 = 4;
+/// The flow reads no more from the application, and finishes its stream.
 const STOPS: u8 = 8;
-/// The flow has finished, and no flag can be set any more.
+/// The flow has finished or only sends its last bytes, so no step of a handover can set a flag any more.
 const ENDED: u8 = 16;
-/// A write has found the application's connection reset. The flow's two directions share nothing else.
+/// A write has found the application's connection reset. The direction that reads from the application learns it here,
+/// because a socket reports its error only once.
 const RESET: u8 = 32;
 
-/// What a handover wants of the flow on one stream, what trunks have brought for it, and its credit.
+/// What other tasks share with the flow on one stream: the flags of a handover, the pieces that have arrived on trunks,
+/// and its credit.
 #[derive(Debug, Default)]
 pub struct Tether {
     flags: AtomicU8,
     flow: Mutex<Option<Waker>>,
     #[doc(hidden)]
     pub pieces: FlowPieces,
-    /// Absent if the other end is of a release that knows no credit.
+    /// `None` if the other end runs an older version without credit.
     #[doc(hidden)]
     pub credit: Option<FlowCredit>,
 }
@@ -37,24 +53,25 @@ impl Tether {
         Self { credit, ..Self::default() }
     }
 
-    /// The other end is told of this stream, so the flow does not finish before [`Tether::stop`] or [`Tether::drain`].
-    /// Returns false if it has finished already.
+    /// Notes that a handover lists this stream to the peer. The flow then does not finish before [`Tether::stop`] or
+    /// [`Tether::drain`]. Returns false if it has finished already.
     pub fn name(&self) -> bool {
         self.set(NAMED)
     }
 
-    /// The other end may finish the stream early, so its end is no end of file for the application. Returns false if
-    /// the flow has finished already.
+    /// Notes that the peer may finish the stream for a handover, so that the application must not get an end of file
+    /// then. Returns false if the flow has finished already.
     pub fn mark(&self) -> bool {
         self.set(MARKED)
     }
 
-    /// Both ends have marked the stream: the flow finishes it now, and reads it to its end.
+    /// Makes the flow finish its stream, and read the peer's half to the end. The flow is then detached, and continues
+    /// on another stream. Both ends must have marked the stream before.
     pub fn stop(&self) {
         self.set(MARKED | DRAINS | STOPS);
     }
 
-    /// The flow reads the stream to its end, whether or not the application takes the bytes.
+    /// Makes the flow read its stream to the end, whether or not the application takes the bytes.
     pub fn drain(&self) {
         self.set(DRAINS);
     }
@@ -64,7 +81,7 @@ impl Tether {
         self.has(NAMED | MARKED)
     }
 
-    /// Has every later step wake `flow`, in place of whatever it woke before.
+    /// Registers the waker of the flow's task, which every later step wakes. It replaces an earlier waker.
     pub fn watch(&self, flow: &Waker) {
         *self.flow.lock().unwrap_or_else(PoisonError::into_inner) = Some(flow.clone());
     }
@@ -89,13 +106,14 @@ impl Tether {
         self.has(STOPS)
     }
 
-    /// Keeps later handovers from a flow that only sends its last bytes. Returns false if one has begun already.
+    /// Excludes a flow that only sends its last bytes from later handovers. Returns false if one has begun already.
     pub(super) fn end_unless_in_handover(&self) -> bool {
         let end = |flags: u8| (flags & (NAMED | MARKED) == 0).then_some(flags | ENDED);
         self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end).is_ok()
     }
 
-    /// Whether a flow whose stream has ended in both directions goes on on another one.
+    /// Whether the flow is detached (true) or over (false), once its stream has ended in both directions. It is pending
+    /// while a named stream waits for the peer's answer.
     pub(super) fn poll_is_detached(&self) -> Poll<bool> {
         let end = |flags: u8| {
             let is_marked = flags & MARKED != 0;
@@ -120,7 +138,7 @@ impl Tether {
         is_set
     }
 
-    /// Has the flow look at this again.
+    /// Wakes the flow's task, so that it checks the flags, the pieces and the credit again.
     #[doc(hidden)]
     pub fn wake(&self) {
         // Outside the lock, since a waker may do anything.

@@ -23,7 +23,7 @@ use crate::{
 pub trait LaneOwner: Send + Sync {
     /// What the flow's circuit knows of the relay.
     fn relay_state(&self) -> RelayState;
-    /// Has the circuit probe the relay.
+    /// Makes the circuit probe the relay.
     fn probe(&self);
     /// The sender has given the connection up.
     fn disconnected(&self);
@@ -153,8 +153,8 @@ impl From<Violation> for LaneError {
 /// A step of an end: ready if it has done something.
 pub(super) type Step = Poll<Result<(), LaneError>>;
 
-/// Ends a round of steps, which has moved a record at most. The next one waits until the runtime has looked for packets: four in
-/// a row doubled the round trip of small messages beside the lane.
+/// Ends a round of steps, which has moved at most one record. It yields, so that the runtime looks for packets before
+/// the next round. Four rounds in a row doubled the round trip of small messages beside the lane.
 pub(super) fn end_round<T>(
     context: &mut Context<'_>,
     has_progressed: bool,
@@ -203,7 +203,7 @@ pub(super) struct ControlStream {
 
 impl ControlStream {
     pub(super) fn queue(&mut self, message: Message) {
-        // The only message that is repeated must not pile up for a peer that reads nothing.
+        // `Busy` is the only message that is repeated, and must not pile up for a peer that reads nothing.
         if message != Message::Busy || self.is_flushed() {
             self.unsent.extend(message.encode());
         }
@@ -218,7 +218,8 @@ impl ControlStream {
         if self.is_flushed() {
             return Poll::Pending;
         }
-        // An end that has all it needs reads no more. Whether that is so shows in what it has written.
+        // A write error is ignored, because a peer that has all it needs stops reading. Its messages show whether it
+        // has.
         let written = ready!(Pin::new(&mut self.send).poll_write(context, &self.unsent));
         self.unsent.drain(..written.unwrap_or(self.unsent.len()));
         Poll::Ready(())

@@ -25,7 +25,7 @@ struct Block {
 
 pub(super) struct Ring {
     blocks: VecDeque<Block>,
-    /// Fresh memory costs as much as what is written into it.
+    /// Blocks that are kept for reuse, because fresh memory costs as much time as filling it.
     spare: Vec<Box<[u8]>>,
     blocks_max: usize,
     end: u64,

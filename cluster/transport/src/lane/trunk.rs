@@ -1,4 +1,5 @@
-//! Trunks on sockets: the bytes of what [`postroad_cluster::relays::lane::trunk`] describes.
+//! The I/O of trunks, whose protocol [`postroad_cluster::relays::lane::trunk`] describes. A *piece* is one large read
+//! of a flow that travels on a trunk.
 //!
 //! - `outbox`: the pieces that wait for the lane; `inbox`: those that wait for their application
 //! - `sorter`: takes the lane's bytes apart into pieces

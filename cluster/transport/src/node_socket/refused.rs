@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::{NodeSocket, Table, status::CircuitEvent};
 use crate::{network::UdpSocket, packet::Header, tcp_fallback::PathChange};
 
-/// Has circuits leave the relays that refuse packets.
+/// Makes circuits leave a relay when an ICMP error says that its port is closed.
 pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
     let refused = move |quoted: &[u8]| {
         let Some((socket, header)) = socket.upgrade().zip(Header::parse(quoted)) else { return };
@@ -47,8 +47,9 @@ pub(super) async fn watch_tcp(mut changes: mpsc::Receiver<(SocketAddr, PathChang
 }
 
 impl Table {
-    /// The relay that takes packets with this token. Anybody can send ICMP, but only who has seen a packet knows its token, and
-    /// can use that once: a relay that has really died comes back with new ones.
+    /// The relay that takes packets with this token. Anybody can send ICMP errors, but only somebody who has seen a
+    /// packet knows its token. One use spends all tokens of that relay: a relay that has really died comes back with
+    /// new ones.
     fn redeem_icmp_token(&mut self, token: ChannelToken) -> Option<NodeId> {
         let &(_, relay) = self.icmp_tokens.range((token, NodeId(0))..=(token, NodeId(u64::MAX))).next()?;
         self.icmp_tokens.retain(|(_, other)| *other != relay);

@@ -15,7 +15,7 @@ pub(super) struct Failure {
     end: SpliceEnd,
     /// Whether the end of file of that side was found.
     has_ended: bool,
-    /// Whether a write has taken the reset, in place of which a read finds an end of file.
+    /// Whether a write has consumed the socket's reset, so that a read finds an end of file in its place.
     pub(super) is_reset: bool,
     delivery: Delivery,
 }

@@ -66,7 +66,8 @@ struct Session {
     unproven: Option<Unproven>,
     ends: MonotonicTime,
     bucket: Bucket,
-    /// When all that its lanes have carried would be through at its rate. Apart from the bucket, or they would cost it packets.
+    /// When its lanes' bytes so far would have been sent at the allowed rate. Lanes do not use the bucket, or they
+    /// would make the session lose packets.
     lanes_busy_until: MonotonicTime,
     channels: usize,
     counters: SessionCounters,

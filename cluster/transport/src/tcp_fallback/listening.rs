@@ -67,7 +67,8 @@ struct Streams {
 }
 
 impl Streams {
-    /// Makes a connection that of a node, and the node's oldest ones those of strangers.
+    /// Records that a connection belongs to `node`. If the node then has too many, its oldest ones count as strangers'
+    /// again.
     fn prove(&mut self, number: u64, node: NodeId) {
         let Some(stream) = self.open.get_mut(&number).filter(|stream| stream.member.is_none()) else { return };
         stream.member = Some(node);
@@ -88,7 +89,7 @@ struct Stream {
     outbox: Arc<Outbox>,
     /// The node of the cluster that has proved itself over it.
     member: Option<NodeId>,
-    /// Is told that another one needs its room.
+    /// Notified when this connection must close to make room for another.
     evicted: Arc<Notify>,
 }
 
@@ -167,7 +168,8 @@ impl Shared {
         self.clock.sleep_until(self.clock.now().saturating_add(duration))
     }
 
-    /// Makes room for a connection from this host. Where there are too many, the oldest stranger has to go; nothing if there is none.
+    /// Admits a connection from this host. If there are too many, it evicts the oldest one on which no node has proved
+    /// itself. Returns `None` if there is no such connection.
     fn admit(self: &Arc<Self>, host: IpAddr) -> Option<(Listed, Arc<Outbox>, Arc<Notify>)> {
         let mut streams = self.streams();
         let own = streams.open.values().filter(|stream| stream.host == host).count();

@@ -78,7 +78,7 @@ struct Peer {
     probe: Option<VersionProbe>,
     /// What the log has said last: whether packets travel over TCP.
     is_logged_as_tcp: bool,
-    /// What began a connection last, and the length of its packets.
+    /// The packets of a QUIC handshake that were sent last, kept to be sent again, and the length of each.
     beginning: (Vec<u8>, usize),
 }
 
@@ -131,7 +131,8 @@ impl OutboundSocket {
         Self { ticker: tokio::spawn(tick(Arc::clone(&shared))), shared }
     }
 
-    /// Finds out whether UDP gets to an address, whatever comes from there; it may not have for so long.
+    /// Starts to test whether UDP reaches an address, even if packets arrive from there. It may have failed for
+    /// `silence`.
     pub(crate) fn suspect(&self, address: SocketAddr, silence: Duration) {
         let shared = &self.shared;
         let address = canonical(address);
@@ -177,11 +178,11 @@ impl Shared {
                 peer.outbox = None;
             }
             Effect::Reconnect => {
-                // Without room, the silence tells them.
+                // If the queue is full, the circuits notice the silence instead.
                 let _ = self.changes.try_send((address, PathChange::Disconnected));
                 self.carry_out(address, peer, Effect::Connect);
             }
-            // Without room, the session's next ping does it.
+            // If the queue is full, the session's next ping tells the relay instead.
             Effect::Announce => _ = self.changes.try_send((address, PathChange::ReturnedToUdp)),
             Effect::Disconnect => {
                 peer.task = None;

@@ -201,7 +201,7 @@ impl AnyActor for ActorEntry {
         let now: MonotonicTime = self.clock.now();
         let wall: WallTime = self.clock.wall();
         let failure = lock(&self.life).failure.take().unwrap_or_default();
-        // Who failed in no turn, such as by [`AnyActor::fail`], had the state that it published last.
+        // If the actor failed outside a turn, as by `AnyActor::fail`, its last published state is used.
         let published = || lock(&self.published).as_ref().map(|published| published.state.clone());
         let of_published = || Some(state_text(&published()?.to_json()));
         let state_before = failure.state_before.or_else(of_published);

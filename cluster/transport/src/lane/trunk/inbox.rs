@@ -18,7 +18,8 @@ use postroad_cluster::{
 };
 use tokio::sync::Notify;
 
-/// What one end of a flow has to do with trunks. It outlasts each of them.
+/// One flow end's share of the trunks: its window for sending pieces, and the pieces that it has received. It outlasts
+/// each single trunk.
 #[derive(Debug, Default)]
 pub struct FlowPieces {
     /// The weight of the pieces that this end has sent, and of those that the other end's application has taken.
@@ -39,7 +40,7 @@ struct Inbox {
     told: u64,
     /// Where the last part ends.
     end: u64,
-    /// Those of the newest trunk, and the number of the flow.
+    /// The notices of the newest trunk, and the number of the flow.
     notices: (Arc<Notices>, u64),
 }
 
@@ -121,7 +122,8 @@ impl FlowPieces {
         }
     }
 
-    /// A new trunk begins. What the last one was to say may be lost, and the sender's window would then stay full.
+    /// Repeats on a new trunk how much the application has taken. The last trunk's notice may be lost, and the sender's
+    /// window would then stay full.
     pub(super) fn tell_again(&self, notices: &Arc<Notices>) {
         if let Some(inbox) = self.lock().as_mut() {
             inbox.notices.0 = Arc::clone(notices);

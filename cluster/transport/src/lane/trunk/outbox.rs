@@ -119,7 +119,7 @@ impl Outbox {
     }
 }
 
-/// The same, as the application of the trunk's lane.
+/// The outbox as a byte stream, which the trunk's lane reads as if it were an application.
 pub(super) struct Pieces {
     outbox: Arc<Outbox>,
     gave_way: bool,

@@ -121,7 +121,8 @@ impl Inner {
     }
 
     pub(super) fn handle(&mut self, now: MonotonicTime, event: Event) {
-        // By the path that quinn sent it on. With a full socket it stays, unless the event moves the circuit.
+        // Send held datagrams first, on the path that they were built for. If the socket is full they stay held, unless
+        // the event moves the circuit.
         let _ = self.flush(now);
         let mut effects = std::mem::take(&mut self.effects);
         self.circuit.set_grace(self.common.clock.grace());
@@ -203,7 +204,8 @@ impl Inner {
         }
     }
 
-    /// What a full socket did not accept waits in its turn: quinn was told that it is sent.
+    /// Queues the held datagrams that a full socket did not accept. They must not be dropped, since quinn counts them
+    /// as sent.
     fn line_up(&mut self) {
         if let Some(entry) = self.held.take() {
             self.keep(entry, true);
