@@ -380,6 +380,21 @@ fn copies_keep_their_interval_across_a_restart_and_a_new_receiver_gets_one_at_on
 }
 
 #[test]
+fn after_a_restart_a_standby_that_is_newer_than_the_last_copy_gets_one_at_once() {
+    let taken = START.before(Duration::from_mins(2));
+    let cases = [
+        ("it was named before the copy", START.before(Duration::from_mins(3)), None),
+        ("it was named after the copy", START.before(Duration::from_mins(1)), Some(send(B, None))),
+    ];
+    for (case, standby_since, expected) in cases {
+        let view = view(|ownership| ownership.standby_since = standby_since);
+        let mut host = Host::new(A, Some(view), Some(with_copy(OWNER, taken, None)));
+        host.done(host.record);
+        assert_eq!(host.job, expected, "{case}");
+    }
+}
+
+#[test]
 fn one_copy_a_day_is_thorough() {
     let (mut host, mut thorough) = (Host::owner(), 0);
     for _ in 0..3 * 288 {
