@@ -95,12 +95,19 @@ impl Schedule {
         candidates.min_by_key(|(due_at, _)| *due_at)
     }
 
-    /// Takes the last copy in the host's record for the standby's last one.
+    /// Counts the last copy in the host's record as the standby's last one, unless it cannot have gone there.
+    ///
+    /// The record does not name the receiver. If the copy went to the next standby, that node gets another one at once,
+    /// and the standby, which is about to be replaced, gets its own less than one interval late.
     fn use_record(&mut self, view: &DataView, recorded: Option<&KnownCopy>) {
         self.has_used_record = true;
         let Some(standby) = view.ownership.standby else { return };
         // A copy from before this owner's first term was taken over by this host, and not sent by it.
-        let sent = recorded.filter(|copy| copy.report.generation.term >= view.ownership.since);
+        let is_own = |copy: &KnownCopy| copy.report.generation.term >= view.ownership.since;
+        // A standby that was named after the copy may have none. The two times come from different clocks, whose error
+        // costs at most one early or late copy.
+        let is_since_standby = |copy: &KnownCopy| copy.taken >= view.ownership.standby_since;
+        let sent = recorded.filter(|copy| is_own(copy) && is_since_standby(copy));
         self.receivers.entry(standby).or_default().last_copy = sent.copied();
     }
 
