@@ -299,6 +299,31 @@ fn a_new_root_is_copied_at_once_and_ends_a_copy_that_lacks_it() {
 }
 
 #[test]
+fn a_copy_that_lacks_a_new_root_does_not_delay_the_next_one() {
+    let mut more = view(|_| {});
+    more.roots.push(DataRoot::Volume("uploads".to_owned()));
+    let sending = || {
+        let mut host = Host::owner();
+        host.wait();
+        host
+    };
+    let restarted = Host::new(A, Some(view(|_| {})), Some(with_copy(OWNER, START, None)));
+    let done = |taken: WallTime| Outcome::Done { record: Some(with_copy(OWNER, taken, None)) };
+    let cases = [
+        ("the copy is cancelled", sending(), Outcome::Cancelled),
+        ("the copy ends before the cancel reaches it", sending(), done(START.after(EVERY))),
+        ("the copy is in the record of an owner that is starting", restarted, done(START)),
+    ];
+    for (case, mut host, outcome) in cases {
+        host.see(more.clone());
+        host.end(outcome);
+        assert_eq!(host.job, Some(Job::ConfirmOwner { term: 10 }), "{case}");
+        host.done(host.custodian.standing.record);
+        assert_eq!(host.job, Some(send(B, None)), "{case}");
+    }
+}
+
+#[test]
 fn only_an_undoubted_owner_with_its_own_roots_starts() {
     let mut more_roots = view(|_| {});
     more_roots.roots.push(DataRoot::Volume("uploads".to_owned()));
