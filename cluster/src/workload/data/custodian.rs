@@ -192,7 +192,9 @@ impl Custodian {
                 self.standing.is_discarded = true;
             }
             Job::Send(transfer) => {
-                let copy = self.standing.record.and_then(|record| record.copy);
+                // A copy may end before its cancel reaches it. If it lacks a new root, the next one is due at once.
+                let lacks_a_root = self.view.as_deref().is_some_and(|view| copies::lacks_a_root(&roots, view));
+                let copy = if lacks_a_root { None } else { self.standing.record.and_then(|record| record.copy) };
                 self.schedule.note_sent(transfer, copy);
             }
             Job::ReadRecord | Job::Receive { .. } => {}

@@ -72,6 +72,10 @@ impl Schedule {
                 receiver.last_copy = None;
             }
         }
+        // The copy in the host's record also lacks a new root, so it must not count later.
+        if has_new_root {
+            self.has_used_record = true;
+        }
         let change_id = view.ownership.change.map(|change| change.id);
         if self.move_tries.as_ref().is_some_and(|tries| Some(tries.id) != change_id) {
             self.move_tries = None;
