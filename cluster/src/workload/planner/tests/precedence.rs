@@ -119,6 +119,28 @@ fn recovery_of_data_comes_before_a_rollout_and_a_move() {
     }
 }
 
+/// Whether the leader proposes to end the rollout as stalled within so many seconds. No proposed change is applied.
+fn stalls_within(fleet: &mut Fleet, seconds: u64) -> bool {
+    for _ in 0..seconds {
+        if matches!(fleet.after(1, &[], 1, HELD), Some(Change::Rollout(RolloutStep::Stalled { .. }))) {
+            return true;
+        }
+    }
+    false
+}
+
+#[test]
+fn a_rollout_does_not_stall_by_waiting_for_the_owner_of_the_data() {
+    let cases: [(&str, Edit); 2] = [("a restore", restore_backup), ("a promotion", order_promotion)];
+    for (case, question_owner) in cases {
+        let mut fleet = fleet_after(&[begin_rollout, question_owner], &[], HELD);
+        assert!(!stalls_within(&mut fleet, 1_800), "{case}");
+        fleet.record().ownership = Some(Box::new(Ownership::new(ONE, Version(1))));
+        assert!(!stalls_within(&mut fleet, 900), "{case}: the rollout has its whole time");
+        assert!(stalls_within(&mut fleet, 900), "{case}: it still has a limit");
+    }
+}
+
 #[test]
 fn a_wait_names_what_it_is_for() {
     /// The edits, the silent nodes, what is left of the promises, and the concern with its answer.
