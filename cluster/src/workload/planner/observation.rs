@@ -154,7 +154,9 @@ fn observe_rollout(facts: Facts<'_>) -> Option<SeenRollout> {
         && known.state == rollout.state
         && known.replaced >= replaced
     {
-        return Some(*known);
+        // A rollout may not go on while the owner of the data is in question, so that wait is no stall.
+        let since = if facts.is_owner_in_question() { facts.now } else { known.since };
+        return Some(SeenRollout { since, ..*known });
     }
     Some(SeenRollout { entry: rollout.entry, state: rollout.state, replaced, since: facts.now })
 }
