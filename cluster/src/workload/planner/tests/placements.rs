@@ -1,7 +1,12 @@
 //! Several replicas: which nodes get one as others fail and return, and the order in which programs are replaced.
 
 use super::*;
-use crate::workload::{record::PlacementRecord, spec::policy::Policy, view::PlacementReport};
+use crate::workload::{
+    record::PlacementRecord,
+    spare::{SpareRecord, SpareStep, Spares},
+    spec::policy::Policy,
+    view::PlacementReport,
+};
 
 /// A workload with replicas on the first three nodes of five, none of which fails with another.
 fn fleet(policy: Policy) -> Fleet {
@@ -342,4 +347,38 @@ fn few_workloads_change_at_a_time() {
         }
     }
     assert_eq!(placed, BTreeMap::from([(1, 4), (31, 2)]));
+}
+
+#[test]
+fn relays_that_nodes_do_not_reach_vote_on_spares_only_to_fill_up() {
+    /// The present voters, the pending relays, the unreachable relays, and the voters that are named.
+    type Case<'a> = (&'a [u64], &'a [u64], &'a [u64], &'a [u64]);
+    let cases: [Case<'_>; 5] = [
+        (&[], &[], &[], &[1, 2, 3, 4, 5]),
+        (&[], &[1], &[2], &[3, 4, 5]),
+        (&[], &[1, 2], &[3], &[1, 4, 5]),
+        (&[1, 2, 3], &[2], &[5], &[1, 3, 4]),
+        (&[1, 2, 3], &[5], &[2], &[1, 3, 4]),
+    ];
+    let set = |numbers: &[u64]| numbers.iter().copied().map(NodeId).collect::<BTreeSet<NodeId>>();
+    for (present, pending, unreachable, expected) in cases {
+        let mut fleet = fleet(Policy::default());
+        let agreed = &mut fleet.planner.agreed;
+        agreed.allows_strict_placement = true;
+        agreed.pending = set(pending);
+        agreed.unreachable = set(unreachable);
+        for facts in agreed.nodes.values_mut() {
+            facts.may_vote = true;
+        }
+        fleet.record().spares.voters = set(present);
+
+        let change = fleet.serve(1, &[], &[]);
+        let Some(Change::Spares(SpareStep::Named { nodes: named, voters })) = change else { panic!("{change:?}") };
+        assert_eq!(voters, set(expected), "pending {pending:?}, unreachable {unreachable:?}");
+
+        let version = Version(1);
+        let spare = |node| SpareRecord { node, named: version, revision: 1, version, is_leaving: false };
+        fleet.record().spares = Spares { nodes: named.into_iter().map(spare).collect(), voters };
+        assert_eq!(fleet.serve(60, &[], &[]), None, "these voters stay");
+    }
 }

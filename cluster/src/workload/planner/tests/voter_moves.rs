@@ -94,3 +94,17 @@ fn a_dead_voter_is_replaced_by_a_relay_that_the_holder_reaches() {
     assert_eq!(fleet.after(599, &[3], 1, HELD), None);
     assert_eq!(settle(&mut fleet, &[3]), [1, 2, 5]);
 }
+
+#[test]
+fn relays_that_nodes_do_not_reach_replace_removed_voters_only_to_fill_up() {
+    /// The pending relays, the unreachable relays, and the new voters.
+    type Case<'a> = (&'a [u64], &'a [u64], &'a [u64]);
+    let cases: [Case<'_>; 3] = [(&[], &[], &[1, 2, 3, 4, 5]), (&[1], &[2], &[3, 4, 5]), (&[1, 2], &[3], &[1, 4, 5])];
+    for (pending, unreachable, expected) in cases {
+        let mut fleet = Fleet::new(5, 5, workload(7..=9));
+        fleet.planner.agreed.pending = pending.iter().copied().map(NodeId).collect();
+        fleet.planner.agreed.unreachable = unreachable.iter().copied().map(NodeId).collect();
+        let voters = expected.iter().copied().map(VoterId).collect();
+        assert_eq!(fleet.after(120, &[], 1, Duration::ZERO), Some(Change::VotersReplaced(voters)));
+    }
+}
