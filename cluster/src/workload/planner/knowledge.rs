@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{codec::Since, level::Level, time::MonotonicTime};
+use postroad_core::{codec::Since, collect::StableSort, level::Level, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
@@ -283,9 +283,24 @@ impl Planner {
         self.agreed.nodes.get(&relay).is_some_and(|facts| !facts.may_vote)
     }
 
-    /// A relay behind a closed port reports to the leader, but no holder could ask it.
+    /// Whether nodes can connect to a relay. One behind a closed port reports to the leader, but no node could ask it
+    /// for its vote. It can still run replicas and be a spare, since a node dials out.
+    pub(super) fn is_reached_by_nodes(&self, relay: NodeId) -> bool {
+        !self.agreed.pending.contains(&relay) && !self.agreed.unreachable.contains(&relay)
+    }
+
     pub(super) fn may_become_voter(&self, now: MonotonicTime, relay: NodeId) -> bool {
-        self.is_heard(now, relay) && !self.agreed.pending.contains(&relay) && !self.agreed.unreachable.contains(&relay)
+        self.is_heard(now, relay) && self.is_reached_by_nodes(relay)
+    }
+
+    /// The relays from which a whole set of voters is chosen. Those that nodes do not reach are included only to fill
+    /// up the smallest set, whose other voters may still be a majority.
+    pub(super) fn relays_for_new_voters(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<Relay<'_>> {
+        let mut relays = self.relays_in_service(is_wanted);
+        let reached = relays.iter().filter(|relay| self.is_reached_by_nodes(relay.id)).count();
+        relays.stable_sort_by_key(|relay| !self.is_reached_by_nodes(relay.id));
+        relays.truncate(reached.max(VOTERS_MIN));
+        relays
     }
 
     /// The relays that could vote on a new lease.

@@ -31,7 +31,7 @@ pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     if !facts.is_policy_as_old_as(promises_last) || !has_steady_candidate {
         return Answer::NotYet(Reason::VotersRemoved);
     }
-    let relays = planner.relays_in_service(|relay| facts.is_heard(relay));
+    let relays = planner.relays_for_new_voters(|relay| facts.is_heard(relay));
     if relays.len() < VOTERS_MIN {
         return Answer::NotYet(Reason::TooFewRelays);
     }

@@ -105,7 +105,7 @@ pub(super) fn name_spares(facts: Facts<'_>) -> Answer {
 
 /// The best relays to vote on spares; none if there are too few.
 pub(super) fn best_voters(planner: &Planner, now: MonotonicTime) -> BTreeSet<NodeId> {
-    let relays = planner.relays_in_service(|relay| !planner.is_gone(now, relay));
+    let relays = planner.relays_for_new_voters(|relay| !planner.is_gone(now, relay));
     if !planner.agreed.allows_strict_placement || relays.len() < VOTERS_MIN {
         return BTreeSet::new();
     }
@@ -119,7 +119,9 @@ fn are_voters_good_enough(facts: Facts<'_>) -> bool {
     if planner.spare_voters.is_empty() {
         return present.iter().all(|voter| planner.is_member(*voter));
     }
-    let fit = planner.relays_in_service(|relay| present.contains(&relay) && !facts.is_gone(relay));
+    // A voter that nodes do not reach may stay only if the best voters need it to fill up.
+    let may_stay = |relay: NodeId| planner.is_reached_by_nodes(relay) || planner.spare_voters.contains(&relay);
+    let fit = planner.relays_in_service(|relay| present.contains(&relay) && !facts.is_gone(relay) && may_stay(relay));
     let best = planner.relays_in_service(|relay| planner.spare_voters.contains(&relay));
     fit.len() == present.len() && voters::are_as_good(&fit, &best)
 }
