@@ -308,6 +308,10 @@ impl Custodian {
     }
 
     /// Accepts the offer of a copy, or else asks the schedule of an owner. Returns when the job is due, and the job.
+    ///
+    /// An offer that the view does not allow stays open, because the owner may have a newer view that this host is
+    /// about to store. The actor that holds the stream refuses it after a timeout. If such an offer is accepted later,
+    /// its job finds no stream and fails, which is not reported.
     fn choose_next_copy(&mut self, turn: Turn) -> Option<(MonotonicTime, Job)> {
         let view = self.view.as_deref()?;
         if let Some(from) = self.offer

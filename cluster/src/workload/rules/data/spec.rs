@@ -71,6 +71,8 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
             format!("a promotion after {after} s would let a reboot cost {name} its latest data"),
             format!("Choose at least {PROMOTE_AFTER_SECONDS_MIN} seconds: --promote-after 600"),
         ),
+        // A limit below the length of the lease is accepted, as earlier releases do, although no copy can meet it after
+        // a running owner is lost. The survival verdict says that such a workload needs an operator.
         (_, Some(loss)) if u64::from(loss) < every => invalid(
             format!("{name} is copied every {every} s, so a promotion could rarely keep to a loss of {loss} s"),
             format!("Allow more, or copy more often: --max-loss {}", every * 3),
