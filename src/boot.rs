@@ -77,7 +77,7 @@ use self::{handover::Handover, reload::Started};
 /// The version of this program, and its commit where the build knew that: `0.2.0+1a2b3c4`.
 pub const RELEASE: &str = env!("POSTROAD_RELEASE");
 
-/// Open files beyond those of flows.
+/// The highest limit of open files that the process asks for.
 const OPEN_FILES: u64 = 1 << 20;
 
 /// The key under which a directory records that its node has left.
@@ -107,7 +107,7 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     let directory = Arc::new(DataDirectory::open(&config.node.data)?);
     let databases = Databases::open(&*directory, WriteMode::Thread).map_err(stored)?;
     refuse_left(&databases, config)?;
-    // Flows have more timers than actors do.
+    // The clock's task runs on the runtime of the flows, because they have more timers than actors do.
     let there = carriage.enter();
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
     drop(there);
@@ -273,7 +273,7 @@ pub fn run(loaded: &Loaded) -> Result<(), Failure> {
         run_until_stopped(&loaded.config, opened, orders, &started).await
     });
     result.map_err(|failure| {
-        // The unit does not restart a node that was refused, but the process that holds these may end at any moment.
+        // systemd does not restart a refused node. The other process may end at any moment, so this is a failure.
         let is_temporary = matches!(&*failure.code, "DATA_IN_USE" | "SOCKET_IN_USE");
         if is_temporary && systemd::is_service() { Failure { kind: Kind::Failed, ..failure } } else { failure }
     })
@@ -450,7 +450,7 @@ async fn console(config: &Config, serving: &api::server::ApiServer) -> Result<Op
 
 /// A control node is ready once it knows a leader, so that a `status` right after `systemctl start` does not meet the election.
 async fn report_to_systemd(node: Arc<NodeHandle>) {
-    /// An election takes less. Without a majority there is none, and the node is ready all the same.
+    /// How long to wait for a leader. An election is quicker, and without a majority the node is ready all the same.
     const ELECTION: Duration = Duration::from_secs(2);
     if let Some(consensus) = &node.control().consensus {
         let has_leader = async {

@@ -84,7 +84,7 @@ impl Plan {
         }
         let launch = Launch { was_root, data, ..Launch::default() };
         let state = State::new(own.path.clone(), arguments, environment, launch, current);
-        // The new process has neither the memory nor the threads that this command has needed so far.
+        // Executing the program again frees the memory and the threads that this command has needed so far.
         state.execute(&own).map_err(failed)
     }
 }
@@ -98,7 +98,8 @@ pub(crate) fn resume() -> Option<ExitCode> {
     })
 }
 
-/// Undoes in a worker what only served its start. Call it before starting threads.
+/// Stops a worker from passing on the capabilities that it has inherited from its supervisor. Call it before starting
+/// threads.
 pub(crate) fn enter_worker(launch: &Launch) -> Result<(), Failure> {
     if launch.was_root && !geteuid().is_root() {
         owner::withhold_capabilities().map_err(failed)?;

@@ -51,7 +51,7 @@ impl Started {
         Self { loaded: loaded.clone(), balancers }
     }
 
-    /// Their names alone, since values may be secret.
+    /// The changed keys that only a new worker can apply. Only their names are returned, since values may be secret.
     fn changed_keys(&self, now: &Loaded) -> Result<Vec<String>, Failure> {
         let changed = self.loaded.settings.iter().zip(&now.settings).filter(|(old, new)| old.value != new.value);
         let mut keys: Vec<String> = changed.map(|(old, _)| old.key.path()).filter(|key| key != LOG_LEVEL).collect();

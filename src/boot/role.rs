@@ -10,7 +10,7 @@ use postroad_host::system::handover::{message::Request, worker};
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_mins(1);
 
-/// The process ends in a reload that succeeds.
+/// Asks for a new worker when the node's role has changed, and retries until that succeeds. Success ends this process.
 pub(super) async fn replace_worker(node: Arc<NodeHandle>) {
     let mut pause = RETRY_MIN;
     loop {

@@ -32,7 +32,7 @@ const SHOWN_CHARS_MAX: usize = 200;
 /// The status of a request whose client has not waited for its answer, as other proxies write it.
 const ABANDONED: u16 = 499;
 
-/// Why an answer was cut off that neither its replica nor the body of its request has failed.
+/// The logged reason for an answer that was cut off although neither its replica nor the request's body has failed.
 const NOT_TAKEN: &str = "the client has left, or has read nothing for http.client_timeout_seconds";
 
 /// A request and its answer. It is logged when this is dropped.

@@ -14,12 +14,14 @@ const INTERIM_MAX: usize = 16;
 /// What a field takes beside its name and its value, as HTTP/2 counts it (RFC 9113, 6.5.2).
 const FIELD_BYTES: usize = 32;
 
-/// The tries of a request add to it, and the client's connection takes from it whenever it has polled them.
+/// The queue of a request's interim answers. Each try at a replica adds to it, and the client's connection empties it
+/// after each poll of the request.
 pub(super) struct Interims(Mutex<Waiting>);
 
 struct Waiting {
     answers: Vec<Response<()>>,
-    /// No flow control holds heads back for a client that does not read, so those past this room are dropped.
+    /// How many more bytes of interim answers are accepted; `None` if the client gets none. Further ones are dropped,
+    /// because no flow control holds them back for a client that does not read.
     bytes_left: Option<usize>,
 }
 

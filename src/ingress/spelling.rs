@@ -30,7 +30,7 @@ const NAMES_BYTES: usize = 256;
 /// The fields by which a replica's node finds the end of a request.
 const FRAMING: [&[u8]; 3] = [b"content-length", b"transfer-encoding", b"upgrade"];
 
-/// The beginnings of the other names whose values are the node's word.
+/// The prefixes of the other headers that the node sets itself, and that programs therefore trust.
 const OF_THE_NODE: [&[u8]; 4] = [b"connection", b"forwarded", b"x-forwarded-", b"x-real-ip"];
 
 thread_local! {

@@ -21,7 +21,8 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 /// The buffer of each direction.
 const BUFFER_BYTES: usize = 8 << 10;
 
-/// How much is read from a client whose replica takes no more. It sends little before it learns that.
+/// How much of a client's input is read and discarded once its replica takes no more. The client sends little before it
+/// learns that.
 const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 
 /// Passes bytes both ways until both sides have ended.
@@ -37,8 +38,8 @@ pub(super) async fn carry(
         let mut buffer = vec![0; BUFFER_BYTES];
         while let count @ 1.. = from_client.read(&mut buffer).await? {
             if to_replica.write_all(&buffer[..count]).await.is_err() {
-                // The replica may have ended before it went, so its last frames go on. Unread input would turn the
-                // close into a reset.
+                // The replica may have sent its last frames before it closed, and the client must still get them. So
+                // the client's input is discarded: unread input would turn the close into a reset.
                 return copy(&mut from_client.take(DISCARDED_BYTES_MAX), &mut sink()).await.map(drop);
             }
         }

@@ -151,8 +151,8 @@ fn capacity(nodes: usize) -> usize {
     (descriptors.saturating_sub(kept) / 2).max(1) as usize
 }
 
-/// Opens the database for what a restart must not forget. The directory is locked while it is open. In a folder that
-/// nobody has named it may fail: then the balancer runs without.
+/// Opens the store for what a restart must not forget, and locks its directory. If no directory is configured and the
+/// default one cannot be used, this returns `None`, and the balancer runs without a store.
 fn open_store(path: &Path, config: &Config) -> Result<Option<(DataDirectory, NodeStore)>, Failure> {
     let given = std::env::var("STATE_DIRECTORY").ok().filter(|given| !given.is_empty());
     let named = config.data.clone().or_else(|| given.as_deref().map(state_directory));

@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-/// A wait that lasts longer than it was to by more than this has been interrupted, or starved.
+/// A wait that overruns its timeout by more than this shows that the process was suspended, or starved of CPU.
 const LATENESS_MAX: Duration = Duration::from_secs(1);
 
 /// The pause before the second restart in a row. The first has none, since clients wait for it.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// How much of a wait counts. It was to last at most `timeout`, and `was_continued` says that SIGCONT has come.
+/// How much of a wait counts as the supervisor's time: none if the process was suspended meanwhile, and otherwise all.
+/// `was_continued` says that SIGCONT has come.
 pub(super) fn counted(waited: Duration, timeout: Duration, was_continued: bool) -> Duration {
     if was_continued || waited > timeout + LATENESS_MAX { Duration::ZERO } else { waited }
 }

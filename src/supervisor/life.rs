@@ -40,7 +40,8 @@ use super::{
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 const PINGS_PER_TIMEOUT: u32 = 4;
 
-/// A worker that has served so long has not failed because of its start.
+/// Once a worker has served this long, its start counts as a success: the count of failures is reset, and the previous
+/// program is no longer kept for a rollback.
 const LASTING: Duration = Duration::from_secs(30);
 
 /// The pause after somebody has stopped the worker alone. It may be the beginning of a stop of both processes.
@@ -49,13 +50,15 @@ const PAUSE_AFTER_STOP: Duration = Duration::from_secs(2);
 /// How long a worker may take to exit after a second signal.
 const STOP_AT_ONCE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long connections wait for a worker that takes them: for a new one that fails, and then for the previous one.
+/// How long the supervisor holds deposited connections for the next worker. That is enough for a new worker to fail,
+/// and for one of the previous program to start.
 const PARCELS_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How many ends of workers the report dates: all of a quarter of an hour, even if each fails at its start.
+/// How many exit times of workers the report lists. They cover a quarter of an hour, even if each fails at its start.
 const EXITS_MAX: usize = 70;
 
-/// SIGPIPE is among them because a failed `execve` has restored its default action.
+/// The signals that the supervisor blocks and reads from a descriptor. SIGPIPE is among them because a failed `execve`
+/// has restored its default action.
 const SIGNALS: [Signal; 7] = [
     Signal::SIGTERM,
     Signal::SIGINT,
@@ -93,7 +96,7 @@ pub(super) struct Supervisor {
     exit: Option<u8>,
 }
 
-/// As shells have it.
+/// The exit status as shells report it: 128 plus the signal's number for a process that was killed.
 fn exit_status(status: WaitStatus) -> u8 {
     status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal)).map_or(1, |status| status as u8)
 }
@@ -130,7 +133,8 @@ impl Supervisor {
         loop {
             self.read_notes();
             self.read_candidate();
-            // Any child: as the first process of a container, the supervisor inherits the keepers of its workers.
+            // Every child is reaped: as the first process of a container, the supervisor inherits the keepers of its
+            // workers.
             while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
                 if self.state.worker.as_ref().is_some_and(|worker| worker.pid == pid) {
                     self.on_exit(status);
@@ -210,7 +214,8 @@ impl Supervisor {
         if self.stops == 1 {
             systemd::stopping();
             self.cancel_reloads();
-            // Clients are to be refused as soon as the worker closes a listener. It has its own copy of the lock.
+            // The supervisor closes its copies, so that clients are refused as soon as the worker closes a listener.
+            // The worker has its own copy of the directory's lock.
             self.state.store.kept.clear();
         } else {
             self.kill_at.get_or_insert(self.now + STOP_AT_ONCE_TIMEOUT);
@@ -400,13 +405,15 @@ impl Supervisor {
         report.exits_ms.drain(..report.exits_ms.len().saturating_sub(EXITS_MAX));
     }
 
-    /// Has the candidate of a reload follow the worker that has ended, or else a new one after a pause.
+    /// Replaces the worker that has ended: with the candidate of a reload if there is one, or else with a new worker
+    /// after `pause`.
     fn follow_worker(&mut self, pause: Duration) {
         self.start_at = Some(self.now + pause);
         self.on_vacancy();
     }
 
-    /// Executes the worker's program once all is quiet, so that no old program stays in use.
+    /// Executes the worker's program in place of the supervisor's, once the worker is ready and no reload is pending.
+    /// So no old program stays in use.
     fn replace_itself(&mut self) {
         let is_ready = self.state.worker.as_ref().is_some_and(|worker| worker.stage == Stage::Ready);
         if is_ready && self.reload.is_none() && self.queue.is_empty() && std::mem::take(&mut self.is_outdated) {

@@ -25,6 +25,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Stage {
     /// It reads its configuration, and has changed nothing.
     Checking,
+    /// It opens its data and its sockets.
     Starting,
     Ready,
     /// It stops in order, however long that takes.
@@ -104,7 +105,7 @@ impl Worker {
     }
 }
 
-/// How a process has ended, as a predicate.
+/// How a process has ended, as the rest of a sentence about it, such as "exited with status 1".
 pub(super) fn ending(status: WaitStatus) -> String {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(status), _) => format!("exited with status {status}"),

@@ -28,9 +28,9 @@ const WRITE_BYTES_MIN: usize = 512;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
-    /// The first to the host, from the control node.
+    /// The first frame that the host gets. The control node sends it.
     Start(CommandStart),
-    /// The first in its place, if the client is to send this image.
+    /// The first frame in place of `Start`, if the client is to send this image.
     Push(PinnedImage),
     Input(Bytes),
     InputEnd,
@@ -50,7 +50,7 @@ impl Frame {
         to.write_all(&self.encode()?).await
     }
 
-    /// The same for a reader that may pause: a beat fills a short write up.
+    /// Writes the frame for a reader that may pause: a short write is padded with a [`Frame::Beat`].
     #[doc(hidden)]
     pub async fn write_padded(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let mut bytes = self.encode()?;

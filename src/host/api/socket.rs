@@ -26,7 +26,8 @@ static KEPT: Mutex<BTreeMap<PathBuf, Keeping>> = Mutex::new(BTreeMap::new());
 /// The longest path of a socket: the system takes 107 bytes, and the temporary name is longer by four.
 const PATH_BYTES_MAX: usize = 100;
 
-/// A path for `path` that the system accepts: the same, or one through the open directory, which the file keeps open.
+/// Returns a path to the socket that is short enough for the system. A long `path` is replaced by one through
+/// `/proc/self/fd`, which is valid while the returned directory stays open.
 fn short(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
     if path.as_os_str().len() <= PATH_BYTES_MAX {
         return Ok((path.to_owned(), None));
@@ -73,7 +74,8 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
     };
     let (short, _directory) = short(path).map_err(failed)?;
     refuse_foreign(path)?;
-    // By the file, because a socket whose file was removed or replaced is of no use.
+    // The key names the file's inode and not its path, because a socket whose file was removed or replaced is of no
+    // use.
     let key = || std::fs::metadata(&short).map(|file| format!("unix {} {}", file.dev(), file.ino()));
     if let Some((socket, keeping)) = key().map_or(Ok(None), |key| kept::claim(&key)).map_err(failed)? {
         lock(&KEPT).insert(path.to_owned(), keeping);

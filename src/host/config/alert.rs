@@ -7,25 +7,25 @@ use postroad_cluster::alert::{message::Severity, notifier::Policy};
 pub use super::keys::mailbox::split_mailbox;
 use super::{Setting, number, text};
 
-/// The section as it was written; whether its parts fit each other is known where they are used.
+/// The section as it was written. Each value is valid by itself, and the sender of alerts checks their combination.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Alert {
-    /// Where messages are posted.
+    /// The URL to which each alert message is posted.
     pub webhook: Option<String>,
     pub format: WebhookFormat,
-    /// Further addresses that get the same, with commas.
+    /// The URLs of further Alertmanager instances, separated by commas. Each gets the same messages as `webhook`.
     pub more_alertmanagers: Option<String>,
-    /// The file with the secret that signs them.
+    /// The file with the secret that signs the webhook's messages.
     pub secret_file: Option<PathBuf>,
     /// The program that is run for each message.
     pub command: Option<PathBuf>,
-    /// Who gets mails.
+    /// The recipients of alert mails, separated by commas.
     pub mail_to: Option<String>,
-    /// Their sender.
+    /// The sender of alert mails.
     pub mail_from: Option<String>,
-    /// The server that takes them.
+    /// The URL of the mail server.
     pub mail_server: Option<String>,
-    /// The address that is called every minute.
+    /// A URL that the leader requests every minute, so that an outside service notices when the cluster is down.
     pub heartbeat: Option<String>,
     /// What counts as an alert.
     pub policy: Policy,
@@ -44,7 +44,7 @@ pub enum WebhookFormat {
 }
 
 impl fmt::Debug for Alert {
-    /// Addresses may hold a key or a password.
+    /// Shows only the policy, because the URLs may hold a key or a password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Alert").field("policy", &self.policy).finish_non_exhaustive()
     }

@@ -6,7 +6,7 @@ use postroad_cluster::balancer::proxy_header::TrustedSources;
 
 use super::{Setting, number, sources, text};
 
-/// The section as it was written; whether its parts fit each other is known where they are used.
+/// The section as it was written. Each value is valid by itself, and the ingress checks their combination.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Http {
     /// Where it accepts them without TLS.

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use super::{Setting, text};
 
-/// The section as it was written; whether its parts fit each other is known where they are used.
+/// The section as it was written. Each value is valid by itself, and the media port checks their combination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Media {
     /// Where it accepts clients.

@@ -136,8 +136,8 @@ pub fn from_pem(pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     key.map(Arc::new).map_err(|error| error.to_string())
 }
 
-/// Each read of a named pipe would block a thread that carries packets. The pipe of `<(command)` has no name, and
-/// reaches its end.
+/// Whether the path is a named pipe, each read of which would block a thread that carries packets. The pipe of
+/// `<(command)` does not count: it has no name, and a read reaches its end.
 fn is_named_pipe(path: &Path) -> bool {
     fs::canonicalize(path).and_then(fs::metadata).is_ok_and(|found| found.file_type().is_fifo())
 }
@@ -163,10 +163,10 @@ impl ServerCertificate {
         Ok(Self { current: RwLock::new(files.load()?), files })
     }
 
-    /// The same, and follows them from then on.
+    /// Reads the files, and starts a task that reads them again periodically and at each reload.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Self::read`].
     pub fn follow(files: CertificateFiles) -> Result<Arc<Self>, Failure> {
         let served = Arc::new(Self::read(files)?);
         let weak = Arc::downgrade(&served);

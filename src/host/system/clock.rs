@@ -164,7 +164,8 @@ impl Future for Sleep {
             sleepers.arm(&mut queue, self.deadline);
         }
         drop(queue);
-        // A waker may own the last of a task that holds timers itself, so it must not go while the queue is locked.
+        // The old waker is dropped only after the lock. It may hold the last reference to a task, whose own timers lock
+        // the queue when they are dropped.
         drop(replaced);
         Poll::Pending
     }

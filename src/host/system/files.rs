@@ -160,14 +160,16 @@ fn expect(found: &OwnedFd, kinds: &[Kind]) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::NotFound, "it is another kind of file"))
 }
 
-/// Opens the very inode that was found, whatever has its name by now. It does not wait for the holder of a lease.
+/// Opens the very inode that was found, even if its name leads to another by now. It does not wait for a process that
+/// holds a file lease (`F_SETLEASE`) on it.
 fn reopen(found: &OwnedFd, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let open = |flags| unix::open(in_proc(found), flags | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty());
     // Only root and the file's owner may leave the time of access alone.
     open(flags | OFlags::NOATIME).or_else(|error| if error == Errno::PERM { open(flags) } else { Err(error) })
 }
 
-/// A node that is not root must allow itself to change what is read-only in a copy. The mode is set again afterwards.
+/// Runs `change`, and if access is denied, gives the file's owner all rights and runs it again. A node that is not root
+/// needs this for what is read-only in a copy. The mode is set again afterwards.
 fn with_rights<T>(found: &OwnedFd, change: impl Fn() -> rustix::io::Result<T>) -> io::Result<T> {
     match change() {
         Err(Errno::ACCESS) => {

@@ -9,7 +9,7 @@ use std::{
 
 use postroad_runtime::locks::lock;
 
-/// Hands out so many permits, and to one address so many.
+/// Hands out at most `max` permits in total, and at most `max_per_address` to one address.
 #[derive(Debug)]
 pub struct Limiter {
     max: usize,

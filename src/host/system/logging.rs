@@ -74,7 +74,7 @@ pub fn flush() {
     }
 }
 
-/// Has a supervisor log as its worker does. Only the level can change once it has started to.
+/// Makes a supervisor log with its worker's settings. Once logging has started, only the level can change.
 pub fn follow(LogSettings { is_json, level, file }: &LogSettings) {
     if FILTER.get().is_some() {
         return set_level(level);

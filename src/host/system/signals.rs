@@ -35,7 +35,7 @@ impl Signals {
     }
 }
 
-/// A signal is for the whole process, and so is this.
+/// Announces each reload. It is global, because a signal is for the whole process.
 static RELOADS: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
 
 /// Changes at each reload, for tasks that follow a file by themselves.
@@ -43,7 +43,7 @@ pub fn reloads() -> watch::Receiver<()> {
     RELOADS.subscribe()
 }
 
-/// Has the tasks that follow a file look at it now.
+/// Wakes the tasks that watch a file, so that they read it again.
 pub(super) fn announce_reload() {
     RELOADS.send_replace(());
 }

@@ -10,7 +10,8 @@ use hyper::{header, http::request::Parts};
 /// The largest body that is kept in memory, so that it can be sent again.
 pub(super) const HELD_BYTES_MAX: usize = 64 << 10;
 
-/// The largest body that gets a length unasked. It is also the largest that nginx accepts by default.
+/// The largest body that is collected to give it a length, unless `--request-buffer` asks for more. It is also the
+/// largest that nginx accepts by default.
 const MEASURED_BYTES_MAX: u64 = 1 << 20;
 
 /// How long the client of an unknown type of body may pause, and may take in all, before that counts as a stream.
@@ -28,7 +29,7 @@ const STREAMS: [&str; 7] = [
     "text/event-stream",
 ];
 
-/// The ends of the types that mean something only as a whole.
+/// The suffixes of the content types that are of use only as a whole.
 const DOCUMENTS: [&str; 4] = ["/x-www-form-urlencoded", "/form-data", "json", "xml"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

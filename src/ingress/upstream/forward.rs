@@ -1,6 +1,6 @@
-//! The HTTP of a request's tries. [`forward`] decides which replicas get it, and how often.
+//! Sends each try of a request in the right version of HTTP. [`forward`] decides which replicas get it, and how often.
 //!
-//! Each client's connection holds room for the future of a request, so HTTP/2 is in boxed futures.
+//! Each client's connection holds room for the future of a request, so the futures of HTTP/2 are boxed.
 
 use std::{sync::Arc, time::Duration};
 

@@ -56,8 +56,8 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// The same for a client that has not proven fast: the window with which HTTP/2 begins (RFC 9113, 6.9.2).
 const SMALL_WINDOW_BYTES: u32 = 65_535;
 
-/// The connections that have the large window without that proof. A quiet node loses no round trip that way, and a crowd
-/// of slow clients holds 16 MiB.
+/// Permits for the large window, for connections whose client has not proven fast. So a quiet node loses no round trip,
+/// and a crowd of slow clients holds only 16 MiB.
 static LARGE_WINDOWS: Semaphore = Semaphore::const_new(16);
 
 /// How long a connection that is no longer wanted has to cancel its request and to close in order.
@@ -73,7 +73,7 @@ pub(crate) struct Connection {
     sender: SendRequest<Bytes>,
     stream: SharedStream,
     owner: watch::Sender<()>,
-    /// It goes on over the answers of a busy connection.
+    /// How fast the client reads. It is carried over from one answer of a busy connection to the next.
     streak: Streak,
     is_client_fast: Arc<AtomicBool>,
 }

@@ -8,7 +8,8 @@ fn has_parameter(head: &Parts, start: &str) -> bool {
     head.uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter.starts_with(start)))
 }
 
-/// The client of a request that belongs to a session, or begins one. Each names the version of the protocol.
+/// The client's address, if the request belongs to a session or begins one. Each such request names the protocol's
+/// version in the parameter `EIO`.
 pub(super) fn session(head: &Parts) -> Option<&[u8]> {
     has_parameter(head, "EIO=").then(|| head.headers.get(REAL_IP).map_or(&[][..], HeaderValue::as_bytes))
 }

@@ -19,7 +19,7 @@ use super::{
 /// What the program gets of the node's own environment, which may hold secrets.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];
 
-/// How often is checked whether the program has ended: nobody waits for it.
+/// How often the program is polled for its exit. No thread blocks to wait for it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The longest text that is passed on: what a pipe holds, so that writing to a program that does not read blocks nothing.
@@ -65,7 +65,7 @@ pub(super) async fn run(config: &Alert, outgoing: &OutgoingAlert) -> Result<(), 
     let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn();
     let mut running = Running(child.map_err(|error| failed(format!("could not run {shown}: {error}")))?);
     if let Some(mut input) = running.0.stdin.take() {
-        // One that reads only the environment closes it, and does nothing wrong.
+        // A program that reads only its environment may close its input, so a failed write is no error.
         let _ = input.write_all(json.as_bytes());
     }
     loop {

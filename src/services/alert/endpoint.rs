@@ -63,7 +63,8 @@ impl Endpoint {
 
     pub(super) async fn post(&self, payload: Payload) -> Result<(), DeliveryError> {
         let (status, body) = self.request(Method::POST, payload).await?;
-        // These are about the message itself. Any other one ends with a correction here or there.
+        // Only these statuses are final, since they reject the message itself. Any other may end once the configuration
+        // or the receiver is corrected.
         self.judge(status, &body, matches!(status.as_u16(), 400 | 413 | 422))
     }
 

@@ -96,7 +96,8 @@ impl Mailer {
         if !results.values().all(is_settled) {
             unfinished.push_back((outgoing.id.clone(), results));
         }
-        // Tests, and messages that were given up, are never finished. As many again leave room for all that wait.
+        // The entries of tests and of abandoned messages are never finished, so the oldest entry is dropped. Twice the
+        // size of the outbox leaves room for every message that still waits.
         if unfinished.len() > 2 * OUTBOX_MAX {
             unfinished.pop_front();
         }

@@ -160,11 +160,11 @@ impl DatabaseProbe for PatientProbe {
 }
 
 impl SystemProbe {
-    /// `standing` is the last refusal, while it is too early for another login.
+    /// Runs one probe. `standing` is the last refusal of a login, as long as it is too early to try another.
     async fn run(&self, login: Login, standing: Option<ProbeError>) -> ProbeResult {
         let address = login.address;
         let settings = Arc::clone(&login.settings);
-        // Taken out, so that a cancelled probe drops its connection, and one beside it opens its own.
+        // The connection is taken out, so that a cancelled probe drops it, and a concurrent probe opens its own.
         let mut kept = lock(&self.kept).take_if(|kept| kept.address == address);
         let fresh = |kept: &Kept| kept.answered < PROBES_PER_CONNECTION && Arc::ptr_eq(&kept.settings, &settings);
         if let Some(old) = kept.take_if(|kept| standing.is_some() || fresh(kept)) {
@@ -200,7 +200,8 @@ impl SystemProbe {
     async fn ask(&self, mut kept: Kept, login: &Login, refused: Option<ProbeError>) -> ProbeResult {
         let mut outcome = query(self, &mut kept.session, &kept.settings, kept.address).await;
         match &mut outcome {
-            // A missing right tells more than the refusal that comes with it, but a full node must lose its reads.
+            // The answer has room for one refusal. A missing right explains more than the refused login, so it wins.
+            // The exception is a refusal that hits applications too, since a full server must lose its reads.
             Ok(answer) => match refused {
                 Some(full) if full.cause.affects_applications() => answer.refused = Some(full),
                 refused => answer.refused = answer.refused.take().or(refused),

@@ -43,8 +43,8 @@ use self::{
     sessions::Sessions,
 };
 
-/// The part of its time that a probe leaves unused: it has to end before its caller cancels it, to name the step that got
-/// no answer.
+/// A probe leaves its timeout divided by this number unused. It has to end before its caller cancels it, to name the
+/// step that got no answer.
 const SPARE_DIVISOR: u32 = 20;
 
 /// The probes of this host.
@@ -186,7 +186,7 @@ impl SystemServerProbes {
         }
         let stream = dial::tcp(*source, addresses, left).await?;
         match target.probe.protocol {
-            // Only the first of these comes here.
+            // Only `Tcp` gets here. The other protocols of this arm are handled earlier.
             Protocol::Tcp | Protocol::Quic | Protocol::Relay | Protocol::Postgres | Protocol::Mysql => Ok(None),
             Protocol::Tls => {
                 let began = Instant::now();

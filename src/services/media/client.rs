@@ -48,7 +48,7 @@ const STANDBY_AFTER: Duration = Duration::from_secs(2);
 /// So many refusals are logged in this time. Clients decide how many there are, and the metrics count all.
 const REFUSALS_LOGGED_MAX: (u32, Duration) = (3, Duration::from_secs(30));
 
-/// How often a new request is tried: by the last time, the routing knows of a relay that has just gone.
+/// The most attempts at a new request. By the last one, the routing has learned of a relay that has just gone.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Why the balancer itself does not serve a request (CA-13).
@@ -143,7 +143,8 @@ pub(super) struct Client {
     backends: Mutex<BTreeMap<(Name, bool), Arc<BackendSlot>>>,
     /// New sessions, for the task that serves them.
     opened: mpsc::Sender<Backend>,
-    /// By namespace and name, the client's tracks that a relay subscribes to, with what makes that relay let go.
+    /// The client's tracks that a relay subscribes to, by namespace and name. Notifying one ends that relay's
+    /// subscription.
     pub(super) subscribed: Registry<(Namespace, Vec<u8>), Notify>,
     /// Whether it was sent GOAWAY.
     pub(super) is_redirected: AtomicBool,

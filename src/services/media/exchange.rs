@@ -29,7 +29,7 @@ pub(super) struct Passed {
     pub(super) origin: Arc<Peer>,
     pub(super) request: Arc<Request>,
     pub(super) track: Arc<Track>,
-    /// How often it has moved.
+    /// How often the request has moved to another relay.
     pub(super) generation: u32,
 }
 
@@ -120,7 +120,8 @@ impl Exchange {
         lock(&self.passed.track.priority).update(message, self.target.session.draft);
     }
 
-    /// Has the objects that a `SUBSCRIBE_OK` announces go to the origin under `alias`, and returns the answer for it.
+    /// Routes the objects that a `SUBSCRIBE_OK` announces to the origin, under `alias`. Returns the answer for the
+    /// origin.
     pub(super) fn route_track(
         &mut self,
         answer: &Message,
@@ -171,7 +172,7 @@ impl Exchange {
             answer = self.route_track(&answer, self.passed.origin.next_alias(), None).ok_or(StreamError::Malformed)?;
         }
         origin.sender.send(&answer).await?;
-        // Whoever sends the objects has the last word.
+        // The request ends when the side that sends the objects finishes its half of the stream.
         let origin_publishes = self.passed.request.kind == kind::PUBLISH;
         let mut target_has_ended = false;
         loop {

@@ -136,7 +136,8 @@ impl Monitor {
         }
     }
 
-    /// The silence is counted in turns of this loop, so that a balancer that stood still itself blames no relay.
+    /// Watches a session, and reports the relay's state. Silence is counted in iterations of the loop and not by the
+    /// clock, so that a balancer that was suspended itself blames no relay.
     async fn listen(&mut self, peer: &Peer) {
         let began = Instant::now();
         let mut acknowledged = 0;

@@ -53,7 +53,7 @@ enum State {
     Refused,
 }
 
-/// The relays where a request belongs that is at `current`.
+/// The relays at which a request should be made. `current` are those that have it so far.
 fn wanted(routing: &Routing, now: MonotonicTime, namespace: &Namespace, current: &BTreeSet<Name>) -> BTreeSet<Name> {
     let relays: BTreeSet<Name> = match current.first() {
         _ if routing.table().is_some_and(|table| table.splits(namespace)) => {
@@ -150,7 +150,8 @@ impl Merger<'_> {
             Event::Message(message) => {
                 let is_news = match message.kind {
                     kind::NAMESPACE => self.names.add(&message.body, relay),
-                    // What a relay withdraws while it goes is on its way to another.
+                    // A withdrawal by a relay that is no longer wanted is not passed on: the namespace is moving to
+                    // another.
                     kind::NAMESPACE_DONE => self.shared.is_wanted(&relay) && self.names.remove(&message.body, &relay),
                     _ => false,
                 };
@@ -281,7 +282,8 @@ struct Names {
     /// By suffix, the relays that have it.
     relays: BTreeMap<Vec<u8>, BTreeSet<Name>>,
     bytes: usize,
-    /// When those are withdrawn whose relays have gone. Until then their publishers may turn up at another.
+    /// When the namespaces whose relays have gone are withdrawn. Until then their publishers may turn up at another
+    /// relay.
     expiry: Option<Instant>,
 }
 

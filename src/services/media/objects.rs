@@ -40,7 +40,8 @@ impl Track {
         Arc::new(Self { priority: Mutex::new(priority), handover: Mutex::default(), changed: Notify::new() })
     }
 
-    /// Waits until a generation has delivered all that the next one does not, or for as long as that may take.
+    /// Waits until the relay of this generation has delivered all objects that the next one does not, or until a
+    /// timeout. A request gets a new generation each time that it moves to another relay.
     pub(super) async fn handed_over(&self, generation: u32) {
         let done = || self.wait_for(|handover| handover.is_done(generation).then_some(()));
         let settled = async {

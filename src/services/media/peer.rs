@@ -27,7 +27,7 @@ pub(super) struct Peer {
     pub(super) session: Arc<Session>,
     /// Where its objects go.
     pub(super) routes: Registry<Owner, Route>,
-    /// By the id of each of its subscriptions, to whom that was passed on, and with which id.
+    /// For each of this peer's subscriptions, by its id: the peer to which it was passed on, and its id there.
     pub(super) subscriptions: Registry<u64, (Arc<Self>, u64)>,
     pub(super) setup: SetOnce<Setup>,
     pub(super) go_away: SetOnce<GoAway>,
@@ -66,7 +66,8 @@ impl Peer {
         Arc::strong_count(&self.usage) > 1
     }
 
-    /// Has `answer` serve each of its requests, and forwards its objects, until the session and its requests have ended.
+    /// Calls `answer` for each of the peer's requests, and forwards its objects, until the session and its requests
+    /// have ended.
     pub(super) async fn serve<F>(
         self: &Arc<Self>,
         traffic: &Arc<Traffic>,

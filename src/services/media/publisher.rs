@@ -12,7 +12,8 @@ use super::{
     wire::{Message, Request, error, kind},
 };
 
-/// How often, and at which interval, a publisher is asked again that has not seen the end of the last subscription yet.
+/// How often, and at which interval, a subscription is retried while the publisher has not seen the end of the previous
+/// one.
 const DUPLICATE_RETRIES: (u32, Duration) = (20, Duration::from_millis(10));
 
 /// Serves a request of a relay.
@@ -21,7 +22,8 @@ pub(super) async fn serve(client: Arc<Client>, backend: Backend, request: Reques
         backend.is_listed(routing) && routing.has_lost(&backend.relay) && !routing.active(now).is_empty()
     };
     match request.kind {
-        // Asked by every relay, the client would announce at all of them; told by every relay, it would hear all twice.
+        // These are declined. If every relay asked the client, it would announce at all of them. If every relay
+        // announced to it, it would hear everything twice.
         kind::SUBSCRIBE_NAMESPACE | kind::SUBSCRIBE_TRACKS | kind::PUBLISH_NAMESPACE => decline(request, stream).await,
         // Objects for a dead relay would fill the window that the publisher needs for the next one.
         _ => tokio::select! {
@@ -72,7 +74,8 @@ async fn pass(
     Ok(())
 }
 
-/// Many publishers allow one subscription to a track. Then the relay where it belongs takes it from the one before.
+/// Passes a relay's request to the publisher. Many publishers allow only one subscription to a track. If this relay is
+/// where the track belongs, the earlier relay's subscription is then ended, and the request is retried.
 async fn ask(client: &Client, backend: &Backend, passed: &Passed) -> Result<(Exchange, Message), StreamError> {
     let Request { kind, namespace, track, .. } = &*passed.request;
     let (mut retries, pause) = DUPLICATE_RETRIES;

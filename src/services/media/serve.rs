@@ -194,8 +194,9 @@ async fn pass(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) 
     Ok(())
 }
 
-/// Says that the prefix itself is here, until relays can be asked. Viewers take a refused `SUBSCRIBE_NAMESPACE` for silence
-/// and wait for ever; this way they subscribe, and show that refusal or follow that redirect.
+/// Announces the prefix itself as a namespace, until relays can be asked. After a refused `SUBSCRIBE_NAMESPACE`,
+/// viewers would wait for ever. This way they subscribe, and then show the refusal or follow the redirect that they
+/// get.
 async fn offer_prefix(client: &Client, request: &Request, stream: &mut RequestStream) -> Result<(), StreamError> {
     let no_suffix = |kind| Writer::default().integer(0).message(kind);
     stream.sender.send(&Message::ok()).await?;

@@ -101,7 +101,7 @@ impl Subscription<'_> {
     async fn on_viewer(&mut self, message: Option<Message>) -> Result<(), StreamError> {
         if let Some(update) = message.as_ref().filter(|message| message.kind == kind::REQUEST_UPDATE) {
             Arc::make_mut(&mut self.search.passed.request).update(update).ok_or(StreamError::Malformed)?;
-            // It asks for what the viewer wanted before.
+            // The attempt under way is dropped, because it asks for what the viewer wanted before this update.
             self.attempt = None;
             self.source.unanswered = self.source.unanswered.saturating_add(1);
         }
@@ -149,7 +149,8 @@ impl Subscription<'_> {
             drop(exchange);
             track.forget(generation);
         });
-        // The new relay has accepted them as part of the subscription.
+        // The updates that the old relay has not answered are confirmed here: the new relay has accepted them as part
+        // of the subscription.
         for _ in 0..unanswered {
             self.viewer.sender.send(&Message::ok()).await?;
         }
@@ -173,7 +174,8 @@ impl Subscription<'_> {
     }
 }
 
-/// The request to a next relay. It goes on through messages of the present one, which could otherwise keep its viewers.
+/// A request to the next relay that is under way. It survives messages from the present relay, which could otherwise
+/// keep its viewers from moving.
 struct Attempt<'a> {
     relay: Name,
     answer: BoxFuture<'a, Result<Answered, Unserved>>,
@@ -194,7 +196,7 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Makes a relay that has accepted the current one. Returns its answer as the viewer would get it.
+    /// Switches to a relay that has accepted the subscription. Returns its answer as the viewer would get it.
     fn adopt(&mut self, accepted: Answered, alias: u64) -> Result<(Source, Message), StreamError> {
         let Answered { backend, mut exchange, answer } = accepted;
         let viewer = Participant::Viewer(self.client.number());
@@ -219,7 +221,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// How long it may go on once the present relay has ended the subscription.
+    /// How long the search may go on once the present relay has ended the subscription.
     fn patience(&self) -> Duration {
         let is_refused = self.failure.as_ref().is_some_and(|why| why.code != error::TIMEOUT);
         self.client.proxy.ask(|routing, now| match self.destination(routing, now) {
@@ -271,7 +273,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Waits until the bounds allow a move, unless one has begun, and returns when it has.
+    /// Begins a move as soon as its rate limit allows, unless one has begun already. Returns the time at which it
+    /// began.
     async fn begin(&mut self) -> Instant {
         if let Some(began) = self.began {
             return began;

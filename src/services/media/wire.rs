@@ -259,7 +259,8 @@ impl GoAway {
     }
 }
 
-/// The options of a client's SETUP that its relays decide by. Others would agree on extensions past the balancer.
+/// The options of a client's SETUP that are passed on to its relays. Any other option could make client and relay agree
+/// on an extension that the balancer does not know.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Setup {
     /// Path and query of its URL, which may hold a secret.

@@ -29,7 +29,7 @@ pub(super) struct Program {
     pub(super) version: String,
 }
 
-/// What tells a file from the one that a package or an administrator puts in its place.
+/// The size and the modification time of a file. They show when a package or an administrator has replaced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     bytes: u64,
@@ -48,7 +48,7 @@ impl Stamp {
 pub(super) struct Pending {
     pub(super) number: u64,
     pub(super) to: Program,
-    /// The way back once it has succeeded.
+    /// The program to which a rollback returns once this change has succeeded.
     pub(super) previous: Option<Program>,
     /// Whether the supervisor has begun it.
     pub(super) is_begun: bool,
@@ -60,8 +60,8 @@ pub(super) struct Record {
     pub(super) current: Option<Program>,
     /// The host's own program at the time when `current` was installed.
     pub(super) host: Option<Stamp>,
-    /// Whether the host's own program runs instead of `current`. That is not forgotten, since the node may have been
-    /// started by another program only once.
+    /// Whether the host's own program runs instead of `current`. `current` is kept all the same, since the node may
+    /// have been started by another program only once.
     pub(super) is_overridden: bool,
     pub(super) previous: Option<Program>,
     pub(super) pending: Option<Pending>,

@@ -57,7 +57,8 @@ impl SystemReleases {
     /// Opens the releases for a worker of `version` that starts. It creates nothing until an archive arrives.
     pub fn open(data: &Path, keys: TrustedKeys, version: &str, ask_reload: AskReload) -> Self {
         let directory = Directory::within(data);
-        // The previous worker has ended before the supervisor heard of its wish.
+        // An update that is pending and not begun was interrupted: the previous worker has ended before the supervisor
+        // got its request.
         if Record::read(&directory).is_ok_and(|record| record.pending.is_some_and(|pending| !pending.is_begun)) {
             let refusal = record::deferred("it restarted before the handover began");
             if let Err(error) = Record::change(&directory, |record| record.fail(refusal)) {
@@ -199,8 +200,8 @@ impl Shared {
         unused.try_for_each(|id| program::remove(&self.directory, id)).map_err(|error| self.failed(error))
     }
 
-    /// Has the supervisor change to the program that `choose` returns along with the way back from it. If it returns
-    /// nothing, the wanted program runs already.
+    /// Asks the supervisor to change the program. `choose` returns the new program and the one for a rollback, or
+    /// `None` if the wanted program runs already.
     fn change(
         &self,
         attempt: Attempt,

@@ -63,7 +63,7 @@ pub(super) async fn start_keeper(program: &Path, directory: &Path) -> io::Result
     Ok((stream, Some(child)))
 }
 
-/// Has a keeper that systemd started enter the directory that its node names.
+/// Changes the working directory to the one that the node sends first, if systemd has started this keeper.
 pub(super) fn enter_directory(node: &StdUnixStream) -> io::Result<()> {
     if !is_configured() {
         return Ok(());

@@ -214,7 +214,8 @@ impl Cgroup {
         events.lines().any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0"))
     }
 
-    /// Kills all that is in it. Before Linux 5.14 it cannot; then the namespace's end does.
+    /// Kills every process in the cgroup. Before Linux 5.14 this does nothing, and the end of the PID namespace kills
+    /// them.
     pub(super) fn kill(&self) {
         let _ = fs::write(self.path.join("cgroup.kill"), "1");
     }

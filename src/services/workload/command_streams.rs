@@ -115,7 +115,7 @@ async fn pass_output(end: End, is_error: bool, status: Status, sender: mpsc::Sen
     });
     let mut buffer = vec![0; READ_BYTES];
     loop {
-        // Reading comes first, so the time ends only an output in which nothing waits.
+        // The read comes before the timeout, so that the timeout never cuts off output that is waiting.
         let length = tokio::select! {
             biased;
             () = sender.closed() => return,
@@ -125,7 +125,7 @@ async fn pass_output(end: End, is_error: bool, status: Status, sender: mpsc::Sen
         let part = match length {
             Ok(0) => return,
             Ok(length) => Ok(Written { is_error, bytes: buffer[..length].to_vec().into() }),
-            // So ends a terminal that nobody has open any more.
+            // A terminal reports this error once nobody has it open any more.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => return,
             Err(error) => Err(format!("could not read the command's output: {error}")),
         };

@@ -44,7 +44,7 @@ impl Containment {
         match first {
             Ok(first) => Ok(Self::around(first, Some(group), replica)),
             Err(error) => {
-                // What is prepared stops by itself, and was not in it.
+                // The cgroup is empty. A first process that was prepared has not entered it, and exits by itself.
                 group.remove();
                 Err(error)
             }

@@ -44,7 +44,7 @@ impl Node {
     }
 
     pub(super) fn replace(&mut self, stream: UnixStream) {
-        // Otherwise a node that is just stopping would take the end of its connection for the keeper's.
+        // Without this report, a node that is just stopping would take the closed connection for the keeper's death.
         self.tell(&Report::Replaced);
         *self = Self::new(stream);
     }
@@ -96,8 +96,9 @@ pub(super) struct Countdown<'a> {
 }
 
 impl<'a> Countdown<'a> {
-    /// Fails unless there is a node that wants the replica, and the time to stop it. The caller publishes its record
-    /// first: a node that starts just now may have looked for replicas before it could find this one.
+    /// Starts the countdown. It fails if the node has closed its connection, or if too little time is left to stop the
+    /// replica. The caller must publish its record first: otherwise a node that is just starting could look for
+    /// replicas and miss this one.
     pub(super) fn start(deadline: Deadline, node: &Node, kill_timer: &'a mut KillTimer) -> Result<Self, StartError> {
         if node.outgoing.is_closed() {
             return Err(StartError::NoKeeper { error: "the node has stopped".to_owned() });
@@ -114,7 +115,7 @@ impl<'a> Countdown<'a> {
         self.keeper.phase
     }
 
-    /// Whether a stop is a planned one that the deadline does not press yet.
+    /// Whether a planned stop is under way, and the deadline does not force it yet.
     pub(super) fn has_time(&self) -> bool {
         matches!(self.keeper.phase, Phase::Stopping { .. }) && self.clock.now() < self.keeper.deadline.ends_from()
     }

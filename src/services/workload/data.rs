@@ -45,7 +45,7 @@ use super::{
 /// Where the copier has its own directory for each workload, in the data directory.
 const DIRECTORY: &str = "copies";
 
-/// In that directory: what never exists, and what is always empty. No workload has such a name.
+/// Two names in that directory: a path that never exists, and one that is always empty. No workload has such a name.
 const NOWHERE: &str = ".nowhere";
 const EMPTY: &str = ".empty";
 
@@ -363,7 +363,7 @@ impl SystemData {
         for entry in entries {
             let entry = entry?;
             let Some(workload) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-            // A look leaves an empty directory.
+            // Only a directory with a record counts, because merely inspecting a workload's data leaves an empty one.
             if entry.path().join("record").try_exists()? {
                 workloads.push(workload);
             }

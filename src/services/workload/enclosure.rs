@@ -55,7 +55,8 @@ impl Enclosure {
         &self.groups[usize::from(self.gate.is_some()).min(self.groups.len())..]
     }
 
-    /// The cgroups in which something may run. That of an original which has stopped is a seal, or about to be one.
+    /// The cgroups in which something may run. The cgroup of a stopped original is left out: it is a seal, or about to
+    /// be one.
     pub(super) fn in_use(&self) -> Vec<PathBuf> {
         let has_stopped = |group: &PathBuf| self.originals().contains(group) && Cgroup::at(group.clone()).is_empty();
         self.groups.iter().filter(|group| !has_stopped(group)).cloned().collect()
@@ -78,8 +79,8 @@ impl Enclosure {
         DirBuilder::new().recursive(true).mode(0o700).create(home)?;
         let open = home.join("open");
         fill(&open)?;
-        // The way leads through this process's directory in /proc. So the gate also closes when the keeper dies, even
-        // if no node is left to close it.
+        // The link's target leads through this process's directory in /proc. So the gate also closes when the keeper
+        // dies, even if no node is left to close it.
         symlink(format!("/proc/{}/../..{}", std::process::id(), open.display()), &gate.directory)?;
         if self.slice().is_none() {
             Cgroup::make(Path::new(&gate.cgroup))?.limit_nested(limits);

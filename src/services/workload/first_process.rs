@@ -74,7 +74,7 @@ impl FirstProcess {
         let mut command = Command::new(OWN_PROGRAM);
         command.args([KEEPER, ENTER]).env_clear().stdin(OwnedFd::from(theirs));
         let mut started = command.stdout(output.try_clone()?).stderr(output.try_clone()?).spawn()?;
-        // It has the other end of the stream, whose closing is to say that the process has closed it.
+        // `command` holds a copy of the child's end of the stream, which would hide that the child has closed it.
         drop(command);
         let pid: u32 = answer(&stream)?;
         // Orphans become the keeper's children: so does the namespace's first process, once this one has exited.
@@ -90,7 +90,8 @@ impl FirstProcess {
         self.pid
     }
 
-    /// Has it execute the program. Its [`FirstReport`](super::message::FirstReport)s come back on the stream.
+    /// Tells the process to execute the program. Its [`FirstReport`](super::message::FirstReport)s come back on the
+    /// stream.
     pub(super) fn execute(&self) -> io::Result<UnixStream> {
         say(&self.stream, &())?;
         self.stream.try_clone()
@@ -145,7 +146,8 @@ pub(super) fn run(part: &str) -> ExitCode {
     )
 }
 
-// The replacement is unsafe for the sake of a flag by which threads stop sharing their files. Namespaces are no such thing.
+// The replacement of this function is unsafe only because of the flag that unshares a thread's descriptors. The flags
+// of namespaces are safe.
 #[allow(deprecated, reason = "safe for namespaces, while the replacement needs an unsafe block")]
 fn unshare(namespaces: UnshareFlags) -> io::Result<()> {
     Ok(rustix::thread::unshare(namespaces)?)
@@ -157,7 +159,7 @@ fn enter(keeper: &UnixStream) -> io::Result<u8> {
     if unshare(UnshareFlags::NEWPID).is_err() {
         enter_as_user()?;
     }
-    // `nohup` has the node ignore SIGHUP, and a shell's `&` has it ignore SIGINT and SIGQUIT.
+    // The node may have inherited ignored signals: SIGHUP from `nohup`, and SIGINT and SIGQUIT from a shell's `&`.
     stop_ignoring(&ProcessSignal::ALL.map(system_signal))?;
     let init = Command::new(OWN_PROGRAM).args([KEEPER, INIT]).spawn()?;
     say(keeper, &Ok::<_, String>(init.id()))?;

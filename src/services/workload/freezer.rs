@@ -21,7 +21,7 @@ use rustix::{
 
 use super::{cgroup::Cgroup, message::Answer, thawer::Thawer};
 
-/// How often the kernel is asked whether all are frozen. That takes it less on an idle host.
+/// How often the kernel is asked whether all processes are frozen. On an idle host, freezing takes less than this.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_FROZEN: &str = "the replica was not frozen";
@@ -30,7 +30,7 @@ const NOT_FROZEN: &str = "the replica was not frozen";
 struct Switch {
     group: PathBuf,
     file: File,
-    /// Whether it was off. What a person has paused stays so.
+    /// Whether the cgroup was thawed when the freeze began. One that a person has paused is left frozen.
     is_ours: bool,
 }
 
@@ -46,7 +46,8 @@ struct Freeze {
     switches: Vec<Switch>,
     /// The cgroups that did not exist. systemd makes a slice only for its first container.
     absent: Vec<PathBuf>,
-    /// Has an event for each write to a switch, which shows a thaw even if another freeze has followed it.
+    /// An inotify descriptor with an event for each write to a switch. It shows a thaw even if another freeze has
+    /// followed.
     writes: OwnedFd,
     _thawer: Thawer,
 }

@@ -227,7 +227,7 @@ fn exec(
     }
     let variables = variables.iter().map(|(name, value)| CString::new(format!("{name}={value}")));
     let variables = variables.collect::<Result<Vec<_>, _>>()?;
-    // Every Rust program ignores it.
+    // Every Rust program ignores SIGPIPE, and the replica's program would inherit that.
     signals::stop_ignoring(&[Signal::PIPE])?;
     // The standard input is the parent's connection until here. A new descriptor gets the lowest free number.
     close(io::stdin().as_raw_fd())?;

@@ -28,8 +28,8 @@ struct Listener {
     inode: u64,
 }
 
-/// The sockets of one replica's port whose owners are known, each with the stranger that has it, if one does. Finding an
-/// owner takes a look at every process.
+/// A cache of who owns the sockets on one replica's port, by inode: `None` for the replica, or else the other process's
+/// name. Finding an owner takes a look at every process.
 #[derive(Debug, Default)]
 pub(super) struct Owners(Mutex<BTreeMap<u64, Option<String>>>);
 

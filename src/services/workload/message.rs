@@ -29,9 +29,9 @@ pub(super) const EPOCH_VARIABLE: &str = "POSTROAD_EPOCH";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLabel {
-    /// The workload's policy.
+    /// The workload's name.
     pub policy: Name,
-    /// The start of the replica. No other one has the same.
+    /// The epoch of the replica's start, which no other start has.
     pub epoch: Epoch,
 }
 
@@ -156,7 +156,7 @@ pub(super) enum FromNode<A = Action> {
     Pause(Request<Pause>),
 }
 
-/// What every keeper serves itself.
+/// A request to freeze or to thaw the replica. Every keeper serves it itself, and does not pass it on.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Pause {
     /// For at most so long. The answer comes when all processes are frozen.
@@ -251,7 +251,7 @@ pub enum ReplicaEnd {
 /// Why a replica was not started. Nothing of it is left then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StartError {
-    /// The time that its lease still allows is what stopping it takes.
+    /// Its lease leaves no more time than stopping it would take.
     TooLate,
     /// The system did not execute its program.
     NotExecuted {

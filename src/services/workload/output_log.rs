@@ -49,7 +49,7 @@ fn older(path: &Path) -> PathBuf {
     path.with_extension("log.1")
 }
 
-/// Appends to the file, after the full one has become the one before it; how many bytes it took.
+/// Appends to the file, and returns how many bytes were written. A full file is rotated first.
 pub(super) fn append(text: &[u8], time: WallTime, path: &Path, current: &mut Option<Current>) -> io::Result<usize> {
     let mut open = current.take().map_or_else(|| Current::open(path), Ok)?;
     let length = open.file.metadata()?.len() + text.len() as u64;

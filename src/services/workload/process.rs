@@ -76,10 +76,11 @@ impl ProcessIdentity {
         stat(self.pid).is_some_and(|stat| stat.started == self.started && !stat.is_dead)
     }
 
-    /// Kills it; whether it is gone already.
+    /// Kills the process, and returns whether it was gone already.
     pub(super) fn kill(self) -> bool {
         let Some(pid) = Pid::from_raw(self.pid) else { return true };
-        // Opened first: what is found alive afterwards is what gets the signal, whoever has the number by then.
+        // The pidfd is opened before the check, so that the signal cannot reach another process that has reused the
+        // pid.
         let handle = pidfd_open(pid, PidfdFlags::empty());
         if !self.is_alive() {
             return true;

@@ -141,7 +141,8 @@ impl Replicas {
             Ok((Some(Report::Gone(_)), ..)) => Err(StartError::TooLate),
             silent => {
                 let error = if silent.is_ok() { "it has stopped" } else { "it does not answer" };
-                // A keeper writes its record first, and then starts nothing if its connection is closed.
+                // Closing the connection cancels the start: a keeper writes its record first, and then starts nothing
+                // if its connection is closed.
                 drop(silent);
                 if let Some(mut child) = child {
                     child.kill().await?;
@@ -190,7 +191,7 @@ impl Replicas {
         if let Ok(Some(replica)) = timeout(ANSWER_MAX, answer).await {
             return Ok(replica);
         }
-        // A connection without another end says that the keeper has stopped.
+        // A connection whose other end is closed makes `watch` treat the keeper as dead.
         let (reports, orders) = split(UnixStream::pair()?.0);
         Ok(self.watch(record, reports, orders))
     }
@@ -364,7 +365,8 @@ impl RunningReplica {
         let ended = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         match ended {
             Some(end) => end,
-            // Another node waits for it now, or this one stops: here nothing is proved any more.
+            // Another node has taken over the keeper, or this node is stopping. Either way, the end cannot be proved
+            // here.
             None => std::future::pending().await,
         }
     }

@@ -42,7 +42,8 @@ const ORDERS_MAX: usize = 64;
 /// Where programs are looked for, as systemd has it for its services.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The program of a one-off's keeper. The command runs beside it as one of `workload exec` does, so it has its streams.
+/// The placeholder program that a one-off's keeper runs. The real command runs beside it as one of `workload exec`
+/// does, which gives it its own input and output.
 const IDLE: [&str; 2] = ["/bin/sleep", "2147483647"];
 
 /// Runs replicas on this host.

@@ -40,7 +40,8 @@ impl Thawer {
         Ok(Self(stream))
     }
 
-    /// It need not be waited for: the socket keeps all this, also after the keeper's death.
+    /// Sends the thawer the switches and the deadline. No answer is needed: the socket keeps the messages, even after
+    /// the keeper's death.
     pub(super) fn guard<'a>(&self, switches: impl Iterator<Item = &'a File>, until: MonotonicTime) -> io::Result<()> {
         for switch in switches {
             descriptors::send(&self.0, &[switch.try_clone()?.into()])?;

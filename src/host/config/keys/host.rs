@@ -36,7 +36,7 @@ pub fn refuse_impossible(text: &str) -> Result<(), Failure> {
         .hint("Write HOST:PORT, such as relay.example.org:9443, 192.0.2.7:9443 or [2001:db8::7]:9443"))
 }
 
-/// Linux takes a connection to the wildcard address for one to the loopback address.
+/// Replaces a wildcard address by the loopback address, which is where Linux sends a connection to it.
 pub(super) fn wildcard_as_loopback(text: &str) -> String {
     match text.parse() {
         Ok(SocketAddr::V4(address)) if address.ip().is_unspecified() => format!("127.0.0.1:{}", address.port()),
@@ -45,7 +45,8 @@ pub(super) fn wildcard_as_loopback(text: &str) -> String {
     }
 }
 
-/// No name does, and resolvers read some of these as another address: `10.1` as 10.0.0.1, and `010.0.0.1` as 8.0.0.1.
+/// Whether the last label is a number. No host name ends in one, and resolvers read some such texts as another address:
+/// `10.1` as 10.0.0.1, and `010.0.0.1` as 8.0.0.1.
 fn ends_in_number(host: &str) -> bool {
     host.rsplit('.').next().is_some_and(|last| !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()))
 }

@@ -166,8 +166,8 @@ fn client_config(protocol: Option<&str>, trusted: Trusted, seen: Seen) -> Result
     Ok(config)
 }
 
-/// Checks as web clients do, and remembers what it has seen: what rustls and quinn return has no certificate when it was
-/// refused, and of the reason only a text.
+/// Checks a certificate as web clients do, and records the result in `seen`. That is needed because after a refusal,
+/// rustls and quinn return no certificate, and give the reason only as a text.
 #[derive(Debug)]
 struct Verifier {
     trusted: Trusted,

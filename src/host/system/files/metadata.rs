@@ -19,7 +19,8 @@ const SECOND: i64 = 1_000_000_000;
 /// The longest value of an attribute and the longest list of their names that Linux allows.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
-/// These belong to a host: its policy and its engine give the label, and only btrfs knows its own properties.
+/// Whether an extended attribute is specific to its host. The host's policy and its container engine set the security
+/// label, and only btrfs knows its own properties.
 fn is_local(name: &[u8]) -> bool {
     name == b"security.selinux" || name.starts_with(b"btrfs.")
 }
@@ -99,12 +100,13 @@ pub(super) fn attributes(found: &OwnedFd) -> io::Result<Attributes> {
     Ok(attributes)
 }
 
-/// Gives a file without a name what a file of any kind is to have.
+/// Tries the wanted metadata on the nameless file `scratch`, which stands in for a file of any kind.
 pub(super) fn try_describe(scratch: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
     let mut attributes = attributes.clone();
     for (name, value) in &mut attributes {
         if name == b"system.posix_acl_default" && wanted.kind == Kind::Directory {
-            // Only a directory takes this list. It is checked as the other list, and then holds its room by another name.
+            // Only a directory takes a default ACL. So the value is checked as an access ACL, and then stored under
+            // another name, where it takes up its space.
             unix::fsetxattr(scratch, c"system.posix_acl_access", value, XattrFlags::empty())?;
             *name = b"user.acl".to_vec();
         } else if name.starts_with(b"user.") && !matches!(wanted.kind, Kind::File | Kind::Directory) {

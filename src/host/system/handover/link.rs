@@ -24,7 +24,7 @@ use super::{
 /// How long a bind waits for the supervisor to close a socket. The supervisor answers at once, unless it is stopped.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The supervisor sends the next of these orders only once the last has been answered.
+/// Room for [`Order::Refresh`] and [`Order::HandOver`]. The supervisor sends one only once the last has been answered.
 const TASKS_MAX: usize = 2;
 
 static LINK: OnceLock<Link> = OnceLock::new();
@@ -45,7 +45,7 @@ pub(crate) struct Link {
     /// [`Order::Refresh`] and [`Order::HandOver`].
     tasks: mpsc::Sender<Order>,
     pub(super) task_receiver: tokio::sync::Mutex<mpsc::Receiver<Order>>,
-    /// Each must run a task before a ping is answered.
+    /// The runtimes that must each run a task before a ping is answered, so that the supervisor notices one that hangs.
     runtimes: Mutex<Vec<Handle>>,
     synced: (Mutex<u64>, Condvar),
 }
@@ -96,7 +96,8 @@ impl Link {
         });
     }
 
-    /// A note can only be lost with the supervisor, whose end is also this process's.
+    /// Sends a note, and ignores a failure: sending fails only when the supervisor has ended, which ends this process
+    /// too.
     pub(crate) fn tell(&self, note: &Note) {
         let _ = self.send(note, &[]);
     }
@@ -156,7 +157,7 @@ impl Link {
         }
     }
 
-    /// Returns the period that begins.
+    /// Sets [`Stock::is_settled`], and returns the number of the period that begins with that.
     pub(super) fn set_settled(&self, is_settled: bool) -> u64 {
         let mut stock = lock(&self.stock);
         stock.is_settled = is_settled;
@@ -171,7 +172,8 @@ impl Link {
         self.tell(&Note::Close { id });
     }
 
-    /// Closes all that is unused, unless that period has ended.
+    /// Closes the kept descriptors and parcels that this worker has not claimed. It does nothing if
+    /// [`Self::set_settled`] has been called again since it returned `period`.
     pub(super) fn close_unused(&self, period: u64) {
         let mut stock = lock(&self.stock);
         if stock.period != period {

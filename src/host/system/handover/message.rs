@@ -1,5 +1,12 @@
 //! What a supervisor and its worker tell each other.
 //!
+//! A worker's life has these steps:
+//!
+//! 1. It gets [`Order::Launch`], checks its configuration, and sends [`Note::Checked`].
+//! 2. It gets [`Order::Start`] once no other worker runs, opens its data and its sockets, and sends [`Note::Ready`].
+//! 3. In a reload it gets [`Order::HandOver`]. It deposits its connections and sends [`Note::Leaving`], or it sends
+//!    [`Note::Deferred`] and goes on serving.
+//!
 //! The two may be of different releases. So a new field needs a default, nothing is renamed, and a message that its
 //! receiver does not know is ignored.
 
@@ -21,8 +28,9 @@ pub enum Order {
     /// The worker may open its data and its sockets. The descriptors are those of the index.
     Start(Index),
     Report(Report),
-    /// The last report has the worker's oldest [`Note::Replace`] that was not confirmed yet.
+    /// Confirms the worker's oldest unconfirmed [`Note::Replace`]: the last report that was sent includes it.
     Confirm,
+    /// Asks for a [`Note::Pong`]. A worker that does not answer in time is killed.
     Ping,
     /// Every note before that [`Note::Sync`] has taken effect.
     Synced(u64),
@@ -41,7 +49,7 @@ pub enum Order {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Launch {
-    /// It is to replace a worker, which goes on if this one finds an error.
+    /// The worker is to replace a running one, which goes on serving if the new one finds an error.
     pub is_candidate: bool,
     /// Another worker has run before it.
     pub is_replacement: bool,
@@ -69,6 +77,7 @@ pub enum Note {
     /// The service manager may be told that the service is ready.
     Announce,
     Pong,
+    /// Asks for an [`Order::Synced`] with the same number.
     Sync(u64),
     /// Hold the descriptor of this message.
     Keep {
@@ -92,6 +101,7 @@ pub enum Note {
     Outdated,
     /// The configuration has an error, or the worker is about to exit with one.
     Failed(Cause),
+    /// Asks for a reload.
     Replace(Request),
     /// The worker goes on instead of handing over.
     Deferred {

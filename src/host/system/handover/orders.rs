@@ -49,7 +49,8 @@ pub struct Orders {
     hangup: ReloadSignal,
 }
 
-/// A terminal and systemd signal both processes at once, so the signals to each are counted apart.
+/// Counts the requests to stop. A terminal and systemd signal worker and supervisor at once, so the worker's own
+/// signals and those that the supervisor forwards are counted separately.
 struct StopRequests {
     signals: Signals,
     own: u32,

@@ -41,9 +41,9 @@ struct Label {
 
 #[derive(Serialize, Deserialize)]
 struct Tag {
-    /// It is a socket whose close was to be a clean end.
+    /// Whether closing the socket would have ended its connection cleanly before the deposit. Unpacking restores that.
     ends_cleanly: bool,
-    /// A connection that was reset meanwhile no longer tells it.
+    /// The peer's address, which the socket no longer reports if its connection was reset meanwhile.
     peer: Option<SocketAddr>,
 }
 

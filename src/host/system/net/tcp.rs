@@ -133,7 +133,7 @@ async fn connect_prepared(socket: Socket, address: SocketAddr) -> io::Result<Tcp
 pub(super) async fn connect_from(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = new_socket(address)?;
     if let Some(source) = source {
-        // Or one address could have no more connections than ports, whatever the number of peers.
+        // Without this, the source address could have no more connections than ports, whatever the number of peers.
         setsockopt(&socket, IpBindAddressNoPort, &true)?;
         socket.bind(&SocketAddr::new(source, 0).into())?;
     }
@@ -158,18 +158,18 @@ fn prepare(socket: &Socket) -> io::Result<()> {
     keep_alive(socket)
 }
 
-/// Has the system reset the connection when it is closed, until [`end_on_close`]: whatever ends this process, the peer
-/// must not take the loss of the other side for an end of file.
+/// Makes a close reset the connection, until [`end_on_close`] is called. So if this process dies, the peer does not
+/// mistake that for an end of file.
 fn reset_on_close(socket: &Socket) -> io::Result<()> {
     socket.set_linger(Some(Duration::ZERO))
 }
 
-/// Has the system send all that was written and an end of file when the connection is closed.
+/// Makes a close send all that was written, and then an end of file.
 fn end_on_close(socket: &Socket) -> io::Result<()> {
     socket.set_linger(None)
 }
 
-/// Has the system notice that the other end of a connection is gone.
+/// Turns on TCP keepalives, by which the system notices that the peer is gone.
 pub fn keep_alive(socket: &Socket) -> io::Result<()> {
     let keepalive =
         TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_PROBES);
@@ -195,7 +195,8 @@ struct ReadHalf {
 }
 
 impl ReadHalf {
-    /// A socket reports its error once, and after that an end of file in its place.
+    /// Turns an end of file into the error that a splice has taken. A socket reports its error only once, and an end of
+    /// file from then on.
     fn restore_error(&self, count: usize) -> io::Result<usize> {
         match self.error {
             Some(kind) if count == 0 => Err(kind.into()),

@@ -27,8 +27,8 @@ const SEND_RETRIES: usize = 3;
 #[derive(Debug)]
 pub(super) struct SystemUdp {
     socket: Arc<AsyncFd<std::net::UdpSocket>>,
-    /// A second descriptor, which is registered again for each wait to write. After an ICMP error tokio would take
-    /// a lasting registration for writable for ever.
+    /// A second descriptor, which is registered with tokio anew for each wait to write. After an ICMP error, tokio
+    /// would report a permanent registration as writable for ever.
     duplicate: Arc<std::net::UdpSocket>,
     writable: Mutex<Option<AsyncFd<Arc<std::net::UdpSocket>>>>,
     state: UdpSocketState,
@@ -147,7 +147,7 @@ impl UdpSocket for SystemUdp {
                 if count == buffers.len().min(BATCH_SIZE) {
                     return Ok(count);
                 }
-                // A read below its room has emptied the socket, so the next call would block.
+                // A read that did not fill the batch has emptied the socket, so the next call would block.
                 last = Some(count);
                 Err(io::ErrorKind::WouldBlock.into())
             });

@@ -170,8 +170,9 @@ fn answer(
             .await
         };
         if has_interim {
-            // hyper flushes after each poll, and the stream then takes them. It does not if the client has yet to read an
-            // earlier answer, and they must not follow this one.
+            // hyper flushes after each poll, and the flush writes the interim answers. There is no flush while the
+            // client has yet to read an earlier answer. They are dropped then, since they must not follow the final
+            // answer.
             yield_now().await;
             *lock(&client.interim_bytes) = Vec::new();
         }

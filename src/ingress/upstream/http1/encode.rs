@@ -59,8 +59,8 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
         }
         None => field(&mut bytes, Spelling::spell(spelling, &header::TRANSFER_ENCODING), b"chunked"),
     }
-    // The replica's node does not follow chunks. A program may send a body in answer to HEAD, and may take the body of a
-    // GET for the next request.
+    // The connection is not reused if the end of a message is in doubt. The replica's node does not parse chunks. A
+    // program may send a body in answer to HEAD, and may mistake the body of a GET for the next request.
     let is_in_doubt = length.is_none_or(|length| length > 0 && head.method.is_safe()) || head.method == Method::HEAD;
     let is_last = !may_reuse || switches || logs_in || is_in_doubt;
     if is_last && !switches {

@@ -1,5 +1,5 @@
-//! Tells a node that makes the probe wait from one that is dead (DB-14). A pooler lets everybody in, and then queues their
-//! queries, or their logins if it has to ask its server for the account.
+//! Distinguishes a database server that makes the probe wait from one that is dead (DB-14). A pooler accepts every
+//! connection, and then queues its queries, or its login if it has to ask its server for the account.
 
 use std::{future::pending, net::SocketAddr, sync::Mutex, time::Duration};
 
@@ -57,7 +57,7 @@ impl Queued {
         lock(&self.0).push(attempt);
     }
 
-    /// One attempt has ended, and the others would only report an earlier time.
+    /// Drops all waiting attempts. One has ended, and the others would only report older news.
     pub(super) fn clear(&self) {
         lock(&self.0).clear();
     }
@@ -71,7 +71,7 @@ pub(super) async fn watch(login: &Login, may_log_in: bool) -> ProbeError {
     sleep_until(began + timeout * SLOW_PERCENT / 100).await;
     let answers = match login.settings.engine.protocol() {
         Protocol::Postgres => postgres_answers(login).await,
-        // These servers count each handshake that is not completed against the address.
+        // MySQL and MariaDB count each incomplete handshake against the client's address, so this is a whole login.
         Protocol::Mysql => may_log_in && Session::open(login).await.err().is_none_or(|error| error.cause.is_refusal()),
     };
     if !answers {

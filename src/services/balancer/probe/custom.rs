@@ -9,7 +9,8 @@ use postroad_cluster::balancer::{
 
 use super::row::{Row, number, only, text, yes};
 
-/// The columns of a custom probe; for those that are none see the configuration.
+/// The query of a custom probe, and the names of the columns in its answer. An optional column that is not named gets a
+/// default value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Columns {
     pub query: String,

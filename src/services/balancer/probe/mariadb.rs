@@ -40,7 +40,7 @@ const MYSQL: &str =
        @@global.offline_mode AS offline, @@global.server_uuid AS uuid,
        (SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'system user') AS replicating";
 
-/// The name by which a replica of MariaDB streams: it may not ask from whom.
+/// The placeholder for the source of a replica of MariaDB, since the probe may not ask from which server it streams.
 const SOME_SOURCE: &str = "some source";
 
 /// A statement, by the server's version.
@@ -149,7 +149,7 @@ pub(super) async fn ask(
     let leads = role == Role::Primary;
 
     let epoch = match epoch(session, settings).await {
-        // A demotion counts without an epoch, a promotion does not.
+        // A secondary is reported even if it refuses the query for the epoch. Any other role needs its epoch.
         outcome if role == Role::Secondary => unless_refused(outcome, &mut refused)?,
         outcome => Some(outcome?),
     };

@@ -52,7 +52,8 @@ pub(super) async fn open(
     address: SocketAddr,
 ) -> Result<(Conn, Carrier), ProbeError> {
     let mut far = connect::tcp(settings, address).await?;
-    // A server that stood still does not count a connection that was reset while it waited.
+    // Until the greeting, a close resets the connection. A stalled server does not count a connection that was reset in
+    // its backlog as an abandoned handshake.
     SockRef::from(&far).set_linger(Some(Duration::ZERO)).map_err(lost)?;
     let (_, greeting) = read(&mut far).await.map_err(broken)?;
     SockRef::from(&far).set_linger(None).map_err(lost)?;
@@ -132,7 +133,7 @@ async fn pass_login(
     } else {
         (Box::new(far), if matches!(wanted, Tls::Required { .. }) { Err("the node offers none") } else { Ok(()) })
     };
-    // The request for TLS has a number that the driver does not know of.
+    // The request for TLS takes a sequence number that the driver does not know of, so later packets are shifted.
     let shift = u8::from(encrypts);
     if let Err(why) = trusted {
         // Nobody's name and no password.

@@ -47,13 +47,13 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    /// What holds after `login` has failed.
+    /// The refusal to remember after `login` has failed, given the one `before`. The pause grows as refusals go on.
     pub(super) fn after(before: Option<Self>, login: &Login, failure: &ProbeError, now: Instant) -> Option<Self> {
         if !failure.cause.is_refusal() && failure.cause != ProbeErrorKind::Header {
             // A server that was away may come back as something else.
             return before.filter(|before| before.login.address != login.address);
         }
-        // A full or closed server gets no reads, so the end of that must show soon.
+        // The pause does not grow for a full or closed server. It gets no reads, so its recovery must be noticed soon.
         let before = before.filter(|before| before.login.is_same(login) && !failure.cause.affects_applications());
         let since = before.map_or(now, |before| before.since);
         let pause = (now.duration_since(since) / 2).clamp(*LOGIN_PAUSE.start(), *LOGIN_PAUSE.end());

@@ -21,9 +21,9 @@ use tokio::{
 
 use super::zone::{Room, Zone};
 
-/// Answers in a second over UDP, all together. Resolvers ask for a name once in its 5 s, so this is enough for thousands of
-/// them. Beyond that, senders are probably forged, and the answers are to flood others: then each is as short as its
-/// question and sends the client to TCP, where nobody can forge an address.
+/// The most full answers per second over UDP, to all clients together. Resolvers ask for a name once in its TTL of 5 s,
+/// so this is enough for thousands of them. Beyond that, the senders are probably forged in order to flood others. Each
+/// further answer is as short as its question and sends the client to TCP, where nobody can forge an address.
 const ANSWERS_PER_SECOND: u32 = 2_000;
 
 /// The part of these answers that one network gets, so that a single client does not send all others to TCP.

@@ -15,14 +15,16 @@ use hickory_proto::{
 };
 use postroad_cluster::id::Name;
 
-/// How long an answer may be kept, in seconds: so long clients still get a server that has just left its routes.
+/// How long an answer may be cached, in seconds. For that long, clients may still get a server that has left its
+/// routes.
 const TTL: u32 = 5;
 
 /// The largest answer over UDP: it crosses every network in one piece, and is what resolvers have agreed on.
 pub const UDP_BYTES_MAX: u16 = 1_232;
 
-/// The weights of servers in SRV records: so the connections are shared. Marked ones get fewer, and not none by a lower
-/// priority, since a single prober can mark a server, and could send all clients to another one.
+/// The weights of servers in SRV records, by which clients share out their connections. A marked server gets a lower
+/// weight, and not a lower priority, which would give it no connections at all. A single prober can mark a server, and
+/// could then send all clients to another one.
 const PREFERRED: u16 = 10;
 const MARKED: u16 = 1;
 
@@ -191,12 +193,12 @@ impl Zone {
         };
         let addresses = |name: &Name| self.servers.get(name).map_or(&[][..], |server| &server.addresses[..]);
         let is_reached = |name: &Name| !self.unreached.contains(name);
-        // MH-27: resolvers shuffle the records, so the last place is no preference.
+        // MH-27: unreached servers are left out and not listed last, because resolvers shuffle the records.
         let has_better = names.iter().any(|name| is_reached(name) && !addresses(name).is_empty());
         let served = names.iter().filter(|name| !has_better || is_reached(name)).flat_map(addresses);
         let mut seen = BTreeSet::new();
         let found: Vec<RData> = served.copied().filter(|address| seen.insert(*address)).map(RData::from).collect();
-        // Nobody may remember that there is none.
+        // Without an address the answer is SERVFAIL, since resolvers would cache an empty answer.
         if found.is_empty() { Err(ResponseCode::ServFail) } else { Ok(found) }
     }
 

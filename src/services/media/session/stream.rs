@@ -160,8 +160,8 @@ impl Receiver {
         Self { stream, codes, prefix, buffer: BytesMut::new(), has_ended: false }
     }
 
-    /// Waits until `read` finds enough bytes, and leaves them there. Returns what it made of how many;
-    /// nothing at the end of the stream.
+    /// Waits until `read` finds enough bytes, and leaves them in the buffer. Returns the value and the number of bytes
+    /// that it takes, or `None` at the end of the stream.
     pub async fn peek<T>(
         &mut self,
         read: impl Fn(&mut Reader<'_>) -> Option<T>,

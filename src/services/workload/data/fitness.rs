@@ -14,7 +14,8 @@ use crate::workload::docker::mounts::{storage, unmounted};
 /// some of its releases report holes where there is data.
 const LOCAL: [&str; 5] = ["btrfs", "ext2", "ext3", "ext4", "xfs"];
 
-/// What belongs to the host, with all that is above it; and that of which every part does.
+/// Paths that belong to the host's system, as does every directory above them. Those of `SYSTEM_TREES` also include
+/// everything below them.
 const SYSTEM: &str = "/etc/fstab /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/passwd \
     /etc/resolv.conf /etc/shadow /etc/timezone /home /root /tmp /usr/local /usr/share /usr/src /var/cache /var/log \
     /var/lib/containers/storage/volumes /var/lib/docker/volumes /var/tmp";

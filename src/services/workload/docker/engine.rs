@@ -212,8 +212,9 @@ impl Shared {
         Holders { client: &self.client, names: &self.names, images: &self.images }
     }
 
-    /// A replica can run without a holder, so a refusal keeps none from starting. It is logged if the host should have
-    /// all volumes: a standby makes them only for its first copy.
+    /// Creates the holder, a container that keeps the volumes from being pruned. A replica can run without one, so a
+    /// refusal is no error. It is logged only if the host should have all volumes: a standby makes them only for its
+    /// first copy.
     async fn hold_volumes(&self, workload: &Name, program: &ProgramSpec, has_all: bool) -> Result<(), EngineError> {
         let mut unheld = self.unheld.lock().await;
         match self.holders().hold(workload, program).await {

@@ -205,7 +205,8 @@ impl Images {
         // Other hosts can give only the platform that was pinned.
         let sources = if is_native { peers.sources() } else { Vec::new() };
         for (node, name) in sources {
-            // An engine that has stopped answering is no reason to have one host after the other spool the image.
+            // This fails if the engine has stopped answering, so that one host after the other does not spool the image
+            // in vain.
             self.0.store.find(tag).await?;
             let receiving = async {
                 let stream = peers.open(node).await.map_err(|error| EngineError::unavailable(error.to_string()))?;

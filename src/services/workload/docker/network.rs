@@ -83,7 +83,7 @@ impl ContainerNetwork {
         Self(Arc::new(Shared { workload, wanted, listeners, is_queued }))
     }
 
-    /// Changes what is wanted, and has the listeners follow on a thread that may block.
+    /// Changes what is wanted, and then opens and closes the listeners accordingly, on a thread that may block.
     fn change(&self, change: impl FnOnce(&mut Wanted)) {
         let mut wanted = lock(&self.0.wanted);
         if wanted.is_closed {

@@ -140,7 +140,8 @@ pub(super) fn is_one_off(model: &Value, name: &str) -> bool {
         || members(&model["services"]).any(|(_, other)| other["depends_on"][name]["condition"] == COMPLETED)
 }
 
-/// Makes the services one-off that had ended well at the adoption, and forgets those of which the files say otherwise.
+/// Labels the services in `finished`, which had exited successfully at the adoption, as one-off. First it removes from
+/// that set the services for which the project's files say otherwise.
 pub(super) fn keep_finished(model: &mut Value, finished: &mut BTreeSet<String>) {
     finished.retain(|name| {
         let Some(service) = model["services"][name].as_object() else { return false };

@@ -95,7 +95,8 @@ pub(crate) fn files<'a>(project: &'a Project, setup: &Setup<'_>) -> &'a [Project
     if setup.epoch == TRIAL { &[] } else { &project.files }
 }
 
-/// A file is named after all that it is, so one that an update changes leaves those of running services alone.
+/// Names a file by a digest of its content and settings. So an update that changes the file makes a new one, and leaves
+/// those of running services alone.
 pub(crate) fn file_name(file: &ProjectFile) -> String {
     HEXLOWER.encode(&postroad_trust::sha256(&[json!(file).to_string().as_bytes()])[..16])
 }
@@ -111,7 +112,7 @@ pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate) {
     }
 }
 
-/// Compose takes a dollar sign in a value for the start of a variable, and one in a key for itself.
+/// Doubles each `$` in a value, which Compose would take for the start of a variable. In a key it is literal.
 fn escape(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace('$', "$$"),

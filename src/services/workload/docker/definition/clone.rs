@@ -127,7 +127,7 @@ impl Inspected {
                 kept.insert(key.to_owned(), own);
             }
         }
-        // The engine takes the image's entrypoint for a missing one, and none for this one.
+        // Without an entrypoint the engine would use the image's. A list of one empty text means none.
         if is_set(&self.image["Entrypoint"]) && !is_set(&config["Entrypoint"]) {
             kept.insert("Entrypoint".to_owned(), json!([""]));
         }

@@ -67,8 +67,8 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
     project(client, tool, name, &listed, is_podman).await.map(guarded).map(Some)
 }
 
-/// A command of an earlier release would adopt the definition without its mounts. A later one takes no notice of this
-/// obstacle beside a definition.
+/// Adds an obstacle to a description with mounts, because a command of an earlier release would adopt the definition
+/// without them. Later commands ignore this obstacle if there is a definition.
 fn guarded(mut found: Description) -> Description {
     if found.definition.is_some() && !found.mounted.mounts.is_empty() {
         let message = format!("{} has mounts, which this release of the command cannot adopt", found.name);
@@ -77,7 +77,8 @@ fn guarded(mut found: Description) -> Description {
     found
 }
 
-/// The engine also takes the beginning of an id for a name, and `db` or `cafe` may begin a stranger's.
+/// Finds the container with this name, or with an id of which this is at least the short form. The engine matches any
+/// prefix of an id, and a name such as `db` or `cafe` may be the prefix of another container's.
 async fn named(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
     let is_meant = |container: &Value| {
         text(&container["Name"]).trim_start_matches('/') == name

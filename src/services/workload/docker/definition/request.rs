@@ -101,7 +101,7 @@ fn limit(host: &mut Object, limits: Limits) {
         host.extend(["Memory", "MemorySwap"].map(|key| (key.to_owned(), json!(bytes))));
     }
     if let Some(percent) = limits.cpu_percent {
-        // The engine refuses a quota beside this, and this on a host that has fewer cores.
+        // The engine refuses a quota beside `NanoCpus`, and refuses `NanoCpus` on a host that has fewer cores.
         host.remove("NanoCpus");
         host.insert("CpuPeriod".to_owned(), json!(CPU_PERIOD));
         host.insert("CpuQuota".to_owned(), json!(u64::from(percent) * CPU_PERIOD / 100));

@@ -41,8 +41,8 @@ pub struct Setup<'a> {
     pub info: &'a EngineInfo,
 }
 
-/// Whether the definition's ports are published (AV-4). The two slots of a deployment could not share one. Those of an
-/// adopted container follow its data, and a project has recorded whether they do.
+/// Whether the definition's ports are published (AV-4). A deployment publishes none, since its two slots could not
+/// share a port. An adopted container publishes them wherever its data is, and a project has recorded whether it does.
 pub(super) fn publishes(plan: &ContainerPlan) -> bool {
     let kind = plan.program.workload_kind();
     let containers = plan.program.containers.as_ref();

@@ -1,4 +1,4 @@
-//! Keeps the subnets that definitions have fixed from the networks whose subnet the engine chooses.
+//! Reserves the subnets that definitions have fixed, so that the engine does not choose them for other networks.
 
 use postroad_actors::ports::engine::ContainerPlan;
 

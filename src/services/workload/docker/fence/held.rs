@@ -49,7 +49,7 @@ struct Held {
     signalled: Option<Instant>,
     tie: Option<Tie>,
     has_exited: bool,
-    /// Only the tie tells it, since the keeper is not the parent.
+    /// The exit status. It is known only for a tied process, since the keeper is not its parent.
     status: Option<u8>,
 }
 
@@ -202,8 +202,8 @@ impl Containers {
         Ok(())
     }
 
-    /// During a stop, signals the containers that no running one needs, and kills those whose own time is over. Without
-    /// `has_time` nothing waits for its turn.
+    /// During a stop, signals the containers that no running one depends on, and kills those whose grace period is
+    /// over. Without `has_time`, all are signalled at once.
     pub(super) fn signal_due(&mut self, has_time: bool) {
         if !self.is_stopping {
             return;

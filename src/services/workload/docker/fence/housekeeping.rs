@@ -39,7 +39,8 @@ pub(super) async fn accompany(replica: Arc<RunningReplica>) {
     drop(replica);
     sleep(ENGINE_WAIT).await;
     if let Some(slice) = limited {
-        // `systemctl revert` would reload systemd, or else have it call all units of the host outdated.
+        // The slice's settings are removed directly. `systemctl revert` would reload systemd, or else make it report
+        // all units of the host as outdated.
         let _ = fs::remove_dir_all(format!("/run/systemd/system.control/{slice}.d"));
     }
     remove_left_over().await;

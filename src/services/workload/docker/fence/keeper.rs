@@ -1,5 +1,11 @@
-//! The keeper of a replica that consists of containers. The node has the engine start them, and this process stops
+//! The keeper of a replica that consists of containers. The node asks the engine to start them, and this process stops
 //! them by their deadline. Once the deadline counts, it waits for no engine, node or disk.
+//!
+//! 1. The keeper reads a `FenceSpec`, publishes its record, opens the gate, and reports that the replica runs.
+//! 2. The node starts each container, and asks the keeper to hold its first process.
+//! 3. In a stop, the keeper closes the gate and signals the containers. It reports the end once none is left.
+//!
+//! An *original* is a container that Postroad has adopted and not created. It runs already, and has no gate.
 
 use std::{io, path::Path, time::Duration};
 
@@ -40,7 +46,7 @@ use crate::workload::{
 const STOPPING: &str = "the replica is already stopping";
 const GIVEN_BACK: &str = "the original is being given back";
 
-/// How often a stop is looked at, for the containers whose own time to stop is over.
+/// During a stop, how often the keeper looks for containers whose grace period is over.
 const STOP_LOOK: Duration = Duration::from_millis(50);
 
 /// The first line that the keeper gets. A keeper of an earlier release cannot read it, and starts nothing. Fields are
@@ -73,10 +79,15 @@ enum Subject {
 /// What a node asks of the keeper.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Action {
+    /// Watch, signal and tie a container that has started behind the gate.
     Hold(FirstProcess),
+    /// Record that all containers have been started and held.
     Started,
+    /// Send a signal to the first process of a container.
     Signal { container: String, signal: ProcessSignal },
+    /// Untie an original and exit, while its containers run on.
     Detach,
+    /// Like `Hold`, for a container of a project.
     HoldService(FirstProcess, StopRule),
 }
 
@@ -141,7 +152,7 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
         label: spec.label(),
         boot: boot(),
         keeper,
-        // The containers are found by their cgroups.
+        // Containers have no common first process, and are found by their cgroups. So the keeper stands in.
         first: keeper,
         containment: ContainmentKind::Cgroup,
         group: None,

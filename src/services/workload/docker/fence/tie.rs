@@ -53,7 +53,7 @@ impl Tie {
         Ok(tie)
     }
 
-    /// Has the process pause, since only then can [`Self::pass_on`] untie it.
+    /// Interrupts the process, because [`Self::pass_on`] can untie it only while it is stopped.
     pub(super) fn release(&mut self) {
         self.is_releasing = true;
         // If the process has exited, the tie ends with that.

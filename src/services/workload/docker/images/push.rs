@@ -26,7 +26,8 @@ use super::{
     transfer::Sender,
 };
 
-/// The status with which a host ends a push if it can give the image to other hosts, and the one if it can only run it.
+/// The exit statuses of a push. With `WHOLE` the host can give the image to other hosts, and with `ONLY_RUNS` it can
+/// only run it.
 const WHOLE: i32 = 0;
 const ONLY_RUNS: i32 = 1;
 
@@ -42,7 +43,8 @@ impl Images {
         let (mut requests, mut answers) = split(outer);
         let about = self.0.store.client.get("/info").await.unwrap_or_default();
         let mut stopped = None;
-        // A pull that was dropped could leave an image that no record knows. So it ends by itself, with its input.
+        // A pull that was dropped could leave an image that no record knows. So the pull is never cancelled: its input
+        // is closed, and it then ends by itself.
         let up = async {
             stopped = Some(pass_input(&mut from_client, &mut answers, about["DockerRootDir"].as_str()).await);
             let _ = answers.shutdown().await;

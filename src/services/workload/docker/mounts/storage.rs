@@ -167,7 +167,8 @@ impl Storage<'_> {
 
     async fn probe(&self, request: &Value) -> Result<(), EngineError> {
         let id = escaped(text(&self.client.post("/containers/create", request).await?["Id"]));
-        // Asking for a file has the engine set up the container's mounts. That there is no such file does not matter.
+        // Asking for a file makes the engine set up the container's mounts. It does not matter that the file is
+        // missing.
         let mounted = self.client.send(Request::get(format!("/containers/{id}/archive?path=/probe/.postroad"))).await;
         // Its only volumes are those that the engine has just made for its image.
         self.client.delete(&format!("/containers/{id}?v=1")).await?;
