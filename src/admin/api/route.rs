@@ -28,6 +28,7 @@ const ROUTES: &[&[Route]] = &[
     super::media::ROUTES,
     super::nodes::ROUTES,
     super::output::ROUTES,
+    super::partial_lookup::ROUTES,
     super::recovery::ROUTES,
     super::process::ROUTES,
     super::relays::ROUTES,
