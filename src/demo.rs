@@ -13,7 +13,7 @@
 //! [`fleet`] has the processes ([`child`] one of them, [`ports`] their ports, `delay_proxy` delayed packets), and
 //! [`status`] what they report. [`traffic`] and [`target`] are the applications at both ends of the link ([`test_data`]
 //! their data, [`stall_meter`] their stalls). `story` prints the lines, and `waits` waits while traffic runs.
-//! `patience` and `deadline` bound the waits, `configuration` changes a node's file, [`report`] has the results, and
+//! `timeouts` and `deadline` bound the waits, `configuration` changes a node's file, [`report`] has the results, and
 //! [`interactive`] the time afterwards. [`media`] is also a demonstration of its own; `lifetime` begins and ends both.
 
 mod bad_deploy;
@@ -30,7 +30,6 @@ pub mod interactive;
 mod lifetime;
 pub mod media;
 pub mod member;
-mod patience;
 pub mod ports;
 mod reload;
 pub mod report;
@@ -43,6 +42,7 @@ mod supervision;
 pub mod takeover;
 pub mod target;
 pub mod test_data;
+mod timeouts;
 pub mod traffic;
 mod waits;
 

@@ -41,7 +41,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
     let asking = Asking(Arc::new(AtomicBool::new(true)));
     let goes_on = Arc::clone(&asking.0);
     let client = spawn_blocking(move || client(ingress, &goes_on));
-    story::accident(progress, &format!("a version of {SERVICE} that cannot start is deployed"));
+    story::injected_failure(progress, &format!("a version of {SERVICE} that cannot start is deployed"));
     let began = Instant::now();
     let broken = format!("{BROKEN}=1");
     fleet.step(FIRST, &["workload", "set", SERVICE, "--env", &broken, "--detach"], None)?.run().await?;

@@ -29,9 +29,9 @@ use super::{
     deadline::Deadline,
     fleet::Fleet,
     member::{BLOCKED_SOURCE, BLOCKED_ZONE, OPEN_ZONE},
-    patience::PATIENCE,
     setup::FIRST,
     story,
+    timeouts::WAIT_TIMEOUT,
 };
 
 /// The server, and the route that it serves.
@@ -76,7 +76,7 @@ async fn answer(mut stream: TcpStream, dropped: bool) {
     // A client that is gone needs no answer.
     if let Ok(1..) = stream.read(&mut request).await {
         if dropped {
-            return sleep(PATIENCE).await;
+            return sleep(WAIT_TIMEOUT).await;
         }
         let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\nconnection: close\r\n\r\nopen").await;
     }
@@ -104,7 +104,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     wait(fleet, "every zone reaches the server", |server| zones(server) == [BLOCKED_ZONE, OPEN_ZONE]).await?;
     shop.blocks.store(true, Ordering::Relaxed);
     let blocked = Instant::now();
-    story::accident(
+    story::injected_failure(
         progress,
         &format!("a firewall blocks {SERVER} from {BLOCKED_ZONE}; a node votes against it after three failed probes"),
     );

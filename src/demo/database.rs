@@ -19,11 +19,11 @@ use super::{
     configuration,
     deadline::Deadline,
     fleet::{Fleet, write_private},
-    patience::PATIENCE,
     ports,
     report::milliseconds,
     setup::{CONSUMER, FIRST},
     story,
+    timeouts::WAIT_TIMEOUT,
 };
 
 /// The name of the balancer.
@@ -64,8 +64,8 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
 
     let began = Instant::now();
     old.stop().await;
-    new.promote(OLD_PRIMARY);
-    story::accident(
+    new.become_primary_with_replica(OLD_PRIMARY);
+    story::injected_failure(
         progress,
         &format!("{OLD_PRIMARY} stops, and {NEW_PRIMARY} becomes the primary, as in your database's failover"),
     );
@@ -120,7 +120,7 @@ async fn write_until_it_arrives(fleet: &mut Fleet, balancer: SocketAddr, primary
     let mut failed_writes = 0;
     loop {
         let writes_before = primary.writes();
-        let written = timeout(PATIENCE, stand_in::write(balancer)).await;
+        let written = timeout(WAIT_TIMEOUT, stand_in::write(balancer)).await;
         if matches!(written, Ok(Ok(()))) && primary.writes() > writes_before {
             return Ok(failed_writes);
         }

@@ -6,13 +6,13 @@ use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 
 use super::{
     fleet::Fleet,
-    patience::PATIENCE,
     report::{Drained, milliseconds},
     setup::CONSUMER,
     status::NodeStatus,
     story,
+    timeouts::WAIT_TIMEOUT,
     traffic::Traffic,
-    waits::{next_relay, watch},
+    waits::{let_traffic_run, next_relay},
 };
 
 /// The control node that gets the commands.
@@ -28,7 +28,7 @@ const AFTER: Duration = Duration::from_millis(500);
 pub(super) async fn drain(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Drained, Failure> {
     let what = "a relay carries the flows, and another one could";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
-    let seen = fleet.wait_until(CONSUMER, what, PATIENCE, carried).await?;
+    let seen = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
     let relay = seen.in_use().unwrap_or_default().to_owned();
     let flows = seen.flows_of(&relay);
     story::change(progress, &format!("{relay} is drained for maintenance while it carries {flows} flows"));
@@ -36,7 +36,7 @@ pub(super) async fn drain(fleet: &mut Fleet, progress: &ProgressOutput, traffic:
     let began = Instant::now();
     fleet.step(ASKED, &["relay", "drain", &relay], None)?.run().await?;
     let took = began.elapsed();
-    watch(fleet, traffic, AFTER).await?;
+    let_traffic_run(fleet, traffic, AFTER).await?;
     let gap = traffic.window();
     let moved_to = next_relay(fleet, &relay).await?;
     fleet.step(ASKED, &["relay", "resume", &relay], None)?.run().await?;

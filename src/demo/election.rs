@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::{
     fleet::{Fleet, Role},
-    patience::PATIENCE,
     report::milliseconds,
     setup::FIRST,
     status::NodeStatus,
     story,
+    timeouts::WAIT_TIMEOUT,
 };
 
 /// Kills the leader, waits for the next one, and starts the killed node again. Returns what happened, for scripts.
@@ -19,23 +19,23 @@ use super::{
 /// # Errors
 /// That nobody was elected, or that the killed node did not return.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<Value, Failure> {
-    let before = fleet.wait_until(FIRST, "a control node leads", PATIENCE, |seen| seen.leader().is_some()).await?;
+    let before = fleet.wait_until(FIRST, "a control node leads", WAIT_TIMEOUT, |seen| seen.leader().is_some()).await?;
     let killed = before.leader().unwrap_or_default();
     let controls = fleet.names(Role::Control);
     let survivor = controls.iter().find(|name| **name != killed).expect("the demonstration has three control nodes");
 
     let began = Instant::now();
     let pid = fleet.kill(killed)?;
-    story::accident(progress, &format!("the leader {killed} is killed (SIGKILL to process {pid})"));
+    story::injected_failure(progress, &format!("the leader {killed} is killed (SIGKILL to process {pid})"));
     let has_new_leader = |seen: &NodeStatus| seen.leader().is_some_and(|leader| leader != killed);
-    let after = fleet.wait_until(survivor, "another control node is elected", PATIENCE, has_new_leader).await?;
+    let after = fleet.wait_until(survivor, "another control node is elected", WAIT_TIMEOUT, has_new_leader).await?;
     let took = began.elapsed();
     let leader = after.leader().unwrap_or_default();
     let term = after.term();
 
     fleet.start(killed)?;
     let what = format!("{killed} is back in the Raft group");
-    fleet.wait_until(killed, &what, PATIENCE, |seen| seen.agrees_with(controls.len())).await?;
+    fleet.wait_until(killed, &what, WAIT_TIMEOUT, |seen| seen.agrees_with(controls.len())).await?;
     story::observed(
         progress,
         &format!(

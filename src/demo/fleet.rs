@@ -20,9 +20,9 @@ use super::{
     child::{self, Child},
     delay_proxy::DelayProxy,
     member::Member,
-    patience::PATIENCE,
     ports,
     status::NodeStatus,
+    timeouts::WAIT_TIMEOUT,
 };
 
 /// A Unix socket's path has at most 107 bytes; this leaves room for the node's directory and the socket's name.
@@ -344,10 +344,10 @@ impl Step {
             let hint = format!("Its node's log: {}", self.log.display());
             Failure::failed("DEMO_STEP_FAILED", format!("{what} {said}")).hint(hint)
         };
-        let answer = child::run(self.command, self.place, PATIENCE).await;
+        let answer = child::run(self.command, self.place, WAIT_TIMEOUT).await;
         let answer = answer.map_err(|error| failed(format!("could not be run: {error}")))?;
         let Some(status) = answer.status else {
-            return Err(failed(format!("has not ended after {} s", PATIENCE.as_secs())));
+            return Err(failed(format!("has not ended after {} s", WAIT_TIMEOUT.as_secs())));
         };
         let envelope: Value = serde_json::from_str(&answer.stdout).unwrap_or_default();
         // A status of a fleet with a problem is an answer too.

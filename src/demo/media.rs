@@ -36,9 +36,9 @@ use self::{
 use super::{
     fleet::{self, Fleet, Role},
     lifetime,
-    patience::PATIENCE,
     report::milliseconds,
     setup::FIRST,
+    timeouts::WAIT_TIMEOUT,
 };
 
 /// How often the agent is asked, and the page's button is looked at.
@@ -210,7 +210,7 @@ impl<'a> Demo<'a> {
     }
 
     async fn wait_until(&mut self, what: &str, wanted: impl Fn(&Self, &Status) -> bool) -> Result<Status, Failure> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < until {
             let status = self.check().await?;
             if wanted(self, &status) {
@@ -218,7 +218,7 @@ impl<'a> Demo<'a> {
             }
             sleep(CHECK_INTERVAL).await;
         }
-        let message = format!("waited {} s until {what}", PATIENCE.as_secs());
+        let message = format!("waited {} s until {what}", WAIT_TIMEOUT.as_secs());
         Err(self.cluster.fleet.with_log(Failure::failed("DEMO_WAITED", message), FIRST))
     }
 }

@@ -6,13 +6,13 @@ use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 
 use super::{
     fleet::Fleet,
-    patience::PATIENCE,
     report::{Reloaded, milliseconds},
     setup::{CONSUMER, TARGET},
     status::NodeStatus,
     story,
+    timeouts::WAIT_TIMEOUT,
     traffic::Traffic,
-    waits::watch,
+    waits::let_traffic_run,
 };
 
 /// Traffic after the reload, so that a late stall counts too.
@@ -38,8 +38,8 @@ pub(super) async fn reload(
     let answers: [_; 2] = tokio::try_join!(step(CONSUMER)?.run(), step(TARGET)?.run())?.into();
     let took = began.elapsed();
     let [kept, reset] = ["kept", "reset"].map(|key| answers.iter().filter_map(|answer| answer[key].as_u64()).sum());
-    fleet.wait_until(CONSUMER, "the new circuit has a spare path", PATIENCE, NodeStatus::has_spares).await?;
-    watch(fleet, traffic, AFTER).await?;
+    fleet.wait_until(CONSUMER, "the new circuit has a spare path", WAIT_TIMEOUT, NodeStatus::has_spares).await?;
+    let_traffic_run(fleet, traffic, AFTER).await?;
     let gap = traffic.window();
     let gap_ms = milliseconds(gap);
     story::observed(progress, &format!("{kept} sockets were handed over and {reset} reset: longest gap {gap_ms} ms"));

@@ -17,20 +17,20 @@ use tokio::{
 use super::{
     Options, drain,
     fleet::{Fleet, Role},
-    patience::PATIENCE,
     reload,
     report::{Direction, Event, Report, milliseconds},
     setup::{CONSUMER, TARGET},
     status::NodeStatus,
     story, target,
+    timeouts::WAIT_TIMEOUT,
     traffic::{self, Flows, Traffic},
-    waits::{CHECK_INTERVAL, next_relay, watch},
+    waits::{CHECK_INTERVAL, check_nodes_and_flows, let_traffic_run, next_relay},
 };
 
 /// Traffic before the first death and between two, for comparison.
 const QUIET: Duration = Duration::from_secs(2);
 /// How long a killed relay stays down: too long for the flows to have waited for it.
-const AWAY: Duration = Duration::from_secs(2);
+const RELAY_DOWNTIME: Duration = Duration::from_secs(2);
 
 /// The running traffic; it ends when this is dropped.
 #[derive(Debug)]
@@ -103,25 +103,25 @@ pub async fn show(
     );
     let mut events = Vec::new();
     for _ in 0..options.deaths {
-        watch(fleet, &traffic, QUIET).await?;
-        events.push(death(fleet, progress, &traffic).await?);
+        let_traffic_run(fleet, &traffic, QUIET).await?;
+        events.push(kill_and_restart_relay(fleet, progress, &traffic).await?);
     }
     let mut drains = Vec::new();
     for _ in 0..options.drains {
-        watch(fleet, &traffic, QUIET / 2).await?;
+        let_traffic_run(fleet, &traffic, QUIET / 2).await?;
         drains.push(drain::drain(fleet, progress, &traffic).await?);
     }
     let mut reloads = Vec::new();
     for _ in 0..options.reloads {
-        watch(fleet, &traffic, QUIET / 4).await?;
+        let_traffic_run(fleet, &traffic, QUIET / 4).await?;
         reloads.push(reload::reload(fleet, progress, &traffic).await?);
     }
-    watch(fleet, &traffic, QUIET / 2).await?;
+    let_traffic_run(fleet, &traffic, QUIET / 2).await?;
     traffic.pace.full_speed();
     finish_transfers(fleet, &traffic, &mut running.flows).await?;
     let transfer_took = began.elapsed();
     progress.end_progress();
-    end(&traffic, &mut running.flows).await;
+    close_message_flows(&traffic, &mut running.flows).await;
     Ok(Report { drains, reloads, ..report(&traffic, events, transfer_took) })
 }
 
@@ -129,20 +129,20 @@ pub async fn show(
 async fn finish_transfers(fleet: &mut Fleet, traffic: &Traffic, flows: &mut Flows) -> Result<(), Failure> {
     loop {
         let share_before = traffic.share();
-        let ended = timeout(PATIENCE, async { while flows.transfers.join_next().await.is_some() {} }).await;
+        let ended = timeout(WAIT_TIMEOUT, async { while flows.transfers.join_next().await.is_some() {} }).await;
         if ended.is_ok() || !traffic.faults().is_empty() {
             return Ok(());
         }
         if traffic.share() <= share_before {
             let percent = share_before * 100.0;
-            let message = format!("the transfer has stood still at {percent:.0} % for {} s", PATIENCE.as_secs());
+            let message = format!("the transfer has stood still at {percent:.0} % for {} s", WAIT_TIMEOUT.as_secs());
             return Err(fleet.with_log(Failure::failed("DEMO_STALLED", message), CONSUMER));
         }
     }
 }
 
 /// Ends the flows of small messages, and waits until the target has seen every end. Missing ends are in the report.
-async fn end(traffic: &Traffic, flows: &mut Flows) {
+async fn close_message_flows(traffic: &Traffic, flows: &mut Flows) {
     traffic.end_chats();
     let all = async {
         while flows.chats.join_next().await.is_some() {}
@@ -151,7 +151,7 @@ async fn end(traffic: &Traffic, flows: &mut Flows) {
         }
     };
     // After the timeout the count of clean ends shows what is missing.
-    let _ = timeout(PATIENCE, all).await;
+    let _ = timeout(WAIT_TIMEOUT, all).await;
 }
 
 fn report(traffic: &Traffic, events: Vec<Event>, transfer_took: Duration) -> Report {
@@ -175,10 +175,14 @@ fn report(traffic: &Traffic, events: Vec<Event>, transfer_took: Duration) -> Rep
 }
 
 /// Kills the relay in use and restarts it.
-async fn death(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Event, Failure> {
+async fn kill_and_restart_relay(
+    fleet: &mut Fleet,
+    progress: &ProgressOutput,
+    traffic: &Traffic,
+) -> Result<Event, Failure> {
     let what = "a relay carries the flows, and another one could";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
-    let seen = fleet.wait_until(CONSUMER, what, PATIENCE, carried).await?;
+    let seen = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
     let relay = seen.in_use().unwrap_or_default().to_owned();
     let flows = seen.flows_of(&relay);
     traffic.begin_window();
@@ -188,12 +192,15 @@ async fn death(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) 
         Role::Control => format!("the relay on {relay}"),
         Role::Relay | Role::Node => format!("the relay {relay}"),
     };
-    story::accident(progress, &format!("{who} is killed (SIGKILL to process {pid}) while it carries {flows} flows"));
-    watch(fleet, traffic, AWAY).await?;
+    story::injected_failure(
+        progress,
+        &format!("{who} is killed (SIGKILL to process {pid}) while it carries {flows} flows"),
+    );
+    let_traffic_run(fleet, traffic, RELAY_DOWNTIME).await?;
     let moved_to = next_relay(fleet, &relay).await?;
     fleet.start(&relay)?;
     let back_after = ready_again(fleet, &relay, died).await?;
-    watch(fleet, traffic, Duration::ZERO).await?;
+    check_nodes_and_flows(fleet, traffic)?;
     let stall = traffic.window();
     let stall_ms = milliseconds(stall);
     story::observed(
@@ -210,13 +217,13 @@ async fn death(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) 
 pub async fn ready_again(fleet: &mut Fleet, relay: &str, since: Instant) -> Result<Duration, Failure> {
     let what = format!("{relay} is ready again");
     if fleet.member(relay)?.role == Role::Control {
-        fleet.wait_until(relay, &what, PATIENCE, NodeStatus::has_leader).await?;
+        fleet.wait_until(relay, &what, WAIT_TIMEOUT, NodeStatus::has_leader).await?;
     }
     // If it does not restart, the failure shows the relay's own log.
-    for end in [TARGET, CONSUMER] {
-        let reached = fleet.wait_until(end, &what, PATIENCE, |seen| seen.reaches(relay)).await;
+    for node in [TARGET, CONSUMER] {
+        let reached = fleet.wait_until(node, &what, WAIT_TIMEOUT, |seen| seen.reaches(relay)).await;
         reached.map_err(|failure| fleet.with_log(Failure { hint: None, ..failure }, relay))?;
     }
-    fleet.wait_until(CONSUMER, "the circuit has a spare path again", PATIENCE, NodeStatus::has_spares).await?;
+    fleet.wait_until(CONSUMER, "the circuit has a spare path again", WAIT_TIMEOUT, NodeStatus::has_spares).await?;
     Ok(since.elapsed())
 }

@@ -6,8 +6,9 @@ use tokio::task::JoinSet;
 
 use super::{
     fleet::{Fleet, Role, Step, write_private},
-    patience::PATIENCE,
-    story, traffic,
+    story,
+    timeouts::WAIT_TIMEOUT,
+    traffic,
 };
 
 /// The name of the cluster.
@@ -90,7 +91,7 @@ pub(super) async fn found(fleet: &mut Fleet) -> Result<String, Failure> {
     let words = ["init", CLUSTER, "--name", FIRST, "--advertise", &address];
     let created = step_with_authority(fleet, FIRST, &words)?.run().await?;
     fleet.start(FIRST)?;
-    fleet.wait_until(FIRST, "the first control node leads", PATIENCE, |seen| seen.agrees_with(1)).await?;
+    fleet.wait_until(FIRST, "the first control node leads", WAIT_TIMEOUT, |seen| seen.agrees_with(1)).await?;
     text(&created, "fingerprint", FIRST)
 }
 
@@ -102,13 +103,13 @@ async fn control_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<Vec<&'sta
         fleet.start(name)?;
     }
     for name in &others {
-        fleet.wait_until(name, &format!("{name} runs"), PATIENCE, |_| true).await?;
+        fleet.wait_until(name, &format!("{name} runs"), WAIT_TIMEOUT, |_| true).await?;
         let words = ["control", "promote", name];
         step_with_authority(fleet, name, &words)?.run().await?;
     }
     let count = fleet.names(Role::Control).len();
     let agree = |seen: &super::status::NodeStatus| seen.agrees_with(count);
-    fleet.wait_until(FIRST, "all control nodes agree", PATIENCE, agree).await?;
+    fleet.wait_until(FIRST, "all control nodes agree", WAIT_TIMEOUT, agree).await?;
     Ok(others)
 }
 
@@ -123,7 +124,7 @@ async fn relays_and_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<usize,
     }
     let count = fleet.members().iter().filter(|member| member.port.is_some()).count();
     let ready = |seen: &super::status::NodeStatus| seen.relays_ready() == count;
-    fleet.wait_until(FIRST, "all relays are ready", PATIENCE, ready).await?;
+    fleet.wait_until(FIRST, "all relays are ready", WAIT_TIMEOUT, ready).await?;
     Ok(count)
 }
 
@@ -165,15 +166,17 @@ async fn link(fleet: &mut Fleet, target_port: u16) -> Result<(), Failure> {
     let from = format!("{CONSUMER}=127.0.0.1:{}", fleet.link_port);
     let to = format!("{TARGET}=127.0.0.1:{target_port}");
     fleet.step(FIRST, &["link", "add", LINK, "--from", &from, "--to", &to], None)?.run().await?;
-    fleet.wait_until(TARGET, "a relay holds the link's endpoint", PATIENCE, |seen| seen.registered_at() > 0).await?;
-    fleet.wait_until(CONSUMER, "the consumer listens", PATIENCE, super::status::NodeStatus::listens).await?;
+    fleet
+        .wait_until(TARGET, "a relay holds the link's endpoint", WAIT_TIMEOUT, |seen| seen.registered_at() > 0)
+        .await?;
+    fleet.wait_until(CONSUMER, "the consumer listens", WAIT_TIMEOUT, super::status::NodeStatus::listens).await?;
     let listener = (std::net::Ipv4Addr::LOCALHOST, fleet.link_port).into();
-    if let Err(error) = traffic::probe(listener, PATIENCE).await {
+    if let Err(error) = traffic::probe(listener, WAIT_TIMEOUT).await {
         let message = format!("the link is open but carries no data: {error}");
         return Err(fleet.with_log(Failure::failed("DEMO_LINK_SILENT", message), CONSUMER));
     }
     let what = "the circuit has a ready path over a second relay";
-    fleet.wait_until(CONSUMER, what, PATIENCE, super::status::NodeStatus::has_spares).await?;
+    fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, super::status::NodeStatus::has_spares).await?;
     Ok(())
 }
 

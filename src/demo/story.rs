@@ -17,7 +17,7 @@ pub(super) fn note(progress: &ProgressOutput, text: &str) {
 }
 
 /// A failure that the demonstration causes.
-pub(super) fn accident(progress: &ProgressOutput, text: &str) {
+pub(super) fn injected_failure(progress: &ProgressOutput, text: &str) {
     print_marked(progress, &progress.style().bad("✗"), text);
 }
 

@@ -19,10 +19,10 @@ use tokio::{net::TcpListener, task::JoinSet};
 use super::{
     deadline::Deadline,
     fleet::Fleet,
-    patience::PATIENCE,
     report::milliseconds,
     setup::{CONSUMER, LINK},
     story, target,
+    timeouts::WAIT_TIMEOUT,
     traffic::{self, Traffic},
 };
 
@@ -37,7 +37,7 @@ pub(super) async fn show(
     listener: &Arc<TcpListener>,
 ) -> Result<Value, Failure> {
     let status =
-        fleet.wait_until(CONSUMER, "the link is listed", PATIENCE, |seen| seen.link_id(LINK).is_some()).await?;
+        fleet.wait_until(CONSUMER, "the link is listed", WAIT_TIMEOUT, |seen| seen.link_id(LINK).is_some()).await?;
     let path = format!("node/links/link-{}", status.link_id(LINK).unwrap_or_default());
     let before = look_at(fleet, &path).await?;
     story::note(progress, "every node is a tree of actors, each with its own mailbox and state, under supervisors");
@@ -45,7 +45,10 @@ pub(super) async fn show(
     let began = Instant::now();
     make_fail(fleet, &path).await?;
     story::note(progress, &format!("the actor {path} listens for the link on {CONSUMER}"));
-    story::accident(progress, "it is made to fail, by the request that an operator's restart in the console sends");
+    story::injected_failure(
+        progress,
+        "it is made to fail, by the request that an operator's restart in the console sends",
+    );
     let deadline = Deadline::new("the supervisor has restarted the actor", CONSUMER);
     let after = loop {
         let actor = look_at(fleet, &path).await?;
@@ -97,7 +100,7 @@ async fn wait_for_link(fleet: &mut Fleet, listener: &Arc<TcpListener>) -> Result
     serving.spawn(target::serve(Arc::clone(listener), Traffic::new(0, 0)));
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.link_port));
     let deadline = Deadline::new("the link takes connections again", CONSUMER);
-    while traffic::probe(address, PATIENCE).await.is_err() {
+    while traffic::probe(address, WAIT_TIMEOUT).await.is_err() {
         deadline.pause(fleet).await?;
     }
     serving.shutdown().await;

@@ -17,9 +17,9 @@ use postroad_host::output::{errors::Failure, format, progress::ProgressOutput};
 use super::{
     deadline::Deadline,
     fleet::Fleet,
-    patience::PATIENCE,
     setup::{CONSUMER, FIRST},
     story,
+    timeouts::WAIT_TIMEOUT,
 };
 
 /// The workload, and the nodes that may run it.
@@ -72,7 +72,7 @@ pub fn serve(port: u16) -> io::Result<()> {
 /// The epoch of the replica that answers.
 pub(super) fn ask(port: u16) -> Option<u64> {
     let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
-    server.set_read_timeout(Some(PATIENCE)).ok()?;
+    server.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
     server.write_all(b"GET / HTTP/1.1\r\nhost: shop\r\n\r\n").ok()?;
     let mut answer = String::new();
     server.read_to_string(&mut answer).ok()?;
@@ -89,7 +89,7 @@ fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
         let began = Instant::now();
         let mut first = None;
         let mut next = None;
-        while next.is_none_or(|since: Instant| since.elapsed() < QUIET) && began.elapsed() < PATIENCE {
+        while next.is_none_or(|since: Instant| since.elapsed() < QUIET) && began.elapsed() < WAIT_TIMEOUT {
             let asked = Instant::now();
             match ask(port) {
                 Some(epoch) => {
@@ -142,7 +142,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let client = client(ingress);
     tokio::time::sleep(QUIET).await;
     let pid = fleet.kill(&node)?;
-    story::accident(
+    story::injected_failure(
         progress,
         &format!("{node} is killed (SIGKILL to process {pid}), and its lease on {SERVICE} runs out"),
     );

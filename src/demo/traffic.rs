@@ -21,9 +21,9 @@ use tokio::{
 };
 
 use super::{
-    patience::PATIENCE,
     stall_meter::StallMeter,
     test_data::{Content, MESSAGE_BYTES, message},
+    timeouts::WAIT_TIMEOUT,
 };
 
 /// The time between two messages of a flow.
@@ -328,7 +328,7 @@ async fn connect(listener: SocketAddr, flow: &str, kind: Kind, number: u64) -> R
         stream.write_all(&kind.hello(number)).await?;
         Ok(stream)
     };
-    let connected = timeout(PATIENCE, connected).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let connected = timeout(WAIT_TIMEOUT, connected).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     connected.map_err(|error| Fault::of(flow, "connecting", &error))
 }
 

@@ -86,7 +86,7 @@ impl StandIn {
     }
 
     /// Makes it the primary of the next epoch.
-    pub(super) fn promote(&self, replica: &'static str) {
+    pub(super) fn become_primary_with_replica(&self, replica: &'static str) {
         let mut state = lock(&self.state);
         state.role = Role::Primary { replica };
         state.epoch += 1;
@@ -159,14 +159,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_running_primary_takes_writes() {
-        let port = ports::free(1, std::process::id() + 1).unwrap()[0];
+        let search_seed = std::process::id() + 1;
+        let port = ports::free(1, search_seed).unwrap()[0];
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let node = StandIn::start("a", address, Role::Replica, 1).unwrap();
         let refusal = write(address).await.unwrap_err();
         assert!(refusal.to_string().contains("read-only"), "{refusal}");
         assert_eq!(node.writes(), 0);
 
-        node.promote("b");
+        node.become_primary_with_replica("b");
         write(address).await.unwrap();
         assert_eq!(node.writes(), 1);
         assert_eq!(node.epoch(), 2);
