@@ -34,8 +34,8 @@ pub(crate) trait ControlPlane: Send + Sync {
     fn last_output(&self, node: NodeId, workload: Name) -> Asking<'_, Vec<String>>;
 }
 
-/// Notifies the actor of the term in which this node leads, and of what `state_changed` takes from the agreed state
-/// whenever that changes, for as long as the actor lives.
+/// Sends the actor two kinds of event for as long as it lives: the Raft term in which this node leads (`None` if it
+/// does not lead), and the event that `state_changed` makes from the agreed state, whenever that event changes.
 pub(crate) async fn follow<B: Behavior>(
     consensus: Consensus,
     me: Handle<B>,

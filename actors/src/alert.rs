@@ -55,7 +55,8 @@ impl fmt::Debug for Alerts {
     }
 }
 
-/// A problem as people are notified of it; nothing if nothing is wrong. One that a single node reports gets its name.
+/// Converts a problem into the form that alerts use. Returns `None` if its severity is `Ok`. If only one node reports
+/// the problem, `reporter` is that node's name, and is added to the problem.
 fn notifiable(problem: Problem, reporter: Option<&str>) -> Option<message::Problem> {
     let severity = match problem.severity {
         Severity::Ok => return None,
@@ -88,7 +89,8 @@ impl Alerts {
     pub fn observe(&self, problems: impl IntoIterator<Item = (Problem, Option<String>)>) {
         let Some(notifier) = addresses::notifier(&self.node.registry) else { return };
         let problems = problems.into_iter().filter_map(|(problem, reporter)| {
-            // The next leader has other problems of its own.
+            // A problem that only this node sees gets this node's name, because the next leader has local problems of
+            // its own.
             let own = problem.local.then_some(self.node.name.as_str());
             notifiable(problem, reporter.as_deref().or(own))
         });

@@ -72,7 +72,8 @@ use crate::{
     ports::{handover::Handover, sleep},
 };
 
-/// The kind of a standalone balancer's parcels. On a node, the balancer's name follows it.
+/// The kind under which the handover port keeps a standalone balancer's parcels. On a node, the kind is
+/// `balancer/NAME`.
 const PARCEL_KIND: &str = "balancer";
 
 type Me = Handle<DatabaseBalancer, Report>;
@@ -357,7 +358,8 @@ impl EffectHandler<DatabaseBalancer> for DatabaseHandler {
     }
 }
 
-/// Looks as often as nodes are probed, since their lag is not known more often.
+/// Closes the read connections to database nodes that have been stale for longer than `grace`. It checks once per probe
+/// period, because only a probe measures the lag.
 async fn close_stale_reads(shared: Arc<Shared>, me: Me, grace: Duration) {
     let mut stale = StaleReads::default();
     loop {
@@ -409,10 +411,10 @@ impl BalancerHandle {
         self.database().ok_or_else(|| self.down())?.send(Event::Nodes { nodes })
     }
 
-    /// Tells it the highest epochs that the balancers of the cluster have seen.
+    /// Gives this balancer the highest database epochs that any balancer of the cluster has seen.
     fn set_agreed_epochs(&self, epochs: &KnownEpochs) {
         let changed = core::mem::replace(&mut *lock(&self.shared.agreed_epochs), epochs.clone()) != *epochs;
-        // An actor that is restarted begins with them.
+        // If the actor is restarting, it reads the epochs from `shared` when it starts.
         if let Some(database) = self.database()
             && changed
         {
@@ -420,7 +422,7 @@ impl BalancerHandle {
         }
     }
 
-    /// The epochs that it has seen and the cluster does not know yet.
+    /// The database epochs that this balancer has seen, and that the cluster has not agreed on yet.
     fn epochs_to_propose(&self) -> KnownEpochs {
         let published = self.database().and_then(|database| database.published());
         published.map(|(database, _)| database.unagreed(self.shared.clock.now())).unwrap_or_default()

@@ -130,7 +130,7 @@ impl Component for Certificates {
         })]
     }
 
-    /// The leader waits to hear that this node has a challenge.
+    /// Reports at once when the order has changed, because the leader waits to hear that this node has the challenge.
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
         let order = &after.content.certificates.order;
         if order.is_some() && before.is_none_or(|before| before.content.certificates.order != *order) {

@@ -102,7 +102,7 @@ impl Keyring {
         self.store()
     }
 
-    /// Deletes the keys that nothing has named for [`KEY_UNUSED_FOR`].
+    /// Deletes the keys that no state or snapshot has referred to for [`KEY_UNUSED_FOR`].
     ///
     /// That time is measured up to `agreed`, the time of the state or snapshot from which `named` is. So a node that
     /// is behind or cut off deletes nothing: an entry that it has not applied may name the key.

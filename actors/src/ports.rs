@@ -214,19 +214,19 @@ impl FlooredClock {
         self.wall().since(self.inner.wall())
     }
 
-    /// Compares the host's clock with the time at which the leader made something that has just arrived, at most
-    /// `age_max` after it was made.
+    /// Measures how far the host's clock and this clock are ahead of the leader's time. `made` is the leader's time in
+    /// a message that has just arrived, and that was under way for at most `age_max`.
     pub(crate) fn compare(&self, made: WallTime, age_max: Duration) {
         for (wall, measured) in [(self.inner.wall(), &self.host_ahead_ms), (self.wall(), &self.own_ahead_ms)] {
             let ahead_max = wall.0.cast_signed().saturating_sub(made.0.cast_signed());
             let ahead_min = ahead_max.saturating_sub((age_max.as_millis() as u64).cast_signed());
-            // What fits both this and the last measurement has not changed.
+            // The last measurement is kept if it lies in the possible range, and otherwise moves to the nearer bound.
             let narrowed = |ahead: i64| Some(ahead.clamp(ahead_min, ahead_max));
             let _ = measured.fetch_update(Ordering::Relaxed, Ordering::Relaxed, narrowed);
         }
     }
 
-    /// How far this time is known to be ahead of the leader's; zero while it is right, but for [`CLOCK_OFF_MIN`].
+    /// How far this clock is known to be ahead of the leader's time. Less than [`CLOCK_OFF_MIN`] counts as zero.
     pub(crate) fn ahead_of_leader(&self) -> Duration {
         let ahead = Duration::from_millis(self.own_ahead_ms.load(Ordering::Relaxed).try_into().unwrap_or(0));
         if ahead < CLOCK_OFF_MIN { Duration::ZERO } else { ahead }
@@ -242,8 +242,8 @@ impl FlooredClock {
         lock(&self.floor).confirm(self.inner.now(), wall);
     }
 
-    /// How many seconds the host's clock is ahead of the leader's time, negative if it is behind; 0 while it is right,
-    /// but for [`CLOCK_OFF_MIN`].
+    /// How many seconds the host's clock is ahead of the leader's time, negative if it is behind. A difference below
+    /// [`CLOCK_OFF_MIN`] counts as 0.
     pub fn host_ahead_seconds(&self) -> i64 {
         let ahead_ms = self.host_ahead_ms.load(Ordering::Relaxed);
         if Duration::from_millis(ahead_ms.unsigned_abs()) < CLOCK_OFF_MIN { 0 } else { ahead_ms / 1_000 }
@@ -290,7 +290,8 @@ impl Clock for FlooredClock {
     }
 }
 
-/// As [`ActorHandle::spawn_for_event`], for work that waits for another node: that gets the grace of a late node too.
+/// Like [`ActorHandle::spawn_for_event`], for work that waits for another node. The timeout is longer while this node
+/// runs late.
 pub(crate) fn spawn_patiently<B: Behavior, R: Send + 'static>(
     (me, clock): (&ActorHandle<B, R>, &dyn Clock),
     within: Duration,

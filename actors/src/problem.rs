@@ -11,7 +11,7 @@ pub use postroad_api::status::problem::{Problem, Severity};
 
 pub(crate) use postroad_cluster::printable::some;
 
-/// How long a lasting condition may last before it counts as a problem: joins, starts and elections take less.
+/// How long a [`lasting`] condition must hold before it counts as a problem. Joins, starts and elections take less.
 const SETTLED: Duration = Duration::from_secs(10);
 
 /// When each present condition was first seen.
@@ -73,16 +73,18 @@ pub(crate) struct Kind {
 }
 
 impl Kind {
-    /// The same, which began at a known time.
+    /// Sets the time at which the problem began, where that is known.
     pub(crate) const fn since(self, began: WallTime) -> Self {
         Self { began: Some(began), ..self }
     }
 }
 
+/// The kind of a problem that is shown as soon as its condition is seen.
 pub(crate) const fn at_once(severity: Severity, code: &'static str) -> Kind {
     Kind { severity, code, settles: false, began: None }
 }
 
+/// The kind of a problem that is shown only once its condition has held for [`SETTLED`].
 pub(crate) const fn lasting(severity: Severity, code: &'static str) -> Kind {
     Kind { severity, code, settles: true, began: None }
 }

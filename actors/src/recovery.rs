@@ -155,12 +155,13 @@ impl NodeHandle {
                 "See its control nodes: postroad status --verbose",
             ));
         }
-        // This way also serves a node that the backup lacks, which shows its snapshot once it is connected.
+        // First try an ordinary connection. That also works for a node that the backup lacks, which presents its
+        // snapshot once it is connected.
         if let Some(found) = search::control_at(node, address).await {
             search::add_control(control, found, address);
             return Ok(collect::map([(found, address.to_owned())]));
         }
-        // And this one a node whose certificate has expired.
+        // Otherwise prove the node's key, which also works with an expired certificate.
         let joined = Claimant::of(node, &identity).ask(&[address.to_owned()]).await.map_err(|error| match error {
             RenewError::Join(JoinError::Refused { refusal, .. }) => refusal,
             error => {

@@ -171,7 +171,8 @@ pub async fn join_cluster(
     enrol(ports, settings, databases, invitation).await
 }
 
-/// Gives the last seed longer if it is only busy. Its kernel then accepts a connection, however far behind its process is.
+/// Lengthens the join's timeouts if the last seed is only busy. A TCP connection shows that, because the seed's kernel
+/// accepts it however far behind the seed's process is.
 async fn wait_for_busy_seed(ports: &Ports, clock: Arc<FlooredClock>, seeds: Vec<Vec<SocketAddr>>) -> Infallible {
     // Shortly before that seed is given up. Until then, TCP may take over from blocked UDP in its usual time.
     sleep(&*clock, (JOIN_SEED_TIMEOUT * seeds.len() as u32).saturating_sub(JOIN_SEED_TIMEOUT / 8)).await;
@@ -182,7 +183,7 @@ async fn wait_for_busy_seed(ports: &Ports, clock: Arc<FlooredClock>, seeds: Vec<
     std::future::pending().await
 }
 
-/// The same for a directory whose identity, if it has one, is of no use.
+/// Joins a cluster, and returns the new identity. An identity that is already in the directory is ignored.
 pub(crate) async fn enrol(
     ports: &Ports,
     settings: &NodeSettings,

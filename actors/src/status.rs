@@ -120,7 +120,8 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     }
 }
 
-/// By the nodes' own reports, and by those of nodes with a session there.
+/// The newest version that each node is known to have applied, by its own report and by the reports of nodes that have
+/// a session with it.
 fn applied(reports: &BTreeMap<NodeId, FleetReport>) -> BTreeMap<NodeId, Version> {
     let mut applied: BTreeMap<NodeId, Version> = BTreeMap::new();
     for (node, report) in reports {

@@ -123,7 +123,8 @@ pub struct Workloads {
     round: Mutex<u64>,
     /// Whether an actor could not be started since `round` was locked.
     has_skipped: AtomicBool,
-    /// Each copy of data that this host sends holds a permit: an ordinary one of the first, a move of the second.
+    /// The permits for the copies of data that this host sends. Ordinary copies use the first semaphore, and moves use
+    /// the second.
     copy_turns: [Semaphore; 2],
     /// Whether the node is about to replace its worker.
     is_reloading: AtomicBool,
@@ -280,7 +281,7 @@ impl Workloads {
         accepted.content.workloads.placements.get(workload).cloned()
     }
 
-    /// Why this node accepts nothing for workloads that it should pass something on to.
+    /// The workloads for which this node should accept connections and does not, each with the reason.
     fn closed(&self) -> BTreeMap<Name, ClosedIngress> {
         let closed = |reason: &str| ClosedIngress { reason: shortened(reason, REASON_BYTES_MAX) };
         self.routing.closed().into_iter().map(|(workload, reason)| (workload, closed(&reason))).collect_map()
@@ -365,7 +366,8 @@ impl Component for Workloads {
             |snapshot: &ActiveSnapshot, name| Some(snapshot.content.workloads.workloads.get(name)?.lease.revision);
         let mut leases = after.content.workloads.workloads.keys();
         if let (Some(before), Some(preparer)) = (before, addresses::preparer(&self.node.registry)) {
-            // A move or a promotion must not go by an old look, nor wait for the next try after a refusal.
+            // The preparer checks again when a workload's data has a new revision. A move or a promotion must not rely
+            // on an old check, nor wait for the next retry after a refusal.
             let known = |workload| before.content.workloads.data.get(workload).map(|data| data.revision);
             let all = after.content.workloads.data.iter();
             for (workload, _) in all.filter(|(workload, data)| known(*workload) != Some(data.revision)) {

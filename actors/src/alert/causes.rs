@@ -20,7 +20,8 @@ enum Source {
     Path(Vec<NodeId>),
 }
 
-/// The problems that say that something is lost. No single node's word makes one: it could hide others in it.
+/// The problems that say that a node or a relay is lost. A problem that only one node reports never counts as a loss,
+/// because that node could then hide other problems as its consequences.
 struct Losses<'a> {
     nodes: BTreeMap<NodeId, &'a Problem>,
     relays: BTreeMap<NodeId, &'a Problem>,
@@ -86,7 +87,7 @@ fn source(problem: &Problem, ids: &BTreeMap<&str, NodeId>, state: &ClusterState)
 }
 
 impl<'a> Losses<'a> {
-    /// Of several losses the last one has tipped the balance.
+    /// The loss that has caused a problem with this source. If several fit, the latest one is taken as the cause.
     fn cause(&self, source: Source) -> Option<&'a Problem> {
         let last_of = |nodes: Vec<NodeId>| {
             nodes.iter().filter_map(|node| self.nodes.get(node).copied()).max_by_key(|problem| problem.since)

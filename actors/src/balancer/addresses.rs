@@ -10,11 +10,11 @@ use postroad_transport::network::{Pending, race::race};
 /// Shared by the probes of one node, which may overlap.
 pub(super) struct Addresses {
     listed: String,
-    /// How long a probe that has something to go on waits for something better: for the resolver once addresses are known,
-    /// and for the preferred address once another has refused.
+    /// How long a probe waits for a better result when it already has a usable one. It waits this long for the resolver
+    /// if addresses are known, and for the preferred address if another address has refused.
     grace: Duration,
-    /// Probes that the address in use has to itself. A change of address closes the write connections, so a slow answer
-    /// alone must not cause one.
+    /// For how many unanswered probes the other addresses are tried only after the address in use has failed. A change
+    /// of address closes the write connections, so a slow answer alone must not cause one.
     patience: u64,
     /// A look-up outlives the probe that began it, so that a resolver that hangs is asked once at a time.
     lookup: tokio::sync::Mutex<Option<Pending<Vec<SocketAddr>>>>,
@@ -32,7 +32,8 @@ struct Known {
 }
 
 impl Addresses {
-    /// Those of `listed`. `remembered` is where the node answered an earlier run of the balancer.
+    /// The addresses of the `host:port` in `listed`. `remembered` is the address at which the node answered an earlier
+    /// run of the balancer.
     pub(super) fn new(listed: String, settings: &Settings, remembered: Option<SocketAddr>) -> Self {
         Self {
             listed,

@@ -17,7 +17,8 @@ use tokio::task::JoinSet;
 
 use crate::ports::sleep;
 
-/// Reads as much of a client's first message as tells whether it is a cancel request, or what comes in time.
+/// Reads just enough of a client's first message to know whether it is a cancel request. After a timeout, it returns
+/// the bytes that have arrived.
 pub(super) async fn read_beginning(client: &mut TcpStream, clock: &dyn Clock) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let reading = async {

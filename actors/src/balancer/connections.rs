@@ -396,7 +396,8 @@ impl ConnectionGuard {
         Ok(target)
     }
 
-    /// Whether the last choice is still current; from here on the connection is closed once it is not (DB-22).
+    /// Returns whether the chosen node is still a valid target. If it is, the connection is from then on closed as soon
+    /// as that changes (DB-22).
     pub(super) fn confirm(&self) -> bool {
         let mut guard = lock(&self.table.inner);
         let inner = &mut *guard;

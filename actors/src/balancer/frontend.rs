@@ -14,7 +14,7 @@ use postroad_transport::network::{Network, TcpListener};
 use super::Shared;
 use crate::ports::sleep;
 
-/// A port.
+/// The listener of the write port or of the read port.
 pub(super) struct Frontend {
     pub(super) port: Port,
     wanted: SocketAddr,

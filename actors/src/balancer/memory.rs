@@ -1,10 +1,10 @@
-//! Where a balancer keeps what a restart must not forget: a value in a database of its host.
+//! Stores what a balancer must remember after a restart, as one value in its host's store.
 
 use postroad_cluster::balancer::database::memory::Memory;
 use postroad_core::codec;
 use postroad_store::{KeyWrite, NodeStore, Table};
 
-/// The place of one balancer.
+/// The row of the store that holds one balancer's [`Memory`].
 #[derive(Clone, Debug)]
 pub(super) struct PersistentMemory {
     store: NodeStore,
@@ -12,12 +12,12 @@ pub(super) struct PersistentMemory {
 }
 
 impl PersistentMemory {
-    /// The place of the balancer `name` in `store`.
+    /// The row of the balancer `name` in `store`.
     pub(super) fn new(store: NodeStore, name: &str) -> Self {
         Self { store, key: format!("balancer/{name}").into_bytes() }
     }
 
-    /// What was kept. If that cannot be read, the balancer serves without it.
+    /// Reads the stored memory. If it cannot be read, the balancer serves with an empty one.
     pub(super) fn load(&self) -> Memory {
         let read = self.store.get(Table::Setting, &self.key).map_err(|error| error.to_string());
         let kept = read
@@ -29,7 +29,7 @@ impl PersistentMemory {
         .unwrap_or_default()
     }
 
-    /// Keeps it from now on.
+    /// Replaces the stored memory, without waiting for the disk.
     pub(super) fn keep(&self, memory: &Memory) {
         let write = KeyWrite { table: Table::Setting, key: self.key.clone(), value: Some(codec::encode(memory)) };
         let done = |kept: Result<(), _>| {

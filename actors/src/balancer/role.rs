@@ -1,4 +1,8 @@
 //! The database balancers of a node: the cluster assigns them, and this host's files configure them (DB-43).
+//!
+//! A balancer runs on a node if it is both *assigned* by the node's snapshot and *configured* by a file of the host.
+//! "Role" in this module's name means that job of a node. A *database node* is a database server behind the balancer,
+//! and has a role of another kind: primary or secondary.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +45,7 @@ pub struct Balancers {
     /// This host's configuration of each, by its name.
     configs: BTreeMap<Name, BalancerConfig>,
     running: Mutex<BTreeMap<Name, Running>>,
-    /// Balancers started so far, for unique ids.
+    /// How many balancers have been started. It makes the ids of their supervisors unique.
     started: AtomicU64,
 }
 
@@ -60,7 +64,7 @@ impl fmt::Debug for Balancers {
 }
 
 impl Balancers {
-    /// Those that this host has a configuration for; none runs yet.
+    /// Takes this host's configurations. No balancer runs until a snapshot assigns it.
     pub(crate) fn new(node: Arc<NodeContext>, configs: BTreeMap<Name, BalancerConfig>) -> Arc<Self> {
         Arc::new(Self { node, configs, running: Mutex::default(), started: AtomicU64::new(0) })
     }
@@ -70,8 +74,8 @@ impl Balancers {
         lock(&self.running).get(name).map(|running| Arc::clone(&running.handle))
     }
 
-    /// Starts and stops balancers until exactly those in `assigned` run. A changed list of nodes drops no connection
-    /// (DB-44).
+    /// Starts the `assigned` balancers that are configured here, and stops all others. A changed list of database nodes
+    /// drops no connection (DB-44).
     fn reconcile(&self, assigned: &BTreeMap<Name, BalancerView>, epochs: &BTreeMap<Name, KnownEpochs>) {
         let mut running = lock(&self.running);
         let supervisor = SupervisorHandle::find(&self.node.registry, BALANCERS);
@@ -114,7 +118,7 @@ impl Balancers {
         }
     }
 
-    /// Every balancer that is assigned to this node or configured on it.
+    /// The status of every balancer that is assigned to this node or configured on it.
     pub fn views(&self) -> Vec<BalancerRoleStatus> {
         let running: BTreeMap<Name, (Arc<BalancerHandle>, Version)> = {
             let running = lock(&self.running);
@@ -157,13 +161,15 @@ impl Balancers {
         lock(&self.running).values().map(|running| Arc::clone(&running.handle)).collect()
     }
 
-    /// Closes the connections of all, since their node stops.
+    /// Closes the ports and connections of all balancers, because the node stops.
     pub(crate) fn stop_all(&self) {
         for running in std::mem::take(&mut *lock(&self.running)).into_values() {
             running.handle.end();
         }
     }
 
+    /// Starts a balancer with the connections that the last worker has left. Returns its handle, and the id of its
+    /// supervisor.
     fn start(
         &self,
         supervisor: Option<&SupervisorHandle>,
@@ -173,7 +179,7 @@ impl Balancers {
         epochs: Option<&KnownEpochs>,
     ) -> Result<(Arc<BalancerHandle>, String), AddError> {
         let supervisor = supervisor.ok_or_else(|| SendError::Down { path: BALANCERS.into() })?;
-        // One that is stopping keeps its id for a moment.
+        // The id is numbered, because an earlier balancer of this name may still be stopping under its own id.
         let child = format!("{name}-{}", self.started.fetch_add(1, Ordering::Relaxed));
         let clock = Arc::clone(&self.node.clock);
         let path = format!("{BALANCERS}/{child}");
@@ -186,12 +192,14 @@ impl Balancers {
         let spec = ChildSpec::supervisor(&child, Restart::Permanent, move |_| specs.clone());
         // Without its actors nobody would close the connections that it has taken over.
         supervisor.add(spec).inspect_err(|_| shared.connections.abort())?;
+        // Only a standalone balancer owns a tree of actors. This one is part of the node's tree.
         let root = tokio::sync::Mutex::new(None);
         Ok((Arc::new(BalancerHandle { shared, registry: self.node.registry.clone(), root }), child))
     }
 }
 
-/// What an operator should know of a running balancer.
+/// The most serious error of a running balancer: a port that is not open, then the lack of a primary, then a healthy
+/// database node that refuses a probe, so that a change of its role could go unnoticed.
 fn describe_error(status: &BalancerStatus) -> Option<String> {
     let closed_port = status.ports.iter().find_map(|port| {
         let failure = port.failure.as_ref()?;
@@ -213,7 +221,8 @@ impl Component for Balancers {
     }
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
-        // At the start too, where none is wanted: an earlier incarnation may have left some.
+        // Without `before`, this reconciles even if no balancer is assigned. The node's actor may have restarted, and
+        // balancers that it started earlier may still run.
         let balancers = &after.content.balancers;
         let epochs = &after.content.database_epochs;
         let same = |before: &ActiveSnapshot| {
@@ -277,7 +286,8 @@ fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<
     let Some(state) = &input.agreed else { return };
     for (id, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {
         let node = input.name(*id);
-        // A compromised node could invent others, until the problems of the fleet no longer fit into a status.
+        // Only balancers that are assigned to the node count. A compromised node could otherwise report so many made-up
+        // balancers that the problems of the fleet would not fit into a status.
         let is_assigned = |name: &Name| state.balancers.get(name).is_some_and(|balancer| balancer.spec.on.contains(id));
         for (name, balancer) in report.balancers.iter().filter(|(name, _)| is_assigned(name)) {
             let Some(error) = &balancer.error else { continue };
@@ -289,7 +299,7 @@ fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<
     }
 }
 
-// DB-41, DB-43
+/// Problems of this node's own balancers (DB-41, DB-43).
 fn problems_here(collector: &mut ProblemCollector<'_>, balancers: &[BalancerRoleStatus], node: &str) {
     for balancer in balancers {
         let Some(error) = &balancer.error else { continue };

@@ -29,7 +29,8 @@ pub(super) async fn accept(shared: Arc<Shared>, frontend: Arc<Frontend>) {
     let port = frontend.port;
     let listener = frontend.opened(&shared).await;
     let here = frontend.address();
-    // Clients may have waited in the backlog since the last worker ended, and a moment later there is a primary for them.
+    // Wait briefly for the first routing decision. Clients may have been in the backlog since the last worker ended,
+    // and would otherwise be refused a moment before a primary is known.
     tokio::select! {
         biased;
         () = shared.connections.first_decision() => {}

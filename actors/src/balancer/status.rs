@@ -4,8 +4,13 @@ pub use postroad_api::status::balancer::{BalancerStatus, NodeStatus, PortStatus}
 use postroad_cluster::balancer::database::{report::Report, settings::Port};
 
 use super::Shared;
+// Deprecated names that this module has had in a release.
 pub use crate::deprecated::in_balancer_status::*;
 
+/// Combines the deciding actor's `report` with the counters of the connections and the state of the ports.
+///
+/// An *epoch* belongs to the database, and grows with each of its elections. The *generation* is this balancer's own
+/// count of how often the destination of writes has changed.
 pub(super) fn collect(shared: &Shared, report: Report) -> BalancerStatus {
     let (rw, ro) = shared.connections.totals();
     let counts = shared.connections.counts();
@@ -17,6 +22,8 @@ pub(super) fn collect(shared: &Shared, report: Report) -> BalancerStatus {
     });
     let nodes = report.nodes.into_iter().map(|report| {
         let open = counts.get(&report.node).copied().unwrap_or_default();
+        // This repeats the formula of `ReadTarget::score`, by which reads are routed. `report.active` counts the
+        // database's sessions that are running a command.
         let weighted_active = report.active.saturating_mul(shared.config.settings.active_weight);
         NodeStatus { score: (open.rw + open.ro).saturating_add(weighted_active), open, report }
     });

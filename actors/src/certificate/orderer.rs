@@ -158,7 +158,8 @@ impl Means {
     }
 }
 
-/// A node that has lost the lead goes on with its order.
+/// What the orderer needs to know of this state. It is empty on a follower, unless the order under way is this node's:
+/// a node that has lost the lead finishes its order.
 fn survey(certificates: &Certificates, state: &ClusterState, leads: bool) -> Survey {
     let order = state.certificates.order.as_deref();
     if !state.certificates.is_enabled || !leads && order.is_none_or(|order| order.by != certificates.node.me) {
@@ -175,7 +176,8 @@ fn survey(certificates: &Certificates, state: &ClusterState, leads: bool) -> Sur
     })
 }
 
-/// Sends the actor each survey that it wants or that differs from the last. Other changes of the state cost it no turn.
+/// Sends the actor a survey when it asks for one, and when the survey has changed. Other changes of the state do not
+/// wake the actor.
 async fn follow(certificates: Arc<Certificates>, consensus: Consensus, wanted: Arc<Notify>, me: Me) {
     let mut applied = consensus.applied();
     let mut leadership = consensus.leadership();

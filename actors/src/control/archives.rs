@@ -53,7 +53,8 @@ pub(super) async fn give(
         let bytes = store.read(id, offset.min(held.bytes), ARCHIVE_PART_BYTES).await?;
         return Ok(ArchivePart::Found { total: held.bytes, bytes });
     }
-    // Any node may ask for any hash, so plain nodes share one fetch, and cannot hold up an upload by it.
+    // Plain nodes share one permit to fetch, and control nodes have another. Any node may ask for any hash, and must
+    // not be able to hold up an upload that way.
     let fetching = Arc::clone(&context.fetching_archive[usize::from(is_for_control)]);
     if fetch_missing && let Ok(permit) = fetching.try_acquire_owned() {
         let context = Arc::clone(context);
@@ -73,7 +74,7 @@ pub async fn spread(context: &Arc<ControlContext>, id: Digest) -> BTreeMap<NodeI
     let mut asking = JoinSet::new();
     for other in sources(context) {
         let context = Arc::clone(context);
-        // Beyond the end, so that the answer has no bytes.
+        // The offset is beyond the end, so that the answer carries no bytes.
         let request = ControlRequest::ArchiveRead { id, offset: u64::MAX, fetch_missing: true };
         asking.spawn(async move {
             let held = ask(&context, other, &request, CALL_TIMEOUT).await.map(|part| match part {

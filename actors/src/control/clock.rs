@@ -15,10 +15,10 @@ use postroad_core::time::{MonotonicTime, WallTime};
 use super::{ControlContext, certificate::Claimant};
 use crate::{addresses, ports::sleep};
 
-/// How often a node looks at its host's clock while it is in touch with the cluster, and so loses little by waiting.
+/// How often a node checks its host's clock while it reaches the cluster. A delay then does little harm.
 const LOOK_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The same while it is not, for which its time may be the reason.
+/// How often it checks while it does not reach the cluster, because its wrong time may be the cause.
 const LOOK_INTERVAL_CUT_OFF: Duration = Duration::from_secs(5);
 
 /// The least time between two rounds of questions. Each costs the control nodes a handshake and a certificate.
@@ -61,8 +61,8 @@ fn is_cut_off(context: &ControlContext) -> bool {
         || context.group().is_some_and(|group| group.leader().is_none())
 }
 
-/// Whether this node leads, and most hosts are as far ahead of its time as its own. After a power cut all control nodes
-/// may have started behind, and then none can confirm another.
+/// Whether this node leads, and the clocks of most hosts are about `jump` ahead of its time, as its own host's clock
+/// is. After a power cut all control nodes may have started behind, and then none can confirm another's time.
 fn most_hosts_share(context: &ControlContext, jump: Duration) -> bool {
     let Some((group, reports)) = context.group().zip(context.fleet_reports()) else { return false };
     let others = reports.iter().filter(|(node, _)| **node != context.node.me);

@@ -28,7 +28,8 @@ pub(super) fn show(node: &NodeContext) -> ControlResponse {
     signed.map_or(ControlResponse::Unchanged, |signed| ControlResponse::Snapshot(Box::new(signed)))
 }
 
-/// Has the cluster take over what the snapshot of a node proves, if that is from between the backup and the restore.
+/// If a node's last snapshot is from between the backup and the restore, fetches it and proposes the changes that it
+/// proves.
 ///
 /// # Errors
 /// If the node or the leader did not answer. The node then has to ask again.
@@ -52,7 +53,8 @@ pub(super) async fn collect(
         ControlResponse::Snapshot(signed) => verify(&context.node, &state, peer, &signed),
         _ => Err("it has not kept the signature".to_owned()),
     };
-    // A node can always keep silent, so refusing it would protect nothing.
+    // An invalid snapshot is only logged. Refusing the node would protect nothing, because it can always withhold its
+    // snapshot.
     let snapshot = snapshot.inspect_err(|reason| {
         tracing::warn!(node = %peer.node, reason, "the node's snapshot from before the restore proves nothing");
     });

@@ -22,7 +22,7 @@ fn revoked_member(consensus: &Consensus) -> Option<NodeId> {
     members.find(|member| state.revoked_nodes.contains(member) || has_other_role(member))
 }
 
-/// Looks after each entry. Every new leader makes one.
+/// Checks for revoked members whenever a log entry is applied. Every new leader writes an entry, so it checks too.
 pub(super) async fn expel_revoked(context: Arc<ControlContext>, consensus: Consensus) {
     let mut applied = consensus.applied();
     while applied.changed().await {

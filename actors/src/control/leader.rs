@@ -111,7 +111,7 @@ async fn follow(consensus: Consensus, me: Me) {
         let leading = leadership.get();
         let term = (leading.leader == Some(consensus.me())).then_some(leading.term);
         let _ = me.send(Event::LeadershipChanged { term });
-        // The next entry would have to copy a state that is still held.
+        // This block drops the state before the wait. Otherwise applying the next entry would have to copy it.
         {
             let state = consensus.state();
             let trace = consensus.newest_trace(reported, state.version.0);

@@ -17,7 +17,9 @@ fn revokes_a_signer(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
     state.issuers.keys().any(|signer| snapshot.content.revoked_nodes.contains(signer))
 }
 
-/// Whether the state proves that false as it is. A removed node gets no snapshot, so none revokes its recipient.
+/// Whether the state, without being brought up to date, proves that a snapshot falsely revokes a control node. It does
+/// if the state is at least as new, or if the snapshot revokes its own recipient, since a removed node gets no
+/// snapshot.
 fn is_disproved(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
     let ActiveSnapshot { header, content, .. } = snapshot;
     revokes_a_signer(snapshot, state)
@@ -54,7 +56,7 @@ fn pin(context: &ControlContext, state: &ClusterState, refused: &ActiveSnapshot)
     context.pinning.noted.notify_one();
 }
 
-/// Writes pinnings to the log and the audit. It wakes up only for one.
+/// Writes a line to the log and the audit when the control nodes' keys have been pinned. It sleeps otherwise.
 pub(super) async fn audit(context: Arc<ControlContext>) {
     loop {
         context.pinning.noted.notified().await;

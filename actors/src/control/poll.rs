@@ -50,7 +50,8 @@ impl Waiter<'_> {
         let mut limit =
             self.clock.sleep_until(MonotonicTime(deadline.0.saturating_sub(ANSWER_MARGIN.as_nanos() as u64)));
         let mut applied = self.consensus.applied();
-        // What is far ahead is of a removed control node: it counts as nothing, and the node has to hear of that.
+        // A version far ahead of the state comes from a removed control node. It is treated as 0, so that the node gets
+        // a snapshot and learns of that removal.
         if poll.have.0 > self.consensus.state().version.0 + VERSION_AHEAD_MAX {
             poll.have = Version(0);
         }

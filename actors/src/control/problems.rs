@@ -301,12 +301,12 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     }
 }
 
-/// By how many seconds each clock is ahead of most others, by what each node has measured against the leader's time:
-/// that may itself be the wrong one.
+/// By how many seconds each wrong clock is ahead of the median of all clocks. Each node has `measured` its clock
+/// against the leader's time, but the leader's may be the wrong one.
 fn deviations(measured: &BTreeMap<NodeId, i64>) -> impl Iterator<Item = (NodeId, i64)> {
     let mut sorted: Vec<i64> = measured.values().copied().collect();
     sorted.stable_sort();
-    // Of two in the middle, the leader's time is nearer to the better one.
+    // If there are two medians, the one nearer to the leader's time is taken.
     let middle = [sorted.len().saturating_sub(1) / 2, sorted.len() / 2].into_iter().filter_map(|at| sorted.get(at));
     let middle = middle.min_by_key(|ahead| ahead.unsigned_abs()).copied().unwrap_or_default();
     let deviation = move |(node, ahead): (&NodeId, &i64)| (*node, ahead.saturating_sub(middle));

@@ -24,7 +24,8 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
     let mut encoder = DeltaEncoder::fine();
     let mut wait = CALL_TIMEOUT / 10;
     let mut due = node.now();
-    // The first report is always sent, and so is the one after an urgent one, which says that nothing is left.
+    // The first report is always sent. So is the one that follows an urgent report, because it tells the leader that
+    // the urgency is over.
     let mut is_owed = true;
     let soon = context.report_soon.notified();
     tokio::pin!(soon);

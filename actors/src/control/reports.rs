@@ -52,7 +52,8 @@ pub(super) struct ReportQueue {
 }
 
 impl ReportQueue {
-    /// Adds a report. It is left out once the receiver is dropped, since the leader would take it for a fresh one.
+    /// Queues a report. It is not forwarded once the returned receiver is dropped, because the leader would mistake the
+    /// old report for a fresh one.
     pub(super) fn add(&self, from: NodeId, release: Release, bytes: Vec<u8>) -> oneshot::Receiver<()> {
         let (delivered, receiver) = oneshot::channel();
         lock(&self.waiting).insert(from, QueuedReport { from, release, bytes, delivered });

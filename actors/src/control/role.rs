@@ -78,7 +78,8 @@ pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
 async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -> Result<(), String> {
     let node = &control.node;
     let role = highest_role(&roles);
-    // One control node signs a snapshot, and must not have the others erase their keys by that alone (RP-51).
+    // A control node that still votes keeps its role. A snapshot has the signature of only one control node, which must
+    // not be enough to make the others erase their keys (RP-51).
     let votes = |group: &Consensus| group.leader().is_some() && group.status().voters.contains_key(&node.me);
     if role != Role::Control && control.group().is_some_and(votes) {
         return Err("it still votes in the control plane".to_owned());
@@ -107,7 +108,8 @@ async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -
     Ok(())
 }
 
-/// A peer without the role of a control node if the cluster has given it another. Its old certificate stays valid.
+/// Returns `peer` without the control role if the cluster has given that node another role. This is needed because the
+/// node's old certificate stays valid.
 pub(super) fn as_agreed(control: &ControlContext, mut peer: PeerIdentity) -> PeerIdentity {
     let has_other_role = |group: &Consensus| {
         group.state().nodes.get(&peer.node).is_some_and(|record| !record.roles.contains(&Role::Control))

@@ -103,8 +103,8 @@ async fn ask_all(context: &ControlContext, missing: &mut Missing) {
     }
 }
 
-/// Fetches the keys that a new snapshot brings the need for, before the node takes that snapshot. So they are on disk
-/// ahead of it, and a replica can start from it without any control node.
+/// Fetches the keys that a new snapshot needs, before the node accepts that snapshot. The keys then reach the disk
+/// first, so a replica can start from the stored snapshot without any control node.
 ///
 /// The wait is bounded, and comes once for each key: a lost key must not hold back revocations.
 pub(super) async fn fetch_before(context: &ControlContext, source: &Connection, snapshot: &ActiveSnapshot) {

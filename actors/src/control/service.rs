@@ -159,7 +159,8 @@ impl ControlService {
         request: ControlRequest,
         deadline: MonotonicTime,
     ) -> ControlResponse {
-        // Before the check of its key, which it may have got after the backup.
+        // The evidence is collected before the peer's key is checked, because the peer may have got that key after the
+        // backup.
         if let ControlRequest::SnapshotPoll(poll) = &request
             && let Err(refusal) = evidence::collect(&self.context, &self.inbound, peer, &caller.share, poll.have).await
         {
@@ -252,8 +253,9 @@ impl ControlService {
         }
     }
 
-    /// Checks that the peer has the key that its node joined with. Any control node's issuing key can certify another
-    /// key for that number; a control node's own certificate is beyond that, and may be newer than the state here.
+    /// Checks that the peer has the key that its node joined with, because any control node could certify another key
+    /// for that node's id. Control nodes are exempt: no issuing key can forge their certificates, and those may be
+    /// newer than the state here.
     fn check_key(&self, peer: &PeerIdentity) -> Result<(), Refusal> {
         // Connections follow the snapshot, which is behind the state after `control recover`. One message of Raft from
         // a node that was left behind would depose this one.
@@ -397,7 +399,8 @@ impl ControlService {
         let release = release.cleaned();
         self.note_release(from, &release);
         let Some(consensus) = &context.consensus else { return NO_LEADER };
-        // A node gets no snapshot for entries that do not concern it, so it is as current as if it had.
+        // A node gets no snapshot for entries that do not concern it. If its content is current, its report counts as
+        // being of the newest version.
         let poll = lock(&share.poll).filter(|poll| poll.have == report.snapshot);
         if let Some(version) = poll.and_then(|poll| self.publisher.confirm(consensus, from, &poll)) {
             report.snapshot = report.snapshot.max(version);

@@ -43,8 +43,9 @@ pub struct Status {
     pub connections: Vec<ControlConnection>,
 }
 
-/// The release of each node, by what this control node has `announced` to it and what the leader knows. A silent node keeps
-/// its last one. One that reports only through older control nodes has none: those pass no release on.
+/// The release of each node, merged from what was `announced` to this control node and what the leader knows. A silent
+/// node keeps its last release. A node that reports only through older control nodes has none, because those do not
+/// forward releases.
 pub fn known_releases(mut announced: Announcements, facts: Option<&LeaderFacts>) -> BTreeMap<NodeId, Release> {
     if let Some(facts) = facts {
         releases::merge(&mut announced, &facts.releases);

@@ -60,7 +60,7 @@ impl ProberHandler {
     }
 }
 
-/// Where the node's store has [`Prober::answered`], as the targets of a view.
+/// The key under which the node's store keeps [`Prober::answered`], encoded as the targets of a view.
 const ANSWERED: &[u8] = b"health/answered";
 
 /// The node's own services that had answered before this start.

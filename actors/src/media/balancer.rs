@@ -120,7 +120,8 @@ impl MediaHandle {
         self.send(inputs);
     }
 
-    /// Tells what the balancer's own session with a relay finds, unless the table means another server by now.
+    /// Tells the actor what the balancer's own session with a relay has found. It is ignored if the table has meanwhile
+    /// given the relay's name to another server.
     pub fn observe(&self, relay: &Name, server: &RelaySpec, observation: Observation) {
         let inputs = &mut *lock(&self.inputs);
         let listed = inputs.view.as_ref().and_then(|view| view.table.relays.get(relay));
@@ -135,7 +136,7 @@ impl MediaHandle {
     }
 
     fn send(&self, inputs: &Inputs) {
-        // One that is being restarted gets them then.
+        // If the actor is restarting, it gets the inputs when it starts.
         if let Some(actor) = addresses::media(&self.registry) {
             let _ = actor.send(Event::View(inputs.view.clone()));
             let _ = actor.send(Event::Observed(inputs.observed.clone()));

@@ -37,13 +37,13 @@ pub struct WantedData {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataPurpose {
-    /// Nothing is made, and nothing is refused for being unfit for copies.
+    /// Nothing is created, and data that is unfit for copies is not refused.
     Look,
-    /// What cannot be copied soundly is refused.
+    /// Opens the data to send a copy. Data that cannot be copied soundly is refused.
     Send,
-    /// The same. Missing volumes are made, and the directories above missing paths.
+    /// Like `Send`, but to receive a copy. Missing volumes, and the parent directories of missing paths, are created.
     Receive,
-    /// What a container or another workload uses is refused.
+    /// Opens the data to delete it. Data that a container or another workload uses is refused.
     Discard,
 }
 

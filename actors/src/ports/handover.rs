@@ -1,6 +1,7 @@
 //! The handover port: what a worker that leaves passes on to the next worker of the same node.
 //!
-//! Whoever holds parcels in between understands none of them. A connection that nobody takes is reset.
+//! A *parcel* is some open connections with the bytes that describe them. Whoever keeps parcels between two workers
+//! does not read them. A connection that no worker takes is reset.
 
 use std::{fmt, io};
 

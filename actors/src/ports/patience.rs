@@ -1,4 +1,4 @@
-//! How long a node waits for its peers and before its retries, by how late it runs.
+//! Lengthens a node's timeouts and retries while it runs late. The extra time that its peers get is called *grace*.
 
 use std::{
     sync::{
@@ -22,7 +22,8 @@ use postroad_runtime::locks::lock;
 pub(crate) struct Patience {
     clock: Arc<dyn Clock>,
     lateness: Mutex<Lateness>,
-    /// Whether the last ping or timer has left a grace. Circuits ask at each tick, and otherwise need no lock.
+    /// Whether the grace was above zero after the last ping or timer. Circuits ask for the grace at each tick, and this
+    /// flag saves them the lock while there is none.
     may_be_late: AtomicBool,
     retries: Mutex<Retries>,
     /// When the log may say next that the node is overloaded.
@@ -35,7 +36,7 @@ impl Patience {
         Arc::new(Self { clock, lateness, may_be_late, retries, logs_from })
     }
 
-    /// Takes how late the answer to a ping was.
+    /// Records how late the answer to a ping was.
     pub(crate) fn note(&self, late: Duration) {
         self.change(|lateness, now| lateness.note(now, late));
     }

@@ -79,7 +79,7 @@ struct Inner {
 }
 
 impl Inner {
-    /// Forgets what is too old, of relays and consumers too of which nothing comes any more.
+    /// Removes the expired admissions of all relays and consumers, including those that send no new ones.
     fn sweep(&mut self, now: MonotonicTime) {
         if now.duration_since(self.swept) < ADMISSION_TTL {
             return;

@@ -134,8 +134,8 @@ impl Circuits {
         }
     }
 
-    /// Ties a stream that this end has opened for a flow. Returns false if a handover has begun since the circuit was
-    /// chosen: nothing may be written to the stream then.
+    /// Gives a tether to a stream that this end has opened for a flow, so that a handover finds the stream. Returns
+    /// false if a handover has begun since the circuit was chosen: nothing may be written to the stream then.
     pub(crate) fn tie(&self, guard: &mut StreamGuard, stream: u64) -> bool {
         guard.tie_opened(stream, &self.is_leaving)
     }
@@ -182,7 +182,8 @@ impl Circuits {
         lock(&self.established).range(key(0)..=key(u64::MAX)).map(|(_, circuit)| Arc::clone(circuit)).collect()
     }
 
-    /// Completes when a circuit may serve that did not, or the worker begins or ceases to leave, once it is armed by `enable`.
+    /// Completes when another circuit may have become usable, or when the worker begins or cancels a handover. The
+    /// caller arms the future with `enable`.
     pub(crate) fn changed(&self) -> tokio::sync::futures::Notified<'_> {
         self.changed.notified()
     }

@@ -73,13 +73,14 @@ pub struct RelaysContext {
     last_generation: AtomicU32,
 }
 
-/// What this node's ends of links have come to.
+/// The state of this node's ends of links.
 #[derive(Default)]
 struct LinkEnds {
     endpoints: RwLock<BTreeMap<LinkId, (Generation, SignedGrant)>>,
     /// The links whose last attempt to listen has failed.
     listen_failures: Mutex<BTreeMap<LinkId, ListenFailure>>,
-    /// The routes that only their target has called revoked so far, and until when new connections wait for the next route.
+    /// The routes whose revocation this node knows only from their target. Each has the time until which new
+    /// connections wait for the next route.
     doubted: Mutex<BTreeMap<LinkId, (Generation, MonotonicTime)>>,
 }
 
@@ -219,8 +220,8 @@ impl RelaysContext {
         self.revoked.look(|revocations| revocations.is_revoked(link, generation))
     }
 
-    /// The link, once this node knows where it leads (RP-31): the revocation of its former target, or that target's reset of a
-    /// flow, may come before the snapshot that has the next one.
+    /// Returns the link, after a bounded wait while its target is changing (RP-31). The old target's revocation, or its
+    /// reset of a flow, may arrive before the snapshot that names the new target.
     pub async fn settled_link(&self, link: LinkId) -> Option<LinkView> {
         let limit = self.node.now().saturating_add(self.flow_wait());
         loop {
@@ -233,10 +234,11 @@ impl RelaysContext {
         }
     }
 
-    /// The target has ended a flow because its route is revoked. The application may reconnect before this node hears why. The
-    /// wait is not renewed, so a consumer that was removed and hears no control node resets its connections after it.
+    /// Notes that the target has ended a flow because its route is revoked. New connections then wait for the next
+    /// route, because the application may reconnect before this node learns of the revocation. The wait is not renewed,
+    /// so a consumer that was removed and hears no control node resets its connections afterwards.
     pub(super) fn doubt_route(&self, link: LinkId, generation: Generation) {
-        // The next connection to a workload goes to another replica.
+        // A link to a replica needs no wait, because the next connection to the workload goes to another replica.
         let Some(accepted) = self.node.snapshot() else { return };
         if link.leads_to_replica() {
             return;
@@ -335,7 +337,8 @@ impl RelaysContext {
         }
     }
 
-    /// The links that cannot listen on their present address. Those of workloads are left out, and the past is forgotten.
+    /// The links that cannot listen on their present address, except those of workloads. Failures of earlier addresses
+    /// are removed.
     pub(super) fn failing_listeners(&self) -> BTreeMap<LinkId, ListenFailure> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
         let mut failures = lock(&self.link_ends.listen_failures);

@@ -160,7 +160,7 @@ pub struct Flows {
     ended: AtomicU64,
     /// What ended flows have carried, for each link of this node. It is locked after `open`.
     pub(super) carried: Mutex<BTreeMap<LinkId, LinkTraffic>>,
-    /// What flows had carried when this worker took them over, and has not counted therefore.
+    /// The bytes that flows had already carried when this worker took them over. This worker's traffic leaves them out.
     inherited: Mutex<BTreeMap<LinkId, LinkTraffic>>,
     /// Those that no stream carries. It is locked after `open`.
     kept: KeptFlows,

@@ -78,8 +78,8 @@ pub(super) fn verify(context: &RelaysContext, signed: &SignedGrant) -> GrantVeri
     }
 }
 
-/// Whether a node awaits its promotion in this snapshot, or has joined after it. Numbers grow along its history, and the
-/// newest removals are never forgotten.
+/// Whether a node awaits its promotion in this snapshot, or has joined after it. A node has joined later if its id is
+/// above all that the snapshot names, because ids only grow and the newest removals are never forgotten.
 ///
 /// The authority's signature lasts for ever, so it must not count for any other node: that one may have lost the
 /// right to sign.
@@ -105,7 +105,7 @@ fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verif
         return verify_grant(signed, &|_, _| true);
     }
     if context.node.departed_signer_key(signed.signer) == Some(signed.key) {
-        // Not remembered either, since that ends in a moment.
+        // This result is not cached either, because the departed signer's grace ends in a moment.
         return verify_grant(signed, &|_, _| true);
     }
     let grant = verify_grant(signed, &|signer: NodeId, key: &PublicKey| {

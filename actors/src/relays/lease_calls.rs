@@ -29,7 +29,8 @@ impl Default for LeaseCalls {
 }
 
 impl LeaseCalls {
-    /// Asks the relay. Whichever caller gets a place sends the oldest requests, so no task is needed for that.
+    /// Queues a request for the relay, and returns its answer. Whichever caller gets a permit sends the oldest queued
+    /// requests, so the queue needs no task of its own.
     pub(super) async fn ask(&self, connection: &Connection, level: Level, request: Vec<u8>) -> Answer {
         let (sender, mut answer) = oneshot::channel();
         {

@@ -199,7 +199,8 @@ impl PeerHandler {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         let before = self.connections.insert(circuit, number).filter(|before| *before != number);
         if let Some(before) = before.and_then(|before| self.context.node.connections.remove(before)) {
-            // A dial that the peer has given up had succeeded here: flows on it would wait forever.
+            // The peer has given up an earlier dial that had succeeded at this end. Flows on that connection would wait
+            // forever, so it is closed.
             before.close(CloseCode::Done, "the peer dialled the circuit again");
         }
         tracing::info!(peer = %self.peer, %circuit, "circuit established");
@@ -214,7 +215,7 @@ impl PeerHandler {
             let _ = back.send(Event::Closed { circuit, connection: number, reason: closed.to_string() });
         });
         if let Err(error) = serving {
-            // The peer decides how often it connects.
+            // The connection is closed instead of failing the actor, because the peer decides how often it connects.
             let reason = error.to_string();
             connection.close(CloseCode::Busy, &reason);
             let _ = me.send(Event::Closed { circuit, connection: number, reason });

@@ -18,7 +18,8 @@ use crate::{
 };
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-    // Elsewhere a relay counts by this node's session, which is a problem of its own.
+    // Only a control node reports the problems of relays. Any other node knows a relay only by its own session, whose
+    // failure is reported separately.
     if input.agreed.is_some() {
         relays(collector, &status.relays, input);
         independence(collector, &status.relays, input);

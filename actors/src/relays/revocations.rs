@@ -70,8 +70,8 @@ impl RevokedRoutes {
         Ok(self.replace(node, older, Some(Known { signed: signed.clone(), all: all.clone() })).then_some(all))
     }
 
-    /// Takes those of a snapshot, and returns them if they are others than the present ones. A snapshot has all that
-    /// may still matter, so what it lacks is forgotten.
+    /// Takes the revocations of a snapshot, and returns them if they have replaced the present ones. A snapshot has all
+    /// revocations that may still matter, so those that it lacks are forgotten.
     pub(super) fn accept_snapshot(
         &self,
         node: &NodeContext,
@@ -85,8 +85,9 @@ impl RevokedRoutes {
         Ok(if self.replace(node, snapshot.header.version, known) { all } else { None })
     }
 
-    /// Replaces the present ones if they are of the entry `until` or older. Newer ones stay, unless the control node
-    /// that signed them was removed since: they may name links that nobody has revoked.
+    /// Replaces the present revocations if their version is `until` or older, and returns whether it did. Newer ones
+    /// are replaced only if their signer has since been removed, because that signer may have named links that nobody
+    /// has revoked.
     fn replace(&self, node: &NodeContext, until: Version, new: Option<Known>) -> bool {
         let trust = node.credentials.trust.current();
         let mut present = write(&self.0);

@@ -61,7 +61,7 @@ impl RelayHandler {
 
     fn ask(&self, number: u64, ask: u64, request: RelayRequest, me: &Me) {
         if matches!(request, RelayRequest::ChannelOffer { .. }) {
-            // Behind the notice that the same channel was closed before.
+            // An offer goes through the queue, so that it cannot overtake the notice that the same channel was closed.
             return self.tell(number, request, Some(ask), me);
         }
         let answered = move |response| Event::Answered { ask, response };
@@ -81,8 +81,8 @@ impl RelayHandler {
         spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
-    /// Queues what a node is to know. One that takes so little that its queue is full is disconnected: it learns
-    /// everything again with its next session. The end of a session settles what was asked there.
+    /// Queues a notice for a node. A node whose queue is full is disconnected, and learns everything again with its
+    /// next session. The end of the session also ends the questions that were asked on it.
     fn tell(&self, number: u64, request: RelayRequest, ask: Option<u64>, me: &Me) {
         let notice = Notice { request, ask, context: context::context(), relay: me.clone() };
         let is_full = |notices: &mpsc::Sender<Notice>| matches!(notices.try_send(notice), Err(TrySendError::Full(_)));
@@ -202,7 +202,8 @@ fn measure_resources(context: &RelaysContext, relay: &Me) {
     let _ = relay.send(Event::Resources { resources, is_alone: !has_company });
 }
 
-/// Answers for workloads, which check what a node may ask. Here it only has to be the one that it claims to be.
+/// Passes a request about a lease to the workloads, which check what the node may ask. This only checks that the node's
+/// key is the one in the policy.
 fn answer_lease(context: &RelaysContext, connection: u64, request: &[u8]) -> AnswerFuture {
     let node = &context.node;
     let snapshot = context.node.snapshot();
@@ -296,8 +297,9 @@ impl EffectHandler<Relay> for RelayHandler {
     }
 }
 
-/// The policy in a snapshot, with the end of its drain in this node's time: a clock that is ahead would cut flows early.
-/// The lease keeps its end, because an old snapshot looks like such a clock, and must not get a longer lease by that.
+/// The event for the policy in a snapshot. If this node's clock is ahead of the leader's, the end of a drain is moved
+/// later by as much, so that flows are not cut early. The end of the lease is not moved, because an old snapshot looks
+/// like such a clock, and must not get a longer lease that way.
 pub(super) fn policy_event(node: &NodeContext, snapshot: &ActiveSnapshot) -> Option<Event> {
     let mut event = Event::policy(snapshot)?;
     if let Event::Policy { policy, .. } = &mut event

@@ -247,7 +247,7 @@ impl SessionHandler {
     }
 }
 
-/// Has a session that is pinged rarely check its relay within a second.
+/// Makes the session check its relay within a second, even if it otherwise pings rarely.
 pub(super) fn doubt(context: &RelaysContext, relay: NodeId) {
     if let Some(session) = addresses::session(&context.node.registry, relay) {
         let _ = session.send(Event::Doubt);
@@ -259,8 +259,8 @@ fn no_link_with(peer: NodeId) -> RelayResponse {
     RelayResponse::Refused(Refusal::new(code::PEER_UNKNOWN, message, "It is retried automatically"))
 }
 
-/// Gives a pair's actor what a relay says about it. While too much waits there, the relay waits for its answer. It has a
-/// bounded number of requests open, so nobody can flood the actor, and nothing is lost.
+/// Passes a relay's event to the actor of a pair, and waits while that actor's mailbox is full. The relay waits for the
+/// answer meanwhile, and has a bounded number of requests open. So nobody can flood the actor, and no event is lost.
 async fn to_peer(context: &RelaysContext, peer: NodeId, event: peer::Event) -> RelayResponse {
     loop {
         match addresses::peer(&context.node.registry, peer).map(|to| to.send(event.clone())) {

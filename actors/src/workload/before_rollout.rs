@@ -57,7 +57,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const RIVALS: [Purpose; 2] = [Purpose::BeforeRollout, Purpose::Found];
 
 pub(super) struct Commands {
-    /// Tells this process of the node from earlier and later ones.
+    /// Distinguishes this process of the node from earlier and later ones.
     pub(super) started: WallTime,
     runs: Mutex<BTreeMap<Name, Run>>,
 }
@@ -161,7 +161,7 @@ impl Workloads {
             }
             let mut outcome = run.outcome.get().cloned();
             outputs += usize::from(matches!(outcome, Some(CommandOutcome::Failed(_))));
-            // The others follow when the log has these.
+            // A report carries a limited number of failures. The others are reported once the log has recorded these.
             outcome.take_if(|outcome| outputs > OUTPUTS_MAX && *outcome != CommandOutcome::Succeeded);
             (workload.clone(), CommandReport { id: run.id, outcome })
         });
@@ -208,7 +208,7 @@ impl Workloads {
                 }
             };
             enclosure.0.order(Order::Kill);
-            // A program may answer its stop signal with any status.
+            // A stop is checked before the exit status, because a program may answer its stop signal with any status.
             match (enclosure.0.ended().await.failure, status) {
                 (Some(why), _) => Err(format!("was stopped: {why}")),
                 _ if is_broken_off.load(Ordering::Relaxed) => Err("was stopped with the replica beside it".to_owned()),

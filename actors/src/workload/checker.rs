@@ -113,7 +113,8 @@ impl CheckerHandler {
             }
             let began = node.now();
             let tell = |result: Result<(), Miss>| {
-                // What was found before an update or a restart of the main service says nothing of what follows.
+                // The result is dropped if the main service was updated or restarted during the check, because it
+                // describes the earlier run.
                 if workloads.replicas.get(&workload).is_some_and(|now| now.epoch == epoch && now.run != replica.run) {
                     return;
                 }

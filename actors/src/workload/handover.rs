@@ -104,7 +104,7 @@ impl Workloads {
         })
     }
 
-    /// Looks until nothing is found or the time is over, and returns what was found last.
+    /// Polls `find` until it returns `None` or the limit is reached, and returns its last result.
     async fn outwait<T: Send>(&self, limit: Duration, find: impl Fn() -> Option<T> + Send) -> Option<T> {
         let until = self.node.now().saturating_add(limit);
         loop {

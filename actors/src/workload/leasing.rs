@@ -1,5 +1,7 @@
-//! A strict replica comes under a lease while it runs. Its keeper has a distant deadline, and no order shortens one. So
-//! the node stops prolonging it, and confirms the lease once the promises last longer.
+//! Puts a strict replica that already runs without a lease under one.
+//!
+//! The replica's keeper has a distant deadline, and no order can shorten a deadline. So the node stops extending it,
+//! and confirms the lease once the voters' promises reach beyond it.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,8 @@ use super::{Workloads, placement};
 use crate::addresses;
 
 impl Workloads {
-    /// Leaves the replica of a placement that has ended to the workload's claimant. Returns whether there is one.
+    /// Passes the replica of a placement that has ended to the workload's claimant. Returns false if the node may not
+    /// run the workload, or has no claimant for it.
     pub(super) fn pass_to_lease(&self, view: &WorkloadView, workload: &Name) -> bool {
         let may_run = view.workloads.get(workload).is_some_and(|item| item.replica.is_some());
         if !may_run || addresses::claimant(&self.node.registry, workload).is_none() {
@@ -32,7 +35,8 @@ impl Workloads {
         true
     }
 
-    /// The leases that the leader may be waiting for, and that nothing here can outlast, even after a restart.
+    /// The revision of each lease that this node confirms. The leader may be waiting for that. A lease is confirmed
+    /// once no replica here can outlast it, even after a restart of the node.
     pub(super) fn confirmed_leases(&self) -> BTreeMap<Name, u64> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
         let registry = &self.node.registry;

@@ -32,7 +32,7 @@ pub(super) enum Ending {
 }
 
 impl Workloads {
-    /// Writes down which replica comes next, and tells the actor `written` once that is on disk.
+    /// Stores the epoch and the version of the next replica, and sends the actor `written` once they are on disk.
     pub(super) fn write_epoch<B: Behavior>(
         self: &Arc<Self>,
         workload: &Name,
@@ -90,7 +90,8 @@ impl Workloads {
 
     /// Waits until nothing of a replica is left, and takes note of how it has ended.
     pub(super) async fn follow_to_end(&self, workload: &Name, watched: &RunningReplica) -> Ending {
-        // A start that lacks a pruned image waits for the preparer, which must not wait for its next look.
+        // Wake the preparer now. If the replica's image was pruned, the start waits until the preparer has fetched it
+        // again.
         self.inform_preparer(workload, watched);
         let end = tokio::select! {
             biased;
@@ -121,7 +122,8 @@ impl Workloads {
             let present =
                 self.replicas.get(workload).filter(|replica| replica.epoch == watched.epoch && !replica.is_ending);
             let Some(replica) = present else { continue };
-            // One that does not serve keeps its start period, so that a service that keeps exiting reaches its end.
+            // The checks begin anew only if the replica was serving. Any other replica keeps its start period, so that
+            // this period runs out for a service that keeps exiting.
             if news.has_main_ended && replica.serves {
                 self.replicas.check_anew(workload, replica.epoch);
             }

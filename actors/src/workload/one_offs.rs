@@ -111,7 +111,7 @@ impl Workloads {
         Ok((started, enclosure))
     }
 
-    /// Tells the keeper of a one-off without a lease again and again that the node is there.
+    /// Extends the deadline of a one-off without a lease periodically, until the one-off has ended.
     fn prolong(&self, keeper: Arc<dyn ReplicaHandle>) {
         let Some(actor) = addresses::node(&self.node.registry) else { return };
         let node = Arc::clone(&self.node);

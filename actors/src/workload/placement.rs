@@ -51,7 +51,7 @@ impl PlacementHandler {
         ))
     }
 
-    /// Tells the replica's keeper again and again that the node is there.
+    /// Extends the replica's deadline periodically, for as long as this actor runs.
     fn prolong(&self, me: &Me) {
         let workloads = Arc::clone(&self.workloads);
         let workload = self.workload.clone();
@@ -127,14 +127,15 @@ impl EffectHandler<Placement> for PlacementHandler {
         let Self { workloads, workload } = self;
         workloads.replicas.inform_starter(workload);
         if let Some(former) = workloads.replicas.former(workload) {
-            // The timer of its drain has ended with an earlier incarnation of this actor, or with the last worker.
+            // Set the drain's timer again. It was lost with an earlier incarnation of this actor, or with the last
+            // worker.
             if former.is_ending {
                 let after = workloads.placement(workload).map(|view| view.drain_time()).unwrap_or_default();
                 me.set_timer_after(after, 1, Event::Drained { epoch: former.epoch });
             }
             workloads.watch_replica(workload, former, me, |epoch, _| Event::Gone { epoch });
         }
-        // No checker speaks for a replica that is ending.
+        // A replica that is ending is not checked, so no checker would say that it accepts no connections.
         if let Some(ending) = workloads.replicas.get(workload).filter(|replica| replica.is_ending) {
             let _ = me.send(Event::Checked { epoch: ending.epoch, accepts: false });
         }

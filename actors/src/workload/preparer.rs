@@ -41,7 +41,7 @@ fn short(text: &str) -> String {
     shortened(text, REASON_BYTES_MAX)
 }
 
-/// The job is of an earlier snapshot, and the preparer is about to hear of the present one.
+/// The error of a job that belongs to an earlier snapshot. The preparer is about to hear of the present one.
 fn outdated() -> EngineError {
     EngineError::unavailable("the workload has just changed")
 }
@@ -145,7 +145,7 @@ impl PreparerHandler {
             let mut changed = engine.changed();
             loop {
                 changed.await;
-                // Before the look that this event causes, so that no later change is missed.
+                // Subscribe again before the event causes an inspection, so that no later change is missed.
                 changed = engine.changed();
                 let _ = back.send(Event::EngineChanged);
                 sleep(&*node.clock, EVENTS_PAUSE).await;

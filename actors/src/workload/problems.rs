@@ -124,7 +124,8 @@ fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_UNPREPARED"), message, hint))
 }
 
-/// A replacement by the control nodes takes the old replica out of the routing, and cannot stop it.
+/// A former replica may still run. When the control nodes replace a replica, they take it out of the routing but cannot
+/// stop it.
 fn unfenced(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     (!workload.unfenced.is_empty()).then(|| {
         let name = &workload.name;

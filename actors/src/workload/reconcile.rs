@@ -46,7 +46,7 @@ impl Workloads {
         let me = VoterId::of(self.node.me);
         let mut round = lock(&self.round);
         *round += 1;
-        // Before any stop, which the same change may cause.
+        // The stop timeouts are set first, because the same snapshot may also stop a replica.
         for (workload, replica) in view.replicas() {
             self.replicas.set_stop_timeout(workload, replica.stop_timeout());
             self.replicas.set_links(workload, replica);
@@ -142,7 +142,8 @@ impl Workloads {
         }
     }
 
-    /// Runs work beside the node's own actor, which applies the snapshots. If that restarts, it applies the latest again.
+    /// Runs work as a task of the node's own actor, which applies the snapshots. If that actor restarts, it applies the
+    /// latest snapshot again.
     fn beside_node(&self, work: impl Future<Output = ()> + Send + 'static) {
         if let Some(node) = addresses::node(&self.node.registry) {
             node.spawn(work);
@@ -289,14 +290,14 @@ impl Workloads {
         workload: &Name,
         add: impl FnOnce(&SupervisorHandle, &str) -> Result<(), AddError>,
     ) {
-        // Each of these actors begins from the disk.
+        // Each of these actors reads its state from the disk, so none is started while the store fails.
         if self.node.store.failure().is_some() {
             return self.has_skipped.store(true, Ordering::Relaxed);
         }
         let Some(supervisor) = SupervisorHandle::find(&self.node.registry, supervisor) else { return };
         match add(&supervisor, workload.as_str()) {
             Ok(()) => {}
-            // One that is stopping keeps its id for a moment.
+            // An actor that is still stopping keeps its id for a moment, so the start is tried again later.
             Err(AddError::Taken { .. }) => self.has_skipped.store(true, Ordering::Relaxed),
             Err(error) => tracing::error!(%workload, %error, "actor of the workload not started"),
         }

@@ -348,7 +348,7 @@ impl Replicas {
         }
     }
 
-    /// The entry since which a replica runs what the present one does.
+    /// The version of the present replica: the log entry since which replicas run its program.
     pub(super) fn version(&self, workload: &Name) -> Version {
         self.get(workload).map(|replica| replica.version).unwrap_or_default()
     }
@@ -361,7 +361,7 @@ impl Replicas {
         let ended = lock(&self.running).remove(workload, epoch);
         let why = end.failure.as_deref().unwrap_or("it was told to");
         tracing::info!(%workload, epoch = epoch.0, why, "a replica of the workload has stopped");
-        // That of the other slot would hide a failure of the newer version.
+        // A failure in the former slot is not recorded, because it would hide a failure of the newer version.
         if let Some(failure) = end.failure
             && !was_former
         {
@@ -375,7 +375,7 @@ impl Replicas {
         if let Some(kill) = kill {
             tracing::warn!(%workload, epoch = epoch.0, "a replica of the workload did not stop by itself: {kill}");
         }
-        // Of one that hung, the failed check says more.
+        // The kill of an unhealthy replica is not recorded, because its failed check explains more.
         let is_unhealthy = self.both(workload).iter().any(|replica| replica.epoch == epoch && replica.remedy.is_some());
         match kill {
             Some(kill) if !is_unhealthy => {
@@ -418,13 +418,13 @@ impl Replicas {
         let now = self.node.wall();
         let mut kills = lock(&self.kills);
         kills.retain(|workload, (at, _)| wanted.contains_key(workload) || now.since(*at) < KILL_REPORTED_FOR);
-        // A kill is forgotten when a later replica ends, so it is the newer of both.
+        // A recorded kill is always newer than a recorded failure, because the end of a later replica removes the kill.
         let failure = |workload: &Name| {
             kills.get(workload).cloned().or_else(|| failures.get(workload).map(|(_, at, why)| (*at, why.clone())))
         };
         let report = |workload: &Name| ReplicaReport { running: running(workload), failure: failure(workload) };
         let mut reports: BTreeMap<_, _> = wanted.keys().map(|name| ((*name).clone(), report(name))).collect_map();
-        // Also one that is about to stop because the node may not run it any more, or was killed for that.
+        // Workloads that the node may not run any more are reported too, if their replica still runs or was killed.
         let others = self.running().into_iter().chain(kills.keys().cloned());
         reports.extend(others.map(|workload| (workload.clone(), report(&workload))));
         reports

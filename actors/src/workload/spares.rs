@@ -24,7 +24,7 @@ use crate::{addresses, context::NodeContext, identity::are_leases_paused, ports:
 
 type Me = Handle<SpareVoter, SpareAnswer>;
 
-/// For how long this node still counts as heard by a leader, unless that confirms another report.
+/// How much longer this node counts as heard by a leader, if no further report is confirmed.
 fn heard_for(node: &NodeContext) -> Duration {
     let confirmed = *lock(&node.connections.confirmed_report);
     confirmed.map_or(Duration::ZERO, |at| at.saturating_add(REPORT_PAUSE).duration_since(node.now()))
@@ -101,7 +101,7 @@ fn key(workload: &Name) -> Vec<u8> {
 
 /// Forgets the votes for a workload that has no spares any more, or other voters.
 pub(super) fn forget(node: &NodeContext, workload: &Name) {
-    // An unreadable view says neither.
+    // The votes are kept if this release cannot read the snapshot's workloads, because the relay may still be a voter.
     if !node.held_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
         let write = KeyWrite { table: Table::Promise, key: key(workload), value: None };
         // What stays on disk only makes a later proof wait for the spare's own word.

@@ -148,7 +148,8 @@ impl View<'_> {
     /// Says which nodes could not take over yet, and which one would.
     fn find_spares(&self, record: &WorkloadRecord, status: &mut WorkloadStatus) {
         if let Some(data) = &status.data {
-            // Commands of earlier releases take any other free node for a spare.
+            // Every free node but the owner is marked as pending, because commands of earlier releases would show it as
+            // a spare.
             for candidate in &mut status.candidates {
                 candidate.is_pending = candidate.obstacle.is_none() && candidate.node != data.owner;
             }
@@ -209,7 +210,7 @@ impl View<'_> {
             return present.iter().chain(drained).copied().collect();
         }
         if !record.spec.on.is_empty() {
-            // One that is out of reach may still have a replica, although it may not run one any more.
+            // An unreachable node that is not listed any more is still shown, because its replica may still run.
             let is_other = |node: &&NodeId| !record.spec.on.contains(node) && !self.input.reports.contains_key(node);
             let others = record.placements.keys().filter(is_other);
             return record.spec.on.iter().chain(others).copied().collect();
@@ -226,7 +227,8 @@ impl View<'_> {
         self.input.reports.get(&node)?.workloads.replicas.get(name)
     }
 
-    /// A node may have left the candidates by that very stop. What is older than the workload was of another one.
+    /// The replicas that had to be killed during a stop. All nodes count, because that very stop may have taken a node
+    /// off the candidates. A kill from before the workload was added belongs to an earlier workload of the same name.
     fn killed(&self, name: &Name, record: &WorkloadRecord) -> Vec<KilledReplica> {
         let killed = self.input.reports.keys().filter_map(|node| {
             let (at, reason) = self.report(name, *node)?.kill().filter(|(at, _)| *at >= record.made)?;
@@ -242,7 +244,8 @@ impl View<'_> {
         members.map(|node| self.input.name(node)).collect()
     }
 
-    /// Only consumers can say so.
+    /// The consumers that accept no connections for the workload, each with the reason. Reports of other nodes are
+    /// ignored.
     fn closed(&self, name: &Name, record: &WorkloadRecord) -> Vec<(String, String)> {
         let closed = record.spec.consumers.keys().filter_map(|node| {
             let ingress = self.input.reports.get(node)?.workloads.closed.get(name)?;

@@ -12,8 +12,9 @@ use postroad_transport::splice::Splice;
 
 use super::{ConnectionGuard, Connections, Inner, Open, RoutedConnection};
 
-/// A connection with its slot. While its table is leaving, dropping this sets the connection aside instead of resetting
-/// it. So a handover ends tasks as a failover does, and a connection pays nothing for it before.
+/// A connection with its slot in the table. During a handover, dropping this keeps the connection for the next worker
+/// instead of resetting it. So a handover can abort the tasks just as a failover does, and costs a connection nothing
+/// before it begins.
 pub(crate) struct Carried {
     guard: ConnectionGuard,
     /// `None` once the path has ended.
@@ -47,7 +48,7 @@ impl Drop for Carried {
 }
 
 impl Connections {
-    /// Waits until something is true that [`Connections::changed`] tells of.
+    /// Waits until `holds` is true. It is checked again at each notification of [`Connections::changed`].
     async fn until(&self, holds: impl Fn(&Inner) -> bool) {
         loop {
             let changed = self.changed.notified();

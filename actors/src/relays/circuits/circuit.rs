@@ -87,7 +87,7 @@ impl StreamGuard {
         &self.circuit
     }
 
-    /// By this a handover takes the stream's flow off it.
+    /// The stream's tether, through which a handover detaches the flow from the stream.
     pub(crate) fn tether(&self) -> Option<&Arc<Tether>> {
         self.tied.as_ref().map(|(_, tether)| tether)
     }
@@ -114,8 +114,9 @@ impl StreamGuard {
         }
     }
 
-    /// The other end's tunnel was admitted, so that it may open more: as many again as it has, and
-    /// [`TUNNELS_WAITING_MAX`]. Others wait at the other end, as in a listener's backlog, and cost nothing here.
+    /// Counts this stream of the other end as admitted, which raises that end's limit of streams to twice the admitted
+    /// ones plus [`TUNNELS_WAITING_MAX`]. Further tunnels wait at the other end, as in a listener's backlog, and cost
+    /// nothing here.
     pub(crate) fn admit(&mut self) {
         self.admitted = true;
         let mut used = lock(&self.circuit.used);
@@ -172,7 +173,7 @@ impl Circuit {
     fn allow(&self, mut used: MutexGuard<'_, Used>, flows: u64) {
         let waiting = TUNNELS_WAITING_MAX as u64;
         let wanted = (flows + waiting).min(FLOWS_PER_CIRCUIT.into());
-        // In steps, since each is announced to the other end.
+        // The limit is raised in steps, because each change is announced to the other end.
         if wanted < used.allowed + waiting / 2 {
             return;
         }

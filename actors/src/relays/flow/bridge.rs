@@ -44,7 +44,8 @@ struct Direct {
     guard: StreamGuard,
     position: Position,
     is_shut_down: bool,
-    /// Who waits to read and to write. The stream forgets them once the task waits for it.
+    /// The application's wakers for reading and for writing. They are kept here because the stream forgets them once
+    /// the task polls it.
     waiting: [Option<Waker>; 2],
     /// Completes when the other end takes no more. It exists once a write has waited for credit.
     stopped: Option<BoxFuture<'static, ()>>,
@@ -89,8 +90,9 @@ impl Bridge {
 }
 
 impl Wake for Watcher {
-    /// Takes the stream away before the other end learns that it is marked, so the application never sees its early end.
-    /// The same holds for a trunk's piece, which must come before the stream's next bytes.
+    /// Moves the stream from the application to the task when a handover marks it. That happens before the other end
+    /// learns of the mark, so the application never sees the stream end early. The stream also moves for a trunk's
+    /// piece, which must come before the stream's next bytes.
     fn wake(self: Arc<Self>) {
         let Some(way) = self.0.upgrade() else { return };
         let mut way = lock(&way);
@@ -127,7 +129,8 @@ impl Direct {
             waker.wake();
         }
         let Some(listed) = context.flows.place(number) else { return };
-        // The application counts for the list, and this counts for the stream.
+        // The listed counters count what the application reads and writes. These new ones count the bytes on the
+        // stream.
         let counters = Arc::new(FlowCounters::resumed(context.node.clock.clone(), Duration::ZERO, position));
         let place = FlowPlace { counters, ..listed };
         context.node.io_runtime.clone().spawn(async move {

@@ -68,7 +68,8 @@ pub(super) async fn go_on(
             }
             Pumped::Detached(end) => Detached::new(context, &place, *end),
         };
-        // Only now: the end of the last marked stream says that every flow can be found.
+        // The guard is dropped only after the flow is kept, because the end of the last marked stream signals that
+        // every detached flow can be found.
         drop(guard);
         (pumped, guard) = attach(context, &place, detached, |tcp| tcp).await;
     }

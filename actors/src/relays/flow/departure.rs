@@ -11,19 +11,26 @@ use crate::relays::circuits::Circuit;
 /// What the worker that leaves wants of an exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wish {
+    /// Neither end opens new flows. Open flows go on.
     #[default]
     Hold,
+    /// The flows leave their streams.
     Detach,
+    /// This worker exits, and asks the other end to close the circuit.
     Leave,
+    /// This worker stays, so the exchange just ends.
     Stay,
 }
 
 /// How far an exchange has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
+    /// The other end has not agreed yet.
     #[default]
     Asked,
+    /// Neither end opens new flows, and both know the same open ones.
     Holding,
+    /// Both ends have detached their flows.
     Complete,
     /// The other end cannot detach flows, has taken too long, or the circuit has ended. Nobody waits for it.
     Unable,

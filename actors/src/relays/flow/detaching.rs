@@ -54,7 +54,8 @@ async fn read(receive: &mut Receiver) -> Option<DetachMessage> {
     codec::decode(&read_frame(receive, DETACH_MESSAGE_BYTES_MAX).await.ok()?).ok()
 }
 
-/// Once one end has marked streams and the other does not know which, none of them can be trusted.
+/// Closes the circuit when an exchange fails halfway. One end may have marked streams without the other knowing which,
+/// so the end of any stream could be misread.
 fn break_off(circuit: &Circuit) {
     circuit.connection.close(CloseCode::Refused, "the peer broke off while flows were being detached");
     circuit.drain_flows();
@@ -76,7 +77,8 @@ pub(super) async fn lead(circuit: Arc<Circuit>, exchange: Arc<Exchange>, clock: 
     exchange.reach(Progress::Unable);
 }
 
-/// Returns once neither end opens flows, both know the same ones, and those are to be detached.
+/// Asks the other end to open no more flows, and waits until both ends know the same flows. Returns the exchange's
+/// stream once the worker wants those detached, and `None` if the exchange ends before that.
 async fn hold(circuit: &Circuit, exchange: &Exchange, clock: &dyn Clock) -> Option<Messages> {
     let opened = Stream::open(&circuit.connection, &codec::encode(&DetachFrame), std::future::pending()).await;
     let mut messages = Messages::new(opened.ok()?)?;
@@ -110,7 +112,7 @@ async fn stop_flows(circuit: &Circuit, messages: &mut Messages) -> Option<()> {
 async fn finish(circuit: &Circuit, exchange: &Exchange, messages: &mut Messages) {
     let completing = async {
         let is_complete = messages.read().await == Some(DetachMessage::Complete);
-        // Also if the other end has left meanwhile: the flows may have all that they need.
+        // Wait even if the other end has left meanwhile, because the flows may already have all their bytes.
         circuit.detached().await;
         exchange.reach(if is_complete { Progress::Complete } else { Progress::Unable });
         std::future::pending().await
@@ -135,7 +137,7 @@ pub(super) async fn follow(circuits: &Circuits, circuit: &Circuit, stream: Strea
         break_off(circuit);
         return None;
     }
-    // Already now, since this end may see the circuit close before it reads that the other end leaves.
+    // The peer's return is expected from here on, because this end may see the circuit close before it reads `Leaving`.
     circuits.expect_return(circuit.key.peer, clock.now());
     let Messages(send, receive) = &mut messages;
     let completing = async {

@@ -53,7 +53,7 @@ struct Tables {
     awaited: BTreeMap<Key, Awaited>,
 }
 
-/// Clones are the same.
+/// The flows without a stream. All clones share the same tables.
 #[derive(Clone, Default)]
 pub(super) struct KeptFlows(Arc<Mutex<Tables>>);
 
@@ -70,7 +70,8 @@ impl KeptFlows {
         Keeping { flows: self.clone(), number: place.number, key: None }
     }
 
-    /// Keeps a detached flow, and has the other end find it. Nothing if that has given another flow the same tunnel.
+    /// Keeps a detached flow where the other end's attach finds it. Returns `None` if the flow has no tunnel, or if the
+    /// other end has given the same tunnel to another flow.
     pub(super) fn keep_detached(
         &self,
         place: &FlowPlace,
@@ -91,7 +92,7 @@ impl KeptFlows {
         lock(&self.0).awaited.contains_key(&key)
     }
 
-    /// The position of a detached flow, and where its new stream goes. Dropping that ends the flow.
+    /// Takes the position of a detached flow, and the sender for its new stream. Dropping the sender ends the flow.
     pub(super) fn claim(&self, key: Key) -> Option<(Position, oneshot::Sender<Attachment>)> {
         lock(&self.0).awaited.remove(&key).map(|awaited| (awaited.position, awaited.attach))
     }

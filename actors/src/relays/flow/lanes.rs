@@ -50,7 +50,7 @@ use crate::{
 /// The receiver's answer to a [`LaneFrame`]: the relay has joined both ends.
 const READY: u8 = 1;
 
-/// The lanes of one flow, which takes those of its other end until this is dropped.
+/// The lanes of one flow. Until this is dropped, the flow accepts lanes that its other end opens.
 pub(super) struct FlowLanes<'a> {
     context: &'a Arc<RelaysContext>,
     circuit: &'a Arc<Circuit>,
@@ -250,8 +250,8 @@ impl LaneOwner for ListedLane {
         let _ = self.context.socket.probe(self.circuit.key, self.channel.relay);
     }
 
-    /// The lane's rest waits for the circuit, which may be on the same relay. A new connection tells whether that has died
-    /// sooner than a silence does.
+    /// Checks whether the lane's relay has died, by dialling it again. The lane's remaining bytes wait for the circuit,
+    /// which may use the same relay, and a refused connection shows the relay's death sooner than a timeout does.
     fn disconnected(&self) {
         let context = Arc::clone(&self.context);
         let key = self.circuit.key;
@@ -367,7 +367,7 @@ pub(super) async fn accept(context: &Arc<RelaysContext>, mut guard: StreamGuard,
     let Some((slot, mut listed)) = slot.zip(listed) else { return stream.end(ResetCode::NoLane) };
     let connected = listed.in_time(listed.connect_receiver(frame.token, &mut stream), OpenError::PeerAbsent).await;
     let Ok(tcp) = connected else { return stream.end(ResetCode::NotConnected) };
-    // It takes none of the room that the other end has for tunnels.
+    // Counting the stream as admitted keeps it from using up the other end's limit of tunnels.
     guard.admit();
     listed.stream_guard = Some(guard);
     if let Some(lane) = listed.into_lane(tcp, stream) {

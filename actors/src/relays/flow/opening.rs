@@ -160,7 +160,7 @@ impl OpenRequest<'_> {
         Err(OpenError::Refused(last.unwrap_or_else(no_path)))
     }
 
-    /// Waits for a circuit that serves the flow. One with a socket gives way to a handover.
+    /// Waits for a circuit that can take the flow. If the flow has a socket, the wait also ends when a handover begins.
     async fn place_within(
         &self,
         tried: &BTreeSet<CircuitId>,
@@ -363,7 +363,8 @@ impl OpenRequest<'_> {
         }
     }
 
-    /// The refusal of a tunnel that may not ask now: the relay's answer to others.
+    /// The refusal for a tunnel that may not ask the relay now. It has the code with which the relay has refused other
+    /// tunnels.
     fn held_back(&self, relay: NodeId) -> Refusal {
         let code = self.context.refuses(relay, self.link).unwrap_or(code::OTHER);
         let name = self.context.relay(relay).map_or_else(|| relay.to_string(), |view| view.name.to_string());

@@ -87,7 +87,8 @@ impl Purpose {
         }
     }
 
-    /// What is left of it on a circuit. An older node knows only connections, so each of them carries one request.
+    /// The purpose that the other end of this circuit understands. A node of format level 1 knows only connections, so
+    /// each connection to it carries one request.
     pub(super) fn on(self, circuit: &Connection) -> Self {
         if self == Self::Requests && circuit.level() == Level::FIRST { Self::Connection } else { self }
     }

@@ -84,7 +84,7 @@ async fn send(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) -> Option<()
 /// Serves the trunk that the other end opens.
 pub(super) async fn accept(context: &Arc<RelaysContext>, mut guard: StreamGuard, mut stream: Stream) {
     let Some(halves) = stream.take() else { return };
-    // It takes none of the room that the other end has for tunnels.
+    // Counting the stream as admitted keeps it from using up the other end's limit of tunnels.
     guard.admit();
     let lanes = FlowLanes::new(context, guard.circuit(), &halves.0, false);
     trunk::receive(lanes.slot(), halves, Arc::clone(guard.circuit()) as _, &*context.node.clock).await;

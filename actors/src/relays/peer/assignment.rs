@@ -54,8 +54,8 @@ impl Drop for Pair {
     }
 }
 
-/// Notifies the pair when its relays or circuits have changed. It checks once a second for a while after each change of
-/// what decides that and when a wait ends, and sleeps otherwise.
+/// Notifies the pair's actor when its relays or circuits have changed. This checks once a second for a while after any
+/// input of the assignment has changed, or one of its waits has ended. It sleeps otherwise.
 pub(super) async fn run_checks(
     context: Arc<RelaysContext>,
     peer: NodeId,

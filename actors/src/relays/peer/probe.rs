@@ -14,8 +14,8 @@ use crate::{
     relays::{RelaysContext, circuits::current_relay},
 };
 
-/// Probes the relays one after the other. Returns nothing if other pairs use all of the node's probes until the next
-/// check, which must not wait because it may have a repair to make.
+/// Probes the relays one after the other. Returns `None` if other pairs hold all of the node's permits to probe for too
+/// long. The next check must not be delayed, because it may have a repair to make.
 pub(super) async fn probe_all(
     context: &RelaysContext,
     peer: NodeId,

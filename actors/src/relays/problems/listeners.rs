@@ -39,7 +39,8 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     }
 }
 
-/// The subject is that of a problem which one node alone reports, so the alert is the same by whichever way it is heard of.
+/// Adds the problem of another node's listener. Its subject is the same as when that node reports the problem itself,
+/// so both ways lead to one alert.
 fn add_to_fleet(
     collector: &mut ProblemCollector<'_>,
     input: &StatusInput<'_>,

@@ -99,7 +99,7 @@ async fn keep(
     original: &Original,
 ) -> Result<(OriginalState, Option<String>), EngineError> {
     let is_replica = || host.replicas_of(workload).iter().any(|replica| replica.is_original());
-    // Before the look: if the replica ends during it, the next call sees that.
+    // This is read before the inspection. If the replica ends during the inspection, the next call sees that.
     let was_replica = is_replica();
     let containers = inspect(host, original).await?;
     turn_off_restarts(host, &containers).await?;
@@ -175,7 +175,8 @@ async fn give_back(
     if host.known(workload, |known| known.given_back == Some(view.added)) {
         return Ok(OriginalState::GivenBack);
     }
-    // First, so that the original keeps its keeper while the engine could not restore its policies.
+    // Check first that the engine answers. Otherwise the original would lose its keeper while its restart policies
+    // could not be restored.
     inspect(host, &view.original).await?;
     for replica in host.replicas_of(workload) {
         let keeper = replica.keeper();
@@ -199,7 +200,8 @@ async fn give_back(
     host.sweep(Some(workload)).await?;
     let containers = inspect(host, &view.original).await?;
     if host.known(workload, |known| known.is_winding_down) {
-        // What the engine still calls running is dead, and must count as stopped before it can be started.
+        // The keeper has ended these containers, even if the engine still lists them as running. The engine must list
+        // them as stopped before it can start them.
         for container in containers.iter().filter(|container| may_run(container)) {
             host.engine.stop(container.id.clone()).await?;
         }

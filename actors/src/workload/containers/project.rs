@@ -39,7 +39,7 @@ impl Replica {
         engine.services(plan)
     }
 
-    /// Has the clones stop and go. Returns whether any is left, or is being created.
+    /// Asks the project's loop to stop and remove the clones. Returns whether any clone is left, or is being created.
     pub(super) fn remove_clones(&self) -> bool {
         self.request(|project| {
             project.services.leave();

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 const NEWEST: &str = "asked";
 const FORMER: &str = "former";
 
-/// What a node writes down before it asks for an epoch. It never asks for a lower one, and after a restart it knows what
-/// its replica runs.
+/// What a node stores before it asks for an epoch. Because of this record, the node never asks for a lower epoch, and
+/// knows after a restart which version its replica runs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Asked {
     pub(crate) epoch: Epoch,
@@ -39,7 +39,7 @@ impl Asked {
         Self::read(store, NEWEST, workload)
     }
 
-    /// The record of a replica that was found. One of which nothing is known has version 0, and so is replaced.
+    /// The record of a replica that was found. If there is none, the replica gets version 0, and is therefore replaced.
     pub(super) fn of_found(store: &NodeStore, workload: &Name, epoch: Epoch) -> Self {
         let mut stored = [NEWEST, FORMER].into_iter().filter_map(|slot| Self::read(store, slot, workload).ok());
         stored.find(|asked| asked.epoch == epoch).unwrap_or_default()

@@ -39,7 +39,8 @@ impl Replicas {
         }
         let timeout = sleep(&*self.node.clock, replica.drain);
         let replica = replica.clone();
-        // Beside no actor, because a replica that has lost its work must stop also if that actor restarts.
+        // The task belongs to no actor, because a replica that gets no more connections must stop even if an actor
+        // restarts.
         tokio::spawn(async move {
             tokio::select! {
                 biased;

@@ -73,7 +73,8 @@ pub(super) struct OneOffs {
     kept: Vec<Kept>,
     /// What the keeper of each workload's replica was told last.
     deadlines: BTreeMap<Name, Deadline>,
-    /// It begins with the time, so that it does not name what an earlier process has left on the engine.
+    /// Numbers the one-offs. It starts from the time, so that no number matches a container that an earlier process has
+    /// left on the engine.
     count: u64,
 }
 
@@ -207,8 +208,9 @@ impl Replicas {
         keepers
     }
 
-    /// Completes when nothing is left beside a replica that has ended. A migration may be the very cause of a failure,
-    /// and is worse when it is broken off, so it goes on then.
+    /// Stops the one-offs beside a replica that has ended, and waits for their ends. If the replica has failed, the
+    /// command before a rollout is left to finish: a migration may be the very cause of the failure, and does more harm
+    /// when it is broken off.
     pub(in crate::workload) async fn end_one_offs(&self, workload: &Name, epoch: Epoch, has_failed: bool) {
         let is_beside =
             |kept: &Kept| kept.workload == *workload && (kept.beside == Some(epoch) || kept.purpose == Purpose::Found);

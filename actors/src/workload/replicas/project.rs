@@ -28,7 +28,8 @@ impl RunningReplica {
         self.handle.containers()?.project()
     }
 
-    /// Has its checks begin again. It keeps its work meanwhile only if its main service is untouched.
+    /// Restarts the replica's health checks. With `keeps_work`, which means that its main service is untouched, it goes
+    /// on serving meanwhile.
     fn begin_run(&mut self, keeps_work: bool) {
         self.serves &= keeps_work;
         self.run = self.run.wrapping_add(1);

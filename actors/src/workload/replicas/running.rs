@@ -125,7 +125,7 @@ impl RunningReplica {
         }
     }
 
-    /// A replica of the node's last process. It is taken to be what the snapshot that this process has stored asks for.
+    /// A replica that the node's last process has left. Its settings are assumed to be those in the stored snapshot.
     pub(super) fn found(
         node: &NodeContext,
         workload: &Name,

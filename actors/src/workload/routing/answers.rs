@@ -20,7 +20,8 @@ use postroad_core::{
 use postroad_runtime::locks::lock;
 use tokio::sync::Notify;
 
-/// The most trials in one report, each of about 1 kB. The worst come first, and make room by failing.
+/// The most trials in one report, each of about 1 kB. The worst are reported first, and when they have failed there is
+/// room for the others.
 const TRIALS_REPORTED_MAX: usize = 16;
 
 pub(in crate::workload) struct AnswerCounts {

@@ -104,7 +104,7 @@ impl Routing {
         }
     }
 
-    /// Completes once it does. The caller bounds the wait.
+    /// Completes once [`Self::has_moved`] is true. The caller bounds the wait.
     #[doc(hidden)]
     pub async fn until_moved(self: &Arc<Self>, address: &CheckedAddress) {
         while !self.has_moved(address).await {
@@ -157,7 +157,8 @@ impl Routing {
             }
         };
         let verdict = match protocol {
-            // Its node has confirmed that the replica serves, and the program would log HTTP/1.1 as an error.
+            // No request is sent, because the program would log HTTP/1.1 as an error. The replica's node has already
+            // confirmed that the replica serves.
             ReplicaProtocol::H2c => Ok(()),
             ReplicaProtocol::Auto => tokio::select! {
                 biased;

@@ -18,8 +18,8 @@ use tokio::task::JoinSet;
 use super::Routing;
 use crate::{ports::sleep, routed_link::OwnLink, workload::spares};
 
-/// While connections wait, the voters are asked at every look. While none does and the replica's node is unknown or lost, they
-/// are asked at one of so many.
+/// While no connection waits and the replica's node is unknown or lost, the voters are asked once in this many rounds.
+/// While connections wait, they are asked in every round.
 const IDLE_LOOKS: u32 = 4;
 
 /// How long the voters have to answer.
@@ -29,7 +29,8 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// reached it by then, and one that was refused finds the answer at its next try.
 const FIRST_LOOK_AFTER: Duration = Duration::from_millis(50);
 
-/// Looks while connections are open or waiting, or the holder is unknown or lost. Otherwise no timer runs.
+/// Checks periodically where the workload's replicas run, while connections are open or waiting, or the holder of the
+/// lease is unknown or lost. Otherwise no timer runs.
 pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
     let mut looks = 0_u32;
     let mut absences = Absences::default();
@@ -58,7 +59,7 @@ pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
 async fn rest(routing: &Routing, own: LinkId) -> bool {
     let mut has_rested = false;
     loop {
-        // Before the test, so that nothing passes unnoticed between the two.
+        // Subscribe before the test below, so that no change between the two is missed.
         let connection = routing.places.next_connection(own);
         let changed = routing.links.changed();
         let seeks = |link: OwnLink| routing.replicas(&link.name).is_none() && is_lost(routing, own);
@@ -131,7 +132,8 @@ impl Routing {
     }
 }
 
-/// Connections to any other node than the holder end: there is no second replica, and a node that is lost cannot say so.
+/// Asks the voters who holds the lease, if that needs to be known. When the holder has changed, this ends the
+/// connections to all other nodes: there is no second replica, and a lost node cannot end them itself.
 async fn follow_holder(routing: &Routing, own: &OwnLink, asks_when_idle: bool) {
     let Some(lease) = lease(routing, &own.name) else { return };
     if (routing.places.get(own.id).waiting > 0 || asks_when_idle && is_lost(routing, own.id))

@@ -26,8 +26,8 @@ pub(super) struct ReplicaPlaces {
     turn: tokio::sync::Mutex<()>,
 }
 
-/// The time between two connections that have waited, and the most that all of them take. Many programs accept five at a time,
-/// and a kernel lets those beyond that wait for half a minute.
+/// The pause between two waiting connections when the replica is back, and the limit for the sum of these pauses. Many
+/// programs have a backlog of five, and the kernel makes further connections wait for half a minute.
 const TURN: Duration = Duration::from_millis(2);
 const TURNS_MAX: Duration = Duration::from_secs(2);
 

@@ -8,7 +8,7 @@ use postroad_runtime::locks::lock;
 /// The bounds of the time until an answer has begun, in milliseconds: from a page of the memory to a long report.
 pub const REQUEST_BOUNDS_MS: [u64; 10] = [5, 10, 25, 50, 100, 250, 500, 1_000, 5_000, 30_000];
 
-/// Why a node accepts none that was not told to.
+/// The reason why a node without a configured HTTP port accepts no requests.
 const NO_HTTP: &str =
     "this host accepts no HTTP requests: set listen in [http] of its postroad.toml, and run postroad node reload there";
 

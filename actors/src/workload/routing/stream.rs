@@ -154,7 +154,7 @@ impl Routing {
         }))
     }
 
-    /// Waits for as long as a request is held while nothing runs.
+    /// Waits for as long as a request may wait for a replica, or for the target of a link.
     async fn held_for_long(&self, own: LinkId) {
         let mut seconds = 0;
         while seconds < if !own.leads_to_replica() || self.is_stopped(own) { STOPPED_SECONDS } else { HELD_SECONDS } {

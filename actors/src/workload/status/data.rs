@@ -58,7 +58,7 @@ impl Data<'_> {
         let nodes = self.nodes();
         let silent = nodes.iter().filter(|node| !input.reports.contains_key(node));
         let troubles: Vec<TroubleStatus> = nodes.iter().filter_map(|node| self.trouble(*node)).collect();
-        // Nobody should believe for three intervals in a first copy that was refused.
+        // A refused first copy is shown at once, and not only after three intervals.
         let is_refused = copy.is_none()
             && troubles
                 .iter()

@@ -23,8 +23,8 @@ impl View<'_> {
         record.placements.keys().filter_map(|node| self.placed(name, record, *node)).collect()
     }
 
-    /// The replica with the highest epoch. An older one is about to stop. Nodes that may not run it could claim
-    /// anything, unless the voters still support them.
+    /// The replica with the highest epoch, since any older one is about to stop. Only the candidates and the holder of
+    /// the lease are believed, because other nodes could report anything.
     fn leased(&self, name: &Name, record: &WorkloadRecord) -> Option<ReplicaStatus> {
         let nodes = record.lease.candidates.iter().copied().chain(self.planner.holder(name, record));
         let running = nodes.filter_map(|node| Some((node, self.report(name, node)?.running.as_ref()?)));
