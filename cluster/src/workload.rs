@@ -103,7 +103,7 @@ pub enum WorkloadAction {
     Put {
         name: Name,
         spec: Box<WorkloadSpec>,
-        /// The version of it that the proposer changed; nothing if it is new.
+        /// The version of the workload that the proposer has read and changed; `None` for a new workload.
         changed: Option<Version>,
     },
     /// Removes a workload of which nothing runs.
@@ -112,7 +112,7 @@ pub enum WorkloadAction {
         /// Whether the proposer vouches for that, although nobody can prove it.
         is_vouched: bool,
     },
-    /// Has its replica run, stop, move or restart.
+    /// Starts, stops, moves or restarts a workload.
     Order {
         name: Name,
         /// What is wanted.
@@ -123,7 +123,7 @@ pub enum WorkloadAction {
         /// For each of them the next step.
         steps: BTreeMap<Name, Step>,
     },
-    /// Has all replicas leave a node and no new ones come, or ends that.
+    /// Drains a node, so that all replicas leave it and no new ones come, or ends its drain.
     Drain {
         node: NodeId,
         /// Whether it is to be empty.

@@ -158,7 +158,8 @@ impl EffectHandler<Custodian> for CustodianHandler {
 
     fn on_start(&mut self, me: &Handle<Custodian>) -> Option<Event> {
         self.watch_views(me);
-        // This event has the record read, even if no view comes because the node cannot store its snapshot.
+        // This event makes the custodian read its record, even if no view comes because the node cannot store its
+        // snapshot.
         Some(Event::Timer)
     }
 }

@@ -25,9 +25,9 @@ pub struct CommandRun {
     /// The log entry that began it.
     pub id: Version,
     pub node: NodeId,
-    /// When the process of that node has started. A later one cannot know whether the command has run.
+    /// When the node's process started. A later process cannot know whether the command has run.
     pub started: WallTime,
-    /// Whether it is of an earlier rollout, command or start of the workload.
+    /// Whether the run belongs to an earlier rollout, command or start of the workload.
     pub is_cancelled: bool,
 }
 
@@ -36,7 +36,7 @@ pub struct CommandRun {
 pub struct CommandView {
     pub id: Version,
     pub started: WallTime,
-    /// Nothing if the command is to stop, or not to begin.
+    /// `None` if the command is to stop, or must not begin.
     pub order: Option<CommandOrder>,
 }
 
@@ -54,7 +54,7 @@ pub struct CommandOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandReport {
     pub id: Version,
-    /// Nothing until nothing of the command is left.
+    /// `None` while any part of the command is still running.
     pub outcome: Option<CommandOutcome>,
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// No host has more of anything. Limits and reports are cut to this, so that their sums stay exact.
 const AMOUNT_MAX: u64 = 1 << 50;
 
-/// In so many steps a host reports what it uses, so that the report of a host at rest seldom changes.
+/// A host rounds its use down to one of this many steps, so that the report of an idle host seldom changes.
 const STEPS: u64 = 64;
 
 /// Memory and CPU.
@@ -51,7 +51,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// As a node reports it.
+    /// The capacity with `taken` rounded down, which is how a node reports it.
     #[must_use]
     pub fn rounded(self) -> Self {
         let round = |taken: u64, total: u64| taken - taken % (total / STEPS).max(1);
@@ -63,7 +63,8 @@ impl Capacity {
         self.total.minus(self.taken)
     }
 
-    /// Whether a replica has room. A busy CPU only slows it down, so there the size of the host is enough.
+    /// Whether a replica has room. Its memory must be free, but its CPU need only fit the host's total, since a busy
+    /// CPU merely slows it down.
     #[must_use]
     pub fn holds(self, need: Amount) -> bool {
         need.memory_bytes <= self.free().memory_bytes && need.cpu_percent <= self.total.cpu_percent
@@ -89,7 +90,7 @@ pub struct ReplicaUsage {
     pub memory_bytes: Option<u64>,
     /// Its CPU time since its start, in milliseconds.
     pub cpu_ms: Option<u64>,
-    /// The same lately, in hundredths of one core.
+    /// Its recent CPU use, in hundredths of one core.
     pub cpu_percent: Option<u32>,
     /// How many replicas the node has started since it began.
     pub starts: u32,

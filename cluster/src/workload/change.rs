@@ -25,7 +25,7 @@ pub enum ReplicaOrder {
     MoveTo(NodeId),
     /// It stops, and restarts on the same node.
     Restart,
-    /// What has failed is tried again without the usual wait.
+    /// Whatever has failed is tried again without the usual wait.
     Retry,
     /// Each running replica gets its reload signal.
     Reload,
@@ -47,9 +47,9 @@ pub enum Change {
     VoterAdded(VoterId),
     /// A relay votes on it no longer.
     VoterRemoved(VoterId),
-    /// It need not start on one certain node any more.
+    /// Any candidate may start the workload, and not only the chosen one.
     AnyNode,
-    /// Nothing of it runs, and nothing will.
+    /// No replica runs, and none can start.
     StopProved {
         /// The node that ran it last.
         last: Option<NodeId>,
@@ -64,8 +64,8 @@ pub enum Change {
     Renewed(NodeId),
     /// The workload runs again on a node that its operator prefers.
     Returned(NodeId),
-    /// Nothing runs of a workload that had several replicas and is to have one, which gets a lease. It runs first where
-    /// the last replica did.
+    /// A workload without a lease gets one, now that none of its replicas runs. It starts first on the given node,
+    /// which ran the last replica.
     Leased(Option<NodeId>),
     /// The latest rollout has come further, or has met a failure.
     Rollout(RolloutStep),
@@ -75,7 +75,7 @@ pub enum Change {
     MoveBegun,
     /// That node cannot get them, or may no longer run the workload.
     MoveGivenUp,
-    /// The original is being taken over or given back, and that has come further.
+    /// The takeover or the return of the original has reached its next step.
     Adoption(AdoptionStep),
     /// Most voters were removed from the cluster, and these relays vote instead.
     VotersReplaced(Vec<VoterId>),
@@ -87,7 +87,7 @@ pub enum Change {
     /// That replica has ended, or can no longer outlast its lease.
     #[doc(hidden)]
     LeaseConfirmed,
-    /// A step for the ownership of this revision.
+    /// A step for the workload's data. It applies only if the ownership still has this revision.
     #[doc(hidden)]
     Data { revision: u64, step: DataStep },
 }
@@ -96,7 +96,7 @@ pub enum Change {
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataStep {
-    /// The owner has recorded that it is.
+    /// The owner has recorded its role on its own disk.
     Recorded,
     /// These nodes get copies.
     Receivers { standby: Option<NodeId>, next: Option<NodeId> },
@@ -104,11 +104,11 @@ pub enum DataStep {
     Discarded(NodeId),
     /// A drain's move or an automatic promotion begins.
     Begun { to: NodeId, cause: ChangeCause },
-    /// Little is left to send of a move, and its node could start the replica.
+    /// A move stops the replica, since little is left to send and the new node could start one.
     Stopping,
     /// No replica runs, and a promotion raises the term.
     Fencing,
-    /// The owner changes. The copy that it begins with is so old.
+    /// The owner changes. `age_seconds` is the age of the copy that the new owner begins with.
     Committed { origin: Origin, age_seconds: u64 },
     /// The change ends. The reason continues a sentence that begins with the node's name.
     GivenUp { node: NodeId, reason: String },
@@ -119,11 +119,11 @@ pub enum DataStep {
 /// What the leader has found out about an original.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdoptionStep {
-    /// It cannot run without its node's consent any more.
+    /// The original cannot run any more without its node's consent.
     TakenOver,
     /// No other node holds the lease, and none can get it.
     Closed,
-    /// It is its owner's again, so the workload is removed.
+    /// The original is back under the operator's control, so the workload is removed.
     GivenBack,
 }
 
@@ -136,7 +136,7 @@ pub enum RolloutStep {
     ReplicaFailed { node: NodeId, failure: Box<ReplicaFailure> },
     /// The node that was to prove the current revision is unreachable.
     NodeLost(NodeId),
-    /// Nothing has come further for too long.
+    /// The rollout has made no progress for too long.
     Stalled { node: Option<NodeId>, reason: String },
     /// Every replica runs the current revision, and is healthy.
     Finished,
@@ -147,7 +147,7 @@ pub enum RolloutStep {
     /// The restart enters this state, or has ended.
     #[doc(hidden)]
     Restart(Option<RestartState>),
-    /// The process of this node that has started at this time runs the command before the rollout.
+    /// This node is to run the command before the rollout. `started` identifies the node's process.
     #[doc(hidden)]
     CommandBegun { node: NodeId, started: WallTime },
     /// Nothing of that run is left, or its node is lost.

@@ -13,7 +13,7 @@ use crate::id::{NodeId, Version};
 
 pub mod custodian;
 
-/// Where a host keeps one part of the data.
+/// A *root*: one volume or directory in which a host keeps a part of the data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DataRoot {
     /// The engine's name of a volume.
@@ -22,7 +22,7 @@ pub enum DataRoot {
     Path(String),
 }
 
-/// A finished copy. Later ones are greater.
+/// Identifies a finished copy. Later copies compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Generation {
     pub term: u64,
@@ -35,8 +35,9 @@ pub struct Ownership {
     /// The entry that last changed this.
     pub revision: u64,
     pub owner: NodeId,
-    /// It grows with each change of owner, and with each promotion that has come as far as the standby. It is the
-    /// number of that entry, so that not even a restored cluster uses one twice.
+    /// The fencing token of the data: no host takes a copy of a lower term. It grows with each change of owner, and
+    /// with each promotion that has reached `Fencing`. It is the number of that log entry, so that not even a restored
+    /// cluster uses a term twice.
     pub term: u64,
     /// The term in which this node has become the owner.
     pub since: u64,
@@ -108,7 +109,7 @@ pub enum ChangeStep {
 pub struct ChangeOutcome {
     pub change: OwnerChange,
     pub ended: WallTime,
-    /// Why the owner has stayed the same; nothing if it has changed.
+    /// Why the owner has stayed the same; `None` if it has changed.
     pub failure: Option<String>,
 }
 
@@ -119,7 +120,7 @@ pub enum DataOrder {
     Cancel,
     /// Makes the standby the owner. For the owner itself, or a replaced one, it accepts the files that it has now.
     Promote(NodeId),
-    /// Has a node that is not the owner delete its data.
+    /// Orders a node that is not the owner to delete its data.
     Discard(NodeId),
 }
 
@@ -133,7 +134,7 @@ pub struct DataView {
     pub ownership: Ownership,
     /// Sorted, and none inside another.
     pub roots: Vec<DataRoot>,
-    /// What runs on the data, which says whose it is.
+    /// The program that runs on the data. It determines the user to whom the files belong.
     pub program: ProgramSpec,
     /// What the workload has adopted. Its clones have the original's host name on every owner.
     pub original: Option<Original>,
@@ -167,7 +168,7 @@ pub enum DataRole {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyReport {
     pub generation: Generation,
-    /// How long ago its moment was, rounded up. An age needs no clocks that agree.
+    /// How long ago the owner's files were as the copy has them, rounded up. An age needs no clocks that agree.
     pub age_seconds: u64,
     pub ends_move: Option<Version>,
     pub files: u64,
@@ -182,7 +183,7 @@ pub struct CopyReport {
 pub struct SendingReport {
     pub to: NodeId,
     pub for_move: Option<Version>,
-    /// Whether a move's rest no longer shrinks, so that the replica should stop.
+    /// Whether what is left to send for a move no longer shrinks, so that the replica should stop.
     pub awaits_stop: bool,
     pub total_bytes: u64,
     pub read_bytes: u64,
@@ -194,7 +195,7 @@ pub struct SendingReport {
 pub struct DataTrouble {
     pub kind: TroubleKind,
     pub reason: String,
-    /// The move that has failed by it.
+    /// The move that has failed because of this trouble.
     pub of_move: Option<Version>,
 }
 

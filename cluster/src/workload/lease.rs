@@ -11,9 +11,9 @@
 //! | a node that wants the lease, or holds it | [`claimant`], with what it was promised in [`promises`] |
 //! | the process beside the replica, which stops it in time | [`keeper`] |
 //!
-//! Only durations and marks cross the network: each time is one of the clock that it was read from, and that clock runs
-//! while the machine sleeps. Each node and voter has the policy from its own snapshot, and messages name only its revision.
-//! `simulations lease` looks for two replicas in random worlds.
+//! Only durations and marks cross the network. A time is compared only with the clock that it was read from, and that
+//! clock runs while the machine sleeps. Each node and voter has the policy from its own snapshot, and messages name
+//! only its revision. `simulations lease` looks for two replicas in random worlds.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -75,7 +75,7 @@ impl VoterId {
 pub struct Mark {
     /// A random number chosen when the voter starts. Marks from earlier starts are ignored.
     pub start: u64,
-    /// Its clock.
+    /// The time on the voter's clock.
     pub at: MonotonicTime,
 }
 
@@ -101,9 +101,9 @@ pub struct Terms {
 impl Terms {
     /// The next replica starts some 8 s after a crash; voters may be silent for 3 s.
     pub const FAST: Self = Self::new(8_000, 2_000, 2_000, 500);
-    /// 15 s, and 7 s.
+    /// The next replica starts some 15 s after a crash; voters may be silent for 7 s.
     pub const NORMAL: Self = Self::new(15_000, 5_000, 2_000, 1_000);
-    /// 40 s, and 25 s.
+    /// The next replica starts some 40 s after a crash; voters may be silent for 25 s.
     pub const SLOW: Self = Self::new(40_000, 10_000, 3_000, 2_000);
 
     const fn new(duration: u64, grace: u64, kill: u64, interval: u64) -> Self {
@@ -128,7 +128,8 @@ impl Terms {
         self.grace + self.kill
     }
 
-    /// Whether these terms keep a lease through some lost messages, and stop a replica before relays miss a pause.
+    /// Checks that a holder keeps its lease through some lost messages, and that a stop takes at least as long as
+    /// relays need to notice a paused host.
     ///
     /// # Errors
     /// What must be changed, and why.
@@ -199,7 +200,7 @@ impl LeasePolicy {
         }
     }
 
-    /// How many voters decide.
+    /// How many voters are a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
@@ -267,7 +268,7 @@ pub struct Answer {
 pub enum Reply {
     /// The promise.
     Yes,
-    /// Another node has it for so long at least.
+    /// Another node has the promise, for at least `left`.
     Held { left: Duration },
     /// There was a newer epoch.
     Lower {
@@ -282,7 +283,7 @@ pub enum Reply {
     Closed,
 }
 
-/// What a voter says to whoever only looks.
+/// A voter's answer to a poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct VoterView {

@@ -86,7 +86,7 @@ impl WorkloadSpec {
         !self.data_roots().is_empty()
     }
 
-    /// What keeps it from running on any node, if anything does.
+    /// What ties the workload to certain nodes, if anything does.
     #[doc(hidden)]
     #[must_use]
     pub fn anchor(&self) -> Option<Anchor> {
@@ -121,7 +121,7 @@ impl WorkloadRecord {
         !self.data_roots().is_empty()
     }
 
-    /// Whether no other node has the workload's data.
+    /// Whether this node may run a replica on the data: it is the owner, or the data has no owner.
     pub(super) fn may_use_data_on(&self, node: NodeId) -> bool {
         self.ownership.as_ref().is_none_or(|ownership| ownership.owner == node)
     }
@@ -164,7 +164,7 @@ impl WorkloadRecord {
 }
 
 impl Ownership {
-    /// A node owns the files that it has, from this entry on.
+    /// The first ownership: from this entry on, the node owns whatever files it has.
     #[must_use]
     pub const fn new(owner: NodeId, entry: Version) -> Self {
         Self {

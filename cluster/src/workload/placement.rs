@@ -46,7 +46,7 @@ pub struct Placement {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub watch: Watch,
-    /// Whether nothing may start on the workload's data.
+    /// Whether the state of the workload's data forbids a start.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub is_barred: bool,
@@ -59,7 +59,7 @@ pub enum Phase {
     Idle,
     /// A replica has failed, and the next one waits.
     Waiting,
-    /// Writes down which replica it will start.
+    /// The node writes the epoch and the version of the next replica to disk.
     Writing {
         /// The replica.
         epoch: Epoch,
@@ -86,11 +86,11 @@ pub struct Running {
     pub epoch: Epoch,
     /// Log index of the program that this replica runs.
     pub version: Version,
-    /// Since when this node's process knows it.
+    /// When this node's process started the replica, or found it running.
     pub since: MonotonicTime,
     /// Whether it gets connections.
     pub serves: bool,
-    /// Keeps its place for the recordings of release 0.1.0, which counted failed checks here.
+    /// Unused. The recordings of release 0.1.0 have a count of failed checks here.
     misses: u32,
 }
 
@@ -125,7 +125,7 @@ pub enum Event {
     Prepared { version: Option<Version> },
     /// The drain of a replica is over.
     Drained { epoch: Epoch },
-    /// The host has prepared this version, and the running project has taken it.
+    /// The host has prepared this version, and the running Compose project has been updated to it in place.
     Renewed { epoch: Epoch, version: Version },
     /// No leader hears this spare, and it is time to ask the voters.
     #[doc(hidden)]

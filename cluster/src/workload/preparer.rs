@@ -151,7 +151,7 @@ impl Findings {
 }
 
 impl Scheduled {
-    /// Plans the next attempt. A reason to look again that has come during this one still counts.
+    /// Sets the time of the next attempt. A request to repeat the job that came while it ran is kept.
     fn plan(&mut self, now: MonotonicTime, outcome: &Outcome, order: Option<OriginalOrder>) {
         let longest = match outcome {
             Outcome::Delayed { .. } | Outcome::Failed { .. } if self.job == Job::Engine => Some(RETRY_ENGINE_MAX),
@@ -224,7 +224,7 @@ impl Preparer {
     /// Whether a job may begin once it is due. Only an event changes that, and never the time alone.
     fn may_begin(&self, scheduled: &Scheduled) -> bool {
         let is_same = |other: &Job| match (other, &scheduled.job) {
-            // Also of an earlier workload of that name, since both may mean the same container.
+            // The job of an earlier workload with that name counts too, since both may work on the same container.
             (Job::Original { workload: one, .. }, Job::Original { workload: other, .. }) => one == other,
             (one, other) => one == other,
         };
@@ -254,7 +254,7 @@ impl Preparer {
             let is_ready = revisions().next().is_some() && revisions().all(|prepared| *prepared == Prepared::Ready);
             return is_ready && self.findings.has_engine();
         }
-        // What its owner does with it from then on is no concern of this node.
+        // An original that was given back is the operator's, so this node leaves it alone.
         originals.get(workload).is_none_or(|report| report.state != OriginalState::GivenBack)
     }
 
@@ -291,7 +291,7 @@ impl Behavior for Preparer {
             Event::ReplicaChanged { workload } if self.duties.workloads.contains_key(&workload) => {
                 self.hasten(now, |job| job.workload() == Some(&workload));
             }
-            // It has kept the images and the seal of a removed workload in use.
+            // The replica of a removed workload has kept its images and its seal in use, which may be free now.
             Event::ReplicaChanged { .. } => self.hasten(now, |job| *job == Job::CleanUp),
             Event::Ended { job, outcome } => self.ended(now, &job, outcome),
             Event::Timer => self.wakes_at = None,

@@ -80,8 +80,8 @@ pub struct WorkloadRecord {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub spares: Spares,
-    /// The node on which the strict replica was placed without a lease. If it gets one while it runs, this stays until
-    /// that is confirmed.
+    /// The node on which the strict replica was placed without a lease. If the running replica gets a lease, this stays
+    /// set until the lease is confirmed.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub unleased: Option<NodeId>,
@@ -113,7 +113,7 @@ pub struct Stopped {
 }
 
 impl WorkloadRecord {
-    /// Whether it is to run.
+    /// Whether the workload should run, as opposed to being stopped.
     #[must_use]
     pub const fn is_wanted(&self) -> bool {
         matches!(self.lease.wanted, Wanted::Running | Wanted::OnlyOn(_))
@@ -126,7 +126,8 @@ impl WorkloadRecord {
         !self.lease.voters.is_empty()
     }
 
-    /// The node whose replica may still outlast the lease that it has got. No other node may start one meanwhile.
+    /// The node whose replica got its lease while it was running, and may still outlast that lease. No other node may
+    /// start a replica meanwhile.
     #[doc(hidden)]
     #[must_use]
     pub fn unconfirmed(&self) -> Option<NodeId> {

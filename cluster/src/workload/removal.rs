@@ -109,7 +109,7 @@ pub(crate) fn raise_placement_epochs(records: &mut WorkloadRecords, entry: Entry
     }
 }
 
-/// Has the data of every workload wait until its hosts have shown who owns it.
+/// Puts the owner of every workload's data in doubt, until the hosts have reported who owns it.
 pub(crate) fn doubt_owners(records: &mut WorkloadRecords, entry: Entry) {
     data::doubt(records, entry);
 }
@@ -124,12 +124,12 @@ pub(crate) fn raise_epochs_of(records: &mut WorkloadRecords, entry: Entry, node:
     }
 }
 
-/// Takes over a lease from after the backup, and returns whether it was news. `is_held` says that [`hold_lease`] has
-/// stopped the workload.
+/// Adopts a lease that is newer than the restored backup, and returns whether that changed anything. `is_held` says
+/// that [`hold_lease`] has stopped the workload.
 pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &LeasePolicy, is_held: bool) -> bool {
     let lease = &mut record.lease;
     if newer.revision > lease.revision {
-        // With its own revision it is no change for the nodes that have it, so its replica runs on.
+        // The lease keeps its revision, so the nodes that have it see no change, and the replica keeps running.
         lease.clone_from(newer);
     } else if newer.voters_version > lease.voters_version {
         // The restored cluster has changed the lease already, but not its voters.
@@ -149,8 +149,8 @@ pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &Lea
     true
 }
 
-/// Stops a workload one of whose voters knew nothing of it at a later version, and returns whether it did. The workload
-/// was then removed, or has other voters.
+/// Stops a restored workload if one of its voters did not know it at the later version `at`, and returns whether it
+/// did. In that case the workload was removed after the backup, or has got other voters.
 ///
 /// The revision stays, so that the newer lease replaces this one when a node shows it.
 pub(crate) fn hold_lease(record: &mut WorkloadRecord, voter: NodeId, at: Version) -> bool {

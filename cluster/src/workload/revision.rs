@@ -85,7 +85,8 @@ pub struct Revision {
     pub template: Template,
     /// The proven revision that this one was to replace.
     pub previous: Option<u32>,
-    /// When a replica had been healthy for long enough. A revision whose rollout fails afterwards loses this.
+    /// When the revision was proven, by a replica that was healthy for long enough. It is cleared if the rollout fails
+    /// afterwards.
     pub proven: Option<WallTime>,
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
@@ -93,8 +94,8 @@ pub struct Revision {
 }
 
 impl Revision {
-    /// The port of the host that must be the replica's own. A replica may also stand for a server that runs beside it:
-    /// its check is then one that cannot fail, or is from a release that allowed this.
+    /// The port of the host on which only the replica may listen. There is none if the replica may stand for a server
+    /// that runs beside it: if its check is `/bin/true`, or its revision is from a release that allowed this.
     pub(super) fn own_port(&self) -> Option<u16> {
         let Template { program, port, check, .. } = &self.template;
         let command = check.as_ref().and_then(|check| check.command.as_ref()?.first());

@@ -12,7 +12,7 @@ pub struct Rollout {
     /// The log entry that began it.
     pub entry: Version,
     pub began: WallTime,
-    /// The revision that it brings. In a rollback that an operator asked for, the revision that it takes back.
+    /// The revision that is rolled out. In a rollback that an operator asked for, the revision that is taken back.
     pub revision: u32,
     /// The proven revision that a rollback returns to. A workload that was never healthy for long enough has none.
     pub fallback: Option<u32>,
@@ -145,13 +145,13 @@ impl Rollout {
         self.has_failed() && !self.is_dismissed
     }
 
-    /// Whether it aims at `fallback`.
+    /// Whether its target is `fallback`, and not `revision`.
     #[must_use]
     pub const fn is_rollback(&self) -> bool {
         self.rollback_began.is_some()
     }
 
-    /// The failed attempts to reach the revision at which it aims now.
+    /// The failed attempts to reach its present target.
     #[must_use]
     pub fn attempts(&self) -> &[Failure] {
         if self.is_rollback() { &self.rollback_failures } else { &self.failures }

@@ -166,7 +166,7 @@ fn first_lease(
         terms: spec.failover.terms(),
         voters,
         voters_version: voters_version(entry.version),
-        // The others may have learnt of it earlier.
+        // Only the first candidate may start it. Another might get its snapshot earlier, and win the lease.
         wanted: candidates.first().map_or(Wanted::Running, |first| Wanted::OnlyOn(*first)),
         candidates,
     })
@@ -196,7 +196,7 @@ fn voters_version(version: Version) -> u32 {
     version.0.try_into().unwrap_or(u32::MAX)
 }
 
-/// Nobody has promised anything yet, so any relays will do.
+/// Chooses the voters of a new lease. No promise exists yet, so they need not overlap with any earlier voters.
 fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal> {
     let mut relays = all_relays(cluster);
     if relays.len() < VOTERS_MIN {

@@ -77,11 +77,11 @@ pub struct SpareView {
 pub enum SpareRequest {
     /// To see who stands in. It changes nothing.
     Look,
-    /// The same for a spare that has not stepped in. It gives back a vote that was of no use to it.
+    /// Like `Look`, from a spare that has not stepped in. It also gives back a vote that did not win a majority.
     Wait,
     /// Its vote, because these nodes have been missing for long enough.
     Claim { lost: BTreeSet<NodeId> },
-    /// To tell it that the spare stands in, which it may have missed or forgotten.
+    /// To remind the voter that the spare stands in, which the voter may have missed or forgotten.
     Keep,
 }
 

@@ -227,9 +227,9 @@ pub enum FailoverSpeed {
     /// After some 8 s. The replica stops when its node has heard no majority of the relays for 3 s.
     #[default]
     Fast,
-    /// After some 15 s, and 7 s.
+    /// After some 15 s. The replica stops after 7 s without a majority.
     Normal,
-    /// After some 40 s, and 25 s.
+    /// After some 40 s. The replica stops after 25 s without a majority.
     #[serde(rename = "calm")]
     Slow,
 }

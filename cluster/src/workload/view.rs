@@ -116,7 +116,7 @@ pub struct PlacementView {
     /// What it runs when it starts.
     #[serde(rename = "copy")]
     pub replica: ReplicaView,
-    /// One that runs something older is replaced.
+    /// A replica with a lower version is replaced.
     pub oldest: Version,
     /// Whether it is to run.
     pub is_wanted: bool,
@@ -176,7 +176,8 @@ pub struct ReplicaView {
     /// The port of its host on which no other program may listen.
     #[serde(default, with = "Since::<3>")]
     pub host_port: Option<u16>,
-    /// For a project: the lowest version of a replica that may take this one without ending. A restart raises it.
+    /// For a Compose project: the lowest version of a running replica that can be updated to this one in place. A
+    /// restart raises it.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub renews_from: Option<Version>,
@@ -194,7 +195,7 @@ pub struct ReplicaView {
 }
 
 impl ReplicaView {
-    /// Whether a replica of this version only replaces the services that have changed.
+    /// Whether a running replica of this version is updated in place, by replacing only the services that have changed.
     #[doc(hidden)]
     #[must_use]
     pub fn renews(&self, version: Version) -> bool {
@@ -415,7 +416,8 @@ pub struct WorkloadReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub spare_votes: BTreeMap<Name, SpareVotes>,
-    /// The leases that admit no other node and that no replica there can outlast, each with its revision.
+    /// The new leases that this node confirms, each with its revision: they admit no other node, and no replica here
+    /// can outlast them.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub confirmed: BTreeMap<Name, u64>,
@@ -485,6 +487,6 @@ pub struct VoteReport {
     pub revision: u64,
     /// Who has its promise, or had it last.
     pub holder: Option<NodeId>,
-    /// How long the promise still lasted then.
+    /// How much of the promise was left at the time of the report.
     pub left: Duration,
 }

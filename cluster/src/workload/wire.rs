@@ -61,7 +61,7 @@ impl Message for LeaseResponse {
 }
 
 impl LeaseResponse {
-    /// What the claimant that has asked the voter `from` learns by it.
+    /// The event for the claimant that has got this response from the voter `from`.
     #[must_use]
     pub const fn into_event(self, from: VoterId) -> Option<claimant::Event> {
         match self {

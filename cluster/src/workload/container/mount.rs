@@ -1,5 +1,6 @@
-//! What containers use of their host. The record is in the clear, and containers get their mounts from it alone: so
-//! the cluster can keep a workload with its data, and no update of a definition can lead a mount to other data unseen.
+//! The mounts of containers, and what else they use of their host. These records are not encrypted, and containers get
+//! their mounts from them alone. So the cluster can keep a workload with its data, and no update of a definition can
+//! point a mount at other data unnoticed.
 
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +75,7 @@ pub struct Mount {
     /// The engine's name of the volume, or the absolute path on the node. A `config` has the digest of its files.
     pub source: String,
     pub is_read_only: bool,
-    /// Whether an empty volume does without the image's files.
+    /// Whether an empty volume stays empty, and is not filled with the image's files.
     pub is_uncopied: bool,
     /// The directory of the volume that is mounted, if not all of it.
     pub subpath: String,
@@ -135,7 +136,7 @@ impl Mount {
         Self { kind, ..self.clone() } == *other
     }
 
-    /// Whether its texts mean to an engine what they seem to.
+    /// Whether its names and paths are well formed, so that an engine cannot read them as something else.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let is_text = |text: &str| text.len() <= SETTING_PATH_BYTES_MAX && printable(text) == text;
@@ -165,7 +166,7 @@ pub struct Anchor {
     pub code: Code,
     /// It continues a sentence that begins with the workload's name.
     pub reason: String,
-    /// What would set the workload free.
+    /// What the operator could change so that the workload may run on any node.
     pub remedy: String,
 }
 

@@ -1,5 +1,5 @@
-//! The container or Compose project that a workload has adopted. It stays its owner's: Postroad never recreates or
-//! removes it, and gives it back on request (AV-10, AV-60, AV-65).
+//! The container or Compose project that a workload has adopted, called the *original*. It still belongs to the
+//! operator: Postroad never recreates or removes it, and gives it back on request (AV-10, AV-60, AV-65).
 
 use serde::{Deserialize, Serialize};
 
@@ -129,6 +129,6 @@ pub enum OriginalState {
     Stopped,
     /// The engine no longer has it.
     Lost,
-    /// It is its owner's again, and no clone runs on the node.
+    /// It is back under the operator's control, and no clone runs on the node.
     GivenBack,
 }

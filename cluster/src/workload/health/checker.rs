@@ -24,7 +24,7 @@ use crate::{id::Version, workload::lease::Epoch};
 mod event;
 mod progress;
 
-/// The time between two checks of a replica that has just started. It grows by as much every ten seconds, up to
+/// The time between two checks of a replica that has just started. It grows by this amount every ten seconds, up to
 /// [`START_INTERVAL_MAX`].
 const START_INTERVAL: Duration = Duration::from_millis(250);
 const START_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -257,7 +257,7 @@ impl Checker {
         let period = chosen.unwrap_or_else(|| Duration::from_secs(default.into()));
         let waited = now.duration_since(watch.since);
         let remedy = match (watch.replica.may_move, chosen) {
-            // It may have served all along, and a clone would fail the same check.
+            // An adopted original may have served all along, and a clone would fail the same check.
             _ if watch.replica.is_adopted => Remedy::Wait,
             (true, _) => Remedy::Move,
             (false, Some(_)) => Remedy::Restart,
@@ -375,7 +375,8 @@ impl Behavior for Checker {
         let verdict_before = self.verdict();
         let health_before = self.health();
         let urgent_before = self.watch.as_ref().map(Watch::urgent_state);
-        // The actor that runs the replica may have restarted, and asks for the verdict in this way.
+        // `Changed` always repeats the verdict, because the actor that runs the replica may have restarted and
+        // forgotten it.
         let tells_again = matches!(event, Event::Changed { .. });
         let first = effects.len();
         match event {
@@ -394,7 +395,7 @@ impl Behavior for Checker {
         if let Some((epoch, serves)) = verdict
             && (tells_again || verdict != verdict_before)
         {
-            // Before all else, so that a replica loses its work before it is stopped.
+            // This effect goes first, so that a replica loses its work before it is stopped.
             effects.insert(first, Effect::Tell { epoch, serves });
         }
         if let Some(watch) = &self.watch {

@@ -30,8 +30,8 @@ fn origins(spec: &WorkloadSpec) -> Vec<String> {
 }
 
 impl WorkloadRecord {
-    /// Lets the check of an unproven revision follow the addresses. A proven one keeps what it has passed with, since a
-    /// further address must not fail all replicas at once.
+    /// Sets the origin of an unproven revision's check from the workload's present addresses. A proven revision keeps
+    /// the origin with which it has passed, since a new address must not fail all replicas at once.
     pub(in crate::workload) fn choose_check_origin(&mut self) {
         let current = self.history.current;
         let unproven =
@@ -42,7 +42,7 @@ impl WorkloadRecord {
         }
     }
 
-    /// How a node checks its replica. An origin that the workload has lost gives way to the first that it has.
+    /// How a node checks its replica. If the workload has lost the revision's origin, its first present one is used.
     pub(in crate::workload) fn check_plan_on(&self, node: NodeId) -> Option<CheckPlan> {
         let mut plan = self.template_on(node).check_plan()?;
         let chosen = self.history.revision(self.revision_on(node)).map(|revision| &revision.check_origin);

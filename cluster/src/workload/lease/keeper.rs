@@ -1,8 +1,8 @@
-//! The process beside a replica. It stops the replica by a deadline that it was told, whether or not anybody still
-//! talks to it.
+//! The keeper: a watchdog process beside a replica. It stops the replica by the last deadline that it was given, even
+//! if its node no longer talks to it.
 //!
-//! A stop that was ordered lasts as long as the workload's stop timeout allows, while the deadline is still extended. A stop
-//! that the deadline has caused is extended no more.
+//! A stop that the node has ordered may last for the workload's stop timeout, and the deadline can be extended
+//! meanwhile. Once the deadline itself has begun a stop, no extension is accepted.
 
 use core::time::Duration;
 
@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 /// How often it tries again to kill what is left.
 const KILL_AGAIN: Duration = Duration::from_millis(10);
 
-/// How long a keeper may stand still once it has killed its replica. Its node waits for the proof meanwhile.
+/// How long a keeper may hang once it has killed its replica. Meanwhile its node waits for the proof that the replica
+/// is gone.
 const PROOF_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a replica may run.
@@ -50,13 +51,14 @@ const fn before(time: MonotonicTime, by: Duration) -> MonotonicTime {
 pub struct Keeper {
     /// How long the replica may run.
     pub deadline: Deadline,
-    /// How far the end is. It is never taken back.
+    /// How far the stop of the replica has come. The phase never goes back.
     pub phase: Phase,
-    /// How long the replica has for a stop that is ordered. Nodes of release 0.1.0 name none, and it has its grace then.
+    /// How long the replica has for a stop that is ordered. Nodes of release 0.1.0 send none, and the deadline's
+    /// `grace` applies then.
     pub stop_timeout: Option<Duration>,
 }
 
-/// How far the end of a replica is.
+/// How far the stop of a replica has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     /// It runs.
@@ -154,7 +156,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Keeper {
-    /// A keeper of a replica that is about to start; nothing if it is too late for that.
+    /// The keeper of a replica that is about to start. Returns `None` if the deadline is too near for a start.
     #[must_use]
     pub fn new(now: MonotonicTime, deadline: Deadline) -> Option<Self> {
         (now < deadline.ends_from()).then_some(Self { deadline, phase: Phase::Running, stop_timeout: None })

@@ -36,7 +36,7 @@ impl Placement {
 
     /// Replaces an outdated replica: beside it if there is a slot for that, and otherwise after it.
     pub(super) fn replace(&mut self, running: Running, effects: &mut Vec<Effect>) {
-        // A replica that has a standby has not proved itself, so the standby is the one to keep.
+        // While the former replica stands by, the present one is unproven. So the present one makes room.
         if !self.view.has_two_slots || !running.serves || self.standby().is_some() {
             return self.drain(running, effects);
         }

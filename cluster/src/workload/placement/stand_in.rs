@@ -8,12 +8,12 @@ use crate::workload::{
     spare::{SpareAnswer, SpareRequest},
 };
 
-/// How many starts of a replica lie between the first epochs of a placement and of each spare.
+/// The distance between the first epochs of a placement and of each spare. Each start of a replica uses up one epoch.
 const EPOCHS_APART: u64 = 1 << 24;
 
 impl Placement {
-    /// Whether this node is a spare that has stepped in. The epoch on its disk says so, also after a reboot: only a start
-    /// after it was named can have one that high.
+    /// Whether this node is a spare that has stepped in. The epoch on its disk shows that, also after a reboot: only a
+    /// replica that started after the node became a spare has so high an epoch.
     #[doc(hidden)]
     #[must_use]
     pub const fn stands_in(&self) -> bool {
@@ -31,7 +31,7 @@ impl Placement {
         Epoch(lowest.0 + steps * EPOCHS_APART)
     }
 
-    /// Keeps one round awaited for as long as this node is a spare.
+    /// Asks for the next round of polling the voters, if this node is a spare and no round is pending.
     pub(super) fn await_round(&mut self, effects: &mut Vec<Effect>) {
         if self.view.spare.is_some() && !core::mem::replace(&mut self.watch.is_on, true) {
             effects.push(Effect::AwaitRound);

@@ -28,7 +28,7 @@ pub enum Event {
     },
     /// It is time to plan.
     PlanTimer,
-    /// A proposal was answered, or was not.
+    /// A proposal has ended, with or without an answer.
     ProposalDone,
 }
 

@@ -36,17 +36,17 @@ impl<'a> Facts<'a> {
         self.now.duration_since(earlier)
     }
 
-    /// Whether this leader has known the workload's present policy for so long.
+    /// Whether this leader has known the workload's present policy for at least `age`.
     pub(super) fn is_policy_as_old_as(self, age: Duration) -> bool {
         self.planner.progress.get(self.name).is_some_and(|progress| self.time_since(progress.since) >= age)
     }
 
-    /// Whether the workload's last change is old enough for one that nobody has asked for.
+    /// Whether the workload's last change is so old that the leader may make another on its own initiative.
     pub(super) fn has_rested(self) -> bool {
         self.is_policy_as_old_as(CANDIDATES_INTERVAL)
     }
 
-    /// Whether the workload's present change still waits for the images of nodes that it could do without.
+    /// Whether the workload's present change is so recent that it still waits for optional nodes to get the images.
     pub(super) fn is_patient(self) -> bool {
         let rollout = self.planner.rollouts.get(self.name).map(|seen| seen.since);
         let policy = self.planner.progress.get(self.name).map(|progress| progress.since);

@@ -1,4 +1,4 @@
-//! A workload returns to a node that its operator prefers to one that runs a replica (AV-22).
+//! Failback: a workload returns to a node that the operator ranks above a node that runs one of its replicas (AV-22).
 
 use core::time::Duration;
 

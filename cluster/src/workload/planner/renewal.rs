@@ -118,7 +118,8 @@ fn choose_replica_to_renew(facts: Facts<'_>, replicas: &Replicas) -> Option<Node
         }
     }
     renewable.into_iter().max_by_key(|&node| {
-        // A repeated restart begins with the replica that the last one has reached, and spares the others again.
+        // A repeated restart begins with a replica that the last one has already restarted, so the others stay
+        // untouched.
         let last_restart = if record.restart_state().is_some() { Some(oldest_version(record, node)) } else { None };
         (has_restarted(node), is_abandoned(node), !serves(node), last_restart, Reverse(node))
     })

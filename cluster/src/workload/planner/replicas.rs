@@ -22,8 +22,8 @@ impl Replicas {
         let is_only = staying.len() == 1 && facts.wanted_replicas() == 1;
         let has_surplus = staying.len() > facts.wanted_replicas();
         let is_fit = |node: NodeId| {
-            // Where none serves, a replica that runs may only be slow. The only one then gets a rival, and both stay
-            // until one of them serves.
+            // If no replica serves, one that runs may only be slow, so it stays fit. A sole replica gets a second one
+            // beside it, and both stay until one of them serves.
             let fails = facts.has_failed_on(node) && (!serving.is_empty() || is_only || facts.keeps_failing(node));
             let is_needless = has_surplus && has_halted_restart(facts.record, node);
             facts.may_stay(node) && !facts.is_lost(node) && !is_stranded(facts, node) && !fails && !is_needless

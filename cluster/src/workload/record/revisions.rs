@@ -98,7 +98,8 @@ impl WorkloadRecord {
         self.has_current(node) && self.is_outdated(node)
     }
 
-    /// The state of a restart that has begun and not ended, where a failure could still spare a replica.
+    /// The state of a restart that has begun and not ended. Returns `None` in strict mode, where no other replica could
+    /// be saved by halting the restart.
     #[doc(hidden)]
     #[must_use]
     pub fn restart_state(&self) -> Option<&RestartState> {
@@ -106,8 +107,8 @@ impl WorkloadRecord {
         if has_begun { self.history.restart.as_ref() } else { None }
     }
 
-    /// Whether the command before the rollout has yet to succeed for the current revision. What has run before needs
-    /// none: the target of a rollback, and an original.
+    /// Whether the command before the rollout has yet to succeed for the current revision. A revision that has run
+    /// before needs no command: the target of a rollback, and an original.
     #[doc(hidden)]
     #[must_use]
     pub fn is_command_due(&self) -> bool {

@@ -14,21 +14,22 @@ use crate::id::{NodeId, Version};
 /// The fewest errors that fail a trial. Fewer may be one visitor's bad luck.
 const ERRORS_MIN: u32 = 5;
 
-/// A trial fails only if the share of errors has grown by one in so many answers. With much traffic, a difference that
-/// nobody would notice is no chance either.
+/// A trial fails only if its share of errors is higher by at least one in this many answers. With much traffic, even a
+/// difference that nobody would notice is statistically significant.
 const GROWTH_ONE_IN: u128 = 20;
 
 /// The lowest chi-squared that is not taken for chance: four standard deviations, since a trial is judged every second.
 const CHI_SQUARED_MIN: u128 = 16;
 
-/// Proven replicas without an error count as having given so many answers at least. So a trial that fails nearly every
-/// request fails also where the ingress has seen nothing else.
+/// Proven replicas without an error count as having given at least this many answers. So a trial that fails nearly
+/// every request fails even if the ingress has seen no other answers.
 const ANSWERS_ASSUMED: u32 = 10;
 
-/// After so many answers of proven replicas during a trial, the earlier ones are left out: a failing database hits both.
+/// Once proven replicas have given this many answers during a trial, their earlier answers are ignored. A fault such as
+/// a failing database then shows on both sides of the comparison.
 const BESIDE_MIN: u32 = 5;
 
-/// A tally of proven replicas is halved at so many answers, so that it describes the recent ones.
+/// A tally of proven replicas is halved when it reaches this many answers, so that it describes the recent ones.
 const ANSWERS_MAX: u32 = 512;
 
 /// A trial's answers are counted in spans of this length, of which the newest [`SPANS_MAX`] are kept: 13 s of heavy
@@ -102,7 +103,8 @@ impl Tally {
         self.add(is_error);
     }
 
-    /// By how much its share of errors exceeds the other's, times the answers of both.
+    /// By how much this tally's share of errors exceeds the other's, multiplied by both numbers of answers to stay an
+    /// integer.
     fn excess(self, other: Self) -> u128 {
         (u128::from(self.errors) * u128::from(other.all))
             .saturating_sub(u128::from(other.errors) * u128::from(self.all))
@@ -153,10 +155,11 @@ impl Trial {
 }
 
 impl Answers {
-    /// Follows the node's snapshot.
+    /// Begins or ends a trial, as the node's snapshot says.
     pub fn follow(&mut self, view: Option<&TrialView>) {
         let ended = self.trial.take_if(|trial| view.is_none_or(|view| view.entry != trial.view.entry));
-        // The errors that an update has mended must not excuse those of the next one. Without visitors, it may have.
+        // A trial that had fewer errors becomes the baseline, or errors that one update has mended would excuse those
+        // of the next. A trial without answers may have mended them too.
         if let Some(tried) = ended.map(|trial| trial.tried())
             && (tried.all == 0 || self.before.excess(tried) > 0)
         {

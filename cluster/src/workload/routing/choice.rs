@@ -152,8 +152,9 @@ impl Replica {
 pub struct Absences(BTreeMap<NodeId, u32>);
 
 impl Absences {
-    /// Counts one check, and returns the nodes whose connections end now. `used` has the other nodes that have connections, each
-    /// with whether it is reachable. `has_other` says whether any replica is, since clients gain nothing otherwise.
+    /// Counts one check, and returns the nodes whose connections end now. `used` has the other nodes that have
+    /// connections, each with whether it is reachable. `has_other` says whether any replica is reachable. If none is,
+    /// clients gain nothing by reconnecting.
     pub fn look(&mut self, used: &BTreeMap<NodeId, bool>, replicas: &TargetsView, has_other: bool) -> Vec<NodeId> {
         let has_left = |node: &NodeId| !replicas.nodes.contains(node);
         let absent = used.iter().filter(|(node, is_reachable)| !**is_reachable || has_left(node));

@@ -10,7 +10,7 @@ use postroad_core::time::MonotonicTime;
 use super::ingress::{HttpAddress, scheme};
 use crate::id::LinkId;
 
-/// The pause between two checks of an address, so that many who ask cost its program no more than one.
+/// The pause between two checks of an address, so that many askers cost its program no more than a single one.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
 /// A verdict that is older when the next check begins is not shown meanwhile.
@@ -58,8 +58,8 @@ impl AddressCheck {
         self.last.as_ref().map(|(_, verdict)| verdict)
     }
 
-    /// For an address that a link has too: whether the workload gets a request, or nothing if that is known soon.
-    /// Requests never return to the link, whose service lacks what the workload has stored since.
+    /// For an address that a link has too: whether the workload gets a request. Returns `None` while the first check
+    /// may still end soon. Requests never return to the link, whose service lacks what the workload has stored since.
     pub fn decide_move(&mut self, now: MonotonicTime) -> Option<bool> {
         self.has_moved |= self.verdict().is_some_and(Result::is_ok);
         let is_young = self.running_since.is_some_and(|since| now.duration_since(since) < REACHED_WITHIN);

@@ -73,7 +73,7 @@ fn check(
     }
     let adopted =
         || records.workloads.iter().filter_map(|(name, record)| Some((name, &record.adoption.as_ref()?.original)));
-    // Two workloads would each start a clone of a stranger that took the name, or stop each other's.
+    // No two workloads may adopt the same name or container. Each would start its own clone, or stop the other's.
     let overlaps = |other: &Original| {
         let has = |id: &String| original.containers.iter().any(|own| own.id == *id);
         other.node == original.node

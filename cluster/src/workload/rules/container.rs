@@ -31,9 +31,9 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
     ))
 }
 
-/// Keeps a workload with what it has on its node, while a revision with that runs or a rollback may return to one. Data
-/// allows further nodes, and its ownership has rules of its own. A workload whose node was removed by force may be
-/// given another.
+/// Refuses to move or double a workload that an [`Anchor`] ties to its node, as long as a revision with that anchor
+/// runs or a rollback may return to one. Data allows further nodes, and its ownership has rules of its own. A workload
+/// whose node was removed by force may be given another.
 pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     if let Some(known) = records.workloads.get(name) {
         let before = &known.spec.on;

@@ -42,12 +42,12 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, clu
         keep_to_owner(known, entry);
     } else if known.placements.len() == 1 && known.placements.get(&owner).is_some_and(|placement| !placement.is_leaving)
     {
-        // So an original, or a replica in available mode, also gets its lease without a restart.
+        // This lets an original, or a replica in available mode, get its lease without a restart too.
         known.unleased = Some(owner);
     }
 }
 
-/// Restores what every ownership demands, whichever rule has just changed a list, a lease or a drain.
+/// Restores the invariants of every ownership, whichever rule has just changed a list of nodes, a lease or a drain.
 pub(crate) fn settle(records: &mut WorkloadRecords, entry: Entry) {
     let WorkloadRecords { workloads, drained, .. } = records;
     for known in workloads.values_mut() {

@@ -50,7 +50,7 @@ pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluste
         })
     };
     let taken_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
-    // One that was taken back during its trial has left the one before it serving.
+    // If a revision was taken back during its trial, the one before it was still serving.
     let served =
         taken_back.flat_map(|number| [Some(number), history.revision(number).and_then(|revision| revision.previous)]);
     served.flatten().find(can_run).or_else(|| history.last_proven())
@@ -237,7 +237,7 @@ fn enter(known: &mut WorkloadRecord, entry: Entry, state: RolloutState) {
     }
 }
 
-/// Has every replica replaced by one of the current revision.
+/// Marks every replica as outdated, so that one of the current revision replaces it.
 pub(super) const fn restart(known: &mut WorkloadRecord, entry: Entry) {
     known.replica_version = entry.version;
     if !known.history.revisions.is_empty() {
@@ -392,7 +392,7 @@ fn fail(
     }
 }
 
-/// Has a node run a replica.
+/// Places a replica on a node.
 pub(super) fn place(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     let before = known.placement_on(node);
     known.standbys.retain(|standby| *standby != node);

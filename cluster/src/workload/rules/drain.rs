@@ -11,7 +11,8 @@ use crate::{
     },
 };
 
-/// Notes whether a node is drained. The leader moves its replicas, since only that knows who could take them.
+/// Notes whether a node is drained. The leader moves its replicas, since only the leader knows which nodes could take
+/// them.
 pub(crate) fn set(
     records: &mut WorkloadRecords,
     node: NodeId,
@@ -28,7 +29,8 @@ pub(crate) fn set(
     Ok(Applied::audited(format!("node {} {what}", name_of(node, cluster))))
 }
 
-/// Where this entry has the only replica start on a drained node, another one starts it: it would have to move at once.
+/// If this entry has chosen a drained node to start the only replica, another candidate is chosen instead. The replica
+/// would otherwise have to move at once.
 pub(crate) fn divert_starts(records: &mut WorkloadRecords, entry: Entry) {
     let WorkloadRecords { workloads, drained, .. } = records;
     let movable = workloads.values_mut().filter(|record| record.adoption_under_way().is_none());
@@ -82,7 +84,7 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
     Ok(())
 }
 
-/// How a workload no longer needs a node.
+/// The hint that tells an operator how to take a node off a workload.
 fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
     let others = record.spec.on.len() - 1;
     if others == 0 && (record.has_data() || record.ownership.is_some()) {

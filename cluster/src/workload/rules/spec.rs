@@ -255,7 +255,7 @@ fn check_conflicts(
     check_level_1(sum(placed), level_1::REPLICAS_OF_ALL_MAX as usize, "replicas of all workloads", cluster)
 }
 
-/// The replicas of a workload that has no lease.
+/// How many replicas the leader places for a workload; 0 if its mode needs a lease.
 fn placed(spec: &WorkloadSpec) -> usize {
     spec.policy.placed_replicas().unwrap_or(0)
 }
@@ -265,8 +265,8 @@ fn reached(spec: &WorkloadSpec) -> usize {
     if spec.consumers.is_empty() { 0 } else { placed(spec) }
 }
 
-/// Refuses a port of one workload that another one has on the same node, for its replica or for those that connect to
-/// it: who connects to one would reach the other.
+/// Refuses a port of one workload that another one uses on the same node, for its replica or for its consumers. A
+/// client of one workload would otherwise reach the other.
 fn check_port(one: &WorkloadSpec, name: &Name, other: &WorkloadSpec) -> Result<(), Refusal> {
     let Some(port) = one.host_port() else { return Ok(()) };
     let may_run = |node: &NodeId| one.on.is_empty() || one.on.contains(node);

@@ -72,7 +72,8 @@ impl Watch {
             let is_vacant = all.has_vacancy(view.node, &stand_ins, &self.lost(now, view));
             self.vacant = if is_vacant { self.vacant + 1 } else { 0 };
         }
-        // Two spares may have split the votes. Both give theirs back, and the first one asks again first.
+        // Two spares may have split the votes. Both give theirs back, and the one that is listed first asks again
+        // sooner.
         if has_claimed {
             self.vacant = 0;
         }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{Checker, Earlier, Stage, Watch, Watched};
 use crate::workload::lease::Epoch;
 
-/// What the checks of a replica have found so far. Its times hold until the host reboots, as the replica does.
+/// What the checks of a replica have found so far. Its times are valid until the host reboots, which also ends the
+/// replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub epoch: Epoch,
@@ -19,14 +20,14 @@ pub struct Progress {
 }
 
 impl Checker {
-    /// Nothing if it watches no replica.
+    /// Returns `None` if the checker watches no replica.
     #[must_use]
     pub fn progress(&self) -> Option<Progress> {
         let Watch { replica, stage, since, streak, failed_check, .. } = self.watch.clone()?;
         Some(Progress { epoch: replica.epoch, stage, since, streak, failed_check, earlier: self.earlier })
     }
 
-    /// A checker that goes on from there. It checks again at the timer with the number 0.
+    /// A checker that continues from `progress`. Its next check is due at the timer with the number 0.
     #[must_use]
     pub fn resume(replica: Watched, progress: Progress) -> Self {
         let Progress { stage, since, streak, failed_check, earlier, .. } = progress;

@@ -41,7 +41,7 @@ pub enum Event {
     },
     /// There is a newer policy.
     PolicyChanged { policy: Box<LeasePolicy> },
-    /// A replica runs here whose keeper answers, and this agent has just started.
+    /// The claimant has just started, and has found a replica whose keeper answers.
     Found { epoch: Epoch },
     /// Nothing is left of the replica, and that is proven.
     Gone { epoch: Epoch, cause: Cause },
@@ -72,7 +72,7 @@ pub enum Event {
 pub enum Effect {
     /// Write to disk that this epoch will be asked for, then send [`Event::Written`].
     Write { epoch: Epoch },
-    /// Have a voter show its state.
+    /// Poll a voter for its state.
     Look {
         /// The voter.
         to: VoterId,

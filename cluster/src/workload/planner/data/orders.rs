@@ -1,4 +1,4 @@
-//! Refuses an operator's promotion or discard against which the reports speak.
+//! Refuses an operator's promotion or discard if the nodes' reports contradict it.
 
 use super::{
     owned::Owned,

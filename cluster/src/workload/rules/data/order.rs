@@ -1,4 +1,5 @@
-//! What operators order of a workload's data: a move, a promotion, the end of either, and that a node discards its own.
+//! An operator's orders for a workload's data: to move it, to promote a node, to cancel either, or to discard a node's
+//! data.
 
 use std::collections::BTreeSet;
 
@@ -136,7 +137,8 @@ fn check_discard(
     Ok(())
 }
 
-/// The node gets no copy until it has reported the end, so an order that it hears late finds no newer one.
+/// Orders a node to delete its data. It gets no copy until it has reported the deletion, so a late order cannot delete
+/// a newer copy.
 fn discard(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     let Some(ownership) = &mut known.ownership else { return };
     let [standby, next] =

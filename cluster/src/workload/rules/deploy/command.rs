@@ -64,7 +64,8 @@ pub(super) const fn cancel_command(known: &mut WorkloadRecord) {
     }
 }
 
-/// Gives the command before the rollout another attempt, if it has had no proven revision to return to.
+/// Gives the command before the rollout another attempt, if the rollout has failed without a proven revision to return
+/// to.
 pub(in crate::workload::rules) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
     let is_due = known.is_command_due();
     if let Some(rollout) =
@@ -78,7 +79,7 @@ pub(in crate::workload::rules) fn reopen(known: &mut WorkloadRecord, entry: Entr
     }
 }
 
-/// Takes another command. Unless a new rollout follows, one that waits for the earlier command gets this one instead.
+/// Replaces the command. Unless a new rollout follows, a rollout that waits for the old command runs the new one.
 pub(in crate::workload::rules) fn set_command(
     known: &mut WorkloadRecord,
     entry: Entry,
