@@ -80,7 +80,7 @@ pub fn run(once: bool, keep: bool, progress: &ProgressOutput) -> Result<Output, 
     })
 }
 
-/// Is one of its relays, until it ends.
+/// Runs this process as one of the demonstration's media relays.
 ///
 /// # Errors
 /// That the port is taken, or `directory` has no certificate.

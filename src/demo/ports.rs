@@ -10,7 +10,8 @@ use std::{
 const FIRST: u16 = 20_000;
 const LAST: u16 = 31_999;
 
-/// `count` unused ports, over TCP and UDP. `seed` lets two demonstrations begin at different places.
+/// Finds `count` ports that are unused for both TCP and UDP. `seed` chooses where the search begins, so that two
+/// demonstrations do not pick the same ports.
 ///
 /// # Errors
 /// If there are fewer, which means that the host refuses loopback sockets.

@@ -1,5 +1,5 @@
-//! The steps of the demonstration: traffic through the link, the death of the relay in use, twice, a drain, and a
-//! reload of both ends.
+//! The demonstration of links. While traffic runs through the link, the relay in use is killed, then a relay is
+//! drained, and then both ends are reloaded. [`Options`] says how often each step is done.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -29,7 +29,8 @@ use super::{
 
 /// Traffic before the first death and between two, for comparison.
 const QUIET: Duration = Duration::from_secs(2);
-/// How long a killed relay stays down: too long for the flows to have waited for it.
+/// How long a killed relay stays down. A shorter stall shows that the flows have moved instead of waiting for the
+/// relay.
 const RELAY_DOWNTIME: Duration = Duration::from_secs(2);
 
 /// The running traffic; it ends when this is dropped.
@@ -85,7 +86,8 @@ async fn show_progress(traffic: Arc<Traffic>, progress: ProgressOutput) {
 /// Runs the traffic to its end, and meanwhile kills and drains relays and reloads both ends.
 ///
 /// # Errors
-/// What stopped it. Broken flows are in the report.
+/// If a step fails or times out, a node exits, or a flow breaks during the steps. A flow that breaks after the last
+/// step is only listed in the report.
 pub async fn show(
     fleet: &mut Fleet,
     progress: &ProgressOutput,
@@ -125,7 +127,8 @@ pub async fn show(
     Ok(Report { drains, reloads, ..report(&traffic, events, transfer_took) })
 }
 
-/// Waits for the end of the transfers. They may be slow, as long as they move. Broken ones are in the report.
+/// Waits until the transfers finish, and fails only if they stop making progress. A broken transfer is left to the
+/// report.
 async fn finish_transfers(fleet: &mut Fleet, traffic: &Traffic, flows: &mut Flows) -> Result<(), Failure> {
     loop {
         let share_before = traffic.share();
@@ -141,7 +144,8 @@ async fn finish_transfers(fleet: &mut Fleet, traffic: &Traffic, flows: &mut Flow
     }
 }
 
-/// Ends the flows of small messages, and waits until the target has seen every end. Missing ends are in the report.
+/// Closes the flows of small messages, and waits until the target has seen every flow close. The report shows how many
+/// did not.
 async fn close_message_flows(traffic: &Traffic, flows: &mut Flows) {
     traffic.end_chats();
     let all = async {
@@ -210,7 +214,8 @@ async fn kill_and_restart_relay(
     Ok(Event { relay, pid, flows, moved_to: Some(moved_to), stall, back_after })
 }
 
-/// Waits until a restarted relay is usable: both ends have a session with it, and the circuit has a spare.
+/// Waits until a restarted relay is usable: the link's two nodes have a session with it, and their circuit has a second
+/// relay that it could move to.
 ///
 /// # Errors
 /// If that takes too long.

@@ -27,7 +27,7 @@ pub(super) const SERVICE: &str = "shop-api";
 const NODES: [&str; 2] = ["fra", "ams"];
 /// The time between two requests.
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(100);
-/// Requests before the accident, for comparison.
+/// How long the client sends requests before the node is killed, for comparison.
 const QUIET: Duration = Duration::from_secs(2);
 /// The variable that makes the web server a broken version.
 pub(super) const BROKEN: &str = "DEMO_BROKEN";
@@ -114,7 +114,7 @@ fn ports() -> io::Result<[u16; 2]> {
 }
 
 /// Runs the web server as a workload, and kills its node. The workload runs on, and clients reach it at the port that
-/// is returned. Nothing where this host lets nobody hold a program together.
+/// is returned. Returns `None` if the workload cannot run on this machine.
 ///
 /// # Errors
 /// A command that failed, or that nobody took over.

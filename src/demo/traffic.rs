@@ -34,7 +34,8 @@ const PIECE_BYTES: usize = 64 << 10;
 const PACE_EVERY: Duration = Duration::from_millis(10);
 /// The most that a paced transfer sends each time, in bytes. The least is one, so that it never seems to stall.
 const PACE_BYTES_MAX: u64 = 1 << 20;
-/// A paced transfer always plans this time for the rest, so it slows down, and even 1 MiB lasts for two minutes.
+/// A paced transfer sends at the rate that would finish its remaining bytes in this time. So it keeps slowing down, and
+/// even 1 MiB lasts for two minutes.
 const PACE_DURATION: Duration = Duration::from_secs(16);
 /// The length of a flow's hello: its kind and a number.
 pub(super) const HELLO_BYTES: usize = 16;
@@ -148,7 +149,7 @@ impl Transfer {
         Ok(hash)
     }
 
-    /// Receives up to `most` bytes or the end of file; returns their count and hash.
+    /// Receives until `max` bytes or the end of file have arrived, and returns the count and the hash of the bytes.
     pub(super) async fn receive(&self, read: &mut (impl AsyncRead + Unpin), max: u64) -> io::Result<(u64, [u8; 32])> {
         let mut hash = Sha256::new();
         let mut piece = vec![0; PIECE_BYTES];
@@ -205,7 +206,8 @@ pub struct Traffic {
     pub upload: Transfer,
     /// From the target to the consumer.
     pub download: Transfer,
-    /// The meter of each message flow, at the receiver of its answers.
+    /// A stall meter for each "chat", which is a flow of small messages that the target echoes. It measures the
+    /// answers.
     pub chats: Vec<StallMeter>,
     /// The number of correct answers.
     pub answers: AtomicU64,
@@ -263,12 +265,12 @@ impl Traffic {
         }
     }
 
-    /// The longest pause of any flow in this window.
+    /// The longest stall of any flow since the last call of [`Self::begin_window`].
     pub fn window(&self) -> Duration {
         self.gauges().map(StallMeter::window).max().unwrap_or_default()
     }
 
-    /// The longest pause of any flow ever.
+    /// The longest stall of any flow since the traffic began.
     pub fn ever(&self) -> Duration {
         self.gauges().map(StallMeter::longest_ever).max().unwrap_or_default()
     }

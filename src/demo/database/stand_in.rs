@@ -1,4 +1,5 @@
-//! A stand-in for a database node, and its client. It tells a probe its role, and counts writes as the primary.
+//! A stand-in for a database node, and a client for it. The stand-in reports its role to the balancer's probe. While it
+//! is the primary, it accepts writes and counts them.
 
 use std::{
     io,
@@ -31,7 +32,7 @@ pub(super) enum Role {
 struct State {
     name: &'static str,
     role: Role,
-    /// It increases with each failover, and tells the balancer a new primary from an old one.
+    /// The epoch increases with each failover, so that the balancer can distinguish a new primary from an old one.
     epoch: u64,
     writes: u64,
 }
@@ -85,7 +86,7 @@ impl StandIn {
         self.serving.shutdown().await;
     }
 
-    /// Makes it the primary of the next epoch.
+    /// Makes this node the primary of the next epoch. It reports the node named `replica` as its replica.
     pub(super) fn become_primary_with_replica(&self, replica: &'static str) {
         let mut state = lock(&self.state);
         state.role = Role::Primary { replica };
@@ -105,7 +106,8 @@ impl StandIn {
 async fn serve(listener: TcpListener, state: Arc<Mutex<State>>) {
     let mut sessions = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        // A session's error only says that its client is gone.
+        // Reaps the sessions that have finished. Their errors are ignored, because they only mean that a client has
+        // left.
         while sessions.try_join_next().is_some() {}
         sessions.spawn(serve_session(stream, Arc::clone(&state)));
     }
