@@ -27,7 +27,7 @@ pub struct Given {
 }
 
 impl Given {
-    /// Adds a value. That of a switch is empty.
+    /// Adds a value of a flag. A switch has the empty value.
     pub fn push(&mut self, flag: &str, value: String) {
         self.texts.push((flag.to_owned(), value));
     }
@@ -78,7 +78,7 @@ impl Argument {
         self.value.as_deref().unwrap_or_default()
     }
 
-    /// As a shell reads it, after a space.
+    /// The argument, quoted for a shell and with a leading space.
     pub fn written(&self) -> String {
         let flag = self.flag;
         match self.value.as_deref() {
@@ -123,7 +123,8 @@ impl<R> Field<R> {
         values
     }
 
-    /// The arguments that take away what a change has added. A value that an earlier one replaces needs none.
+    /// The arguments that remove the values which a change has added. None is needed where setting the earlier value
+    /// again replaces the added one.
     pub fn clearing(&self, before: &R, after: &R) -> Vec<Argument> {
         let earlier = (self.get)(before);
         let clear = |value: &str| match (self.clear, self.removal) {
@@ -200,7 +201,7 @@ pub fn difference<R>(fields: &[Field<R>], before: &R, after: &R) -> Difference {
     difference
 }
 
-/// The arguments that make `after` what it was before, option by option.
+/// The arguments that turn `after` back into `before`, option by option.
 pub fn undo<R>(fields: &[Field<R>], before: &R, after: &R) -> Vec<Argument> {
     let mut arguments = Vec::new();
     for field in fields {

@@ -1,4 +1,10 @@
-//! Connections to a node's API through `postroad connect` on a host of a list, if possible one that reaches a leader.
+//! Connections to a node's API through `postroad connect` on one of a list of hosts, preferably one that reaches a
+//! leader.
+//!
+//! A login runs `postroad connect` over ssh. That writes one line, the *greeting*, which says whether the host's node
+//! reaches a leader, and then passes bytes to and from the node. The hosts are tried in turn, and the first one that
+//! reaches a leader is chosen. If none does, the best one that has answered is chosen. Later requests stay with that
+//! host until it fails, turns out to be no control node, or seems to have lost its leader.
 
 mod memory;
 
@@ -37,13 +43,14 @@ const NOISE_BYTES_MAX: u64 = 64 << 10;
 /// How long a login may take. ssh notices a dead host itself, and sooner.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same where ssh may ask somebody for a passphrase or about a host key. sshd waits no longer.
+/// How long a login may take if ssh may ask for a passphrase or about a host key. sshd itself waits no longer.
 const ASKED_LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// How long a command that has a host without a leader tries further ones. It is enough to pass two dead hosts.
+/// How long a command tries further hosts after it has found one without a leader. It is enough to skip two dead hosts.
 const SEARCH_MAX: Duration = Duration::from_secs(15);
 
-/// How long a greeting holds, whatever the answers say. A command that polls must not log in for each request.
+/// How long a chosen host is kept even if its answers suggest that it has lost its leader. Otherwise a command that
+/// polls would log in for each request.
 const GREETING_HOLDS: Duration = Duration::from_secs(3);
 
 /// How much of ssh's standard error is kept for an error.
@@ -55,10 +62,10 @@ const IDLE_MAX: usize = 2;
 /// The exit status of a shell that has not found the program.
 const NOT_FOUND: i32 = 127;
 
-/// That of an earlier release, which does not know the command.
+/// The exit status of an earlier release, which does not know `postroad connect`.
 const UNKNOWN_WORDS: i32 = 2;
 
-/// ssh closes its output just before it exits. One whose host only prints and prints never exits.
+/// How long ssh is given to exit. It usually exits just after closing its output, but never if its host keeps printing.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The hosts of one command, and its connections to them. It starts no thread, since commands block signals in theirs.
@@ -72,14 +79,14 @@ pub struct Remote {
     state: Mutex<State>,
 }
 
-/// Numbers are indexes of targets.
+/// Which target is in use, and the connections to it. Every `usize` is an index into the targets.
 #[derive(Debug, Default)]
 struct State {
     /// The target that the next login tries first.
     first: usize,
     /// The target of the last login that has succeeded.
     current: usize,
-    /// They belong to no runtime, since a command makes one for each request.
+    /// Unused connections. They are std's sockets, because a command creates a new tokio runtime for each request.
     idle: Vec<(StdStream, Login)>,
     /// Why each target that was passed over did not answer.
     skipped: Vec<(usize, String)>,
@@ -171,7 +178,7 @@ impl Remote {
             if search_began.is_some_and(|began| began.elapsed() >= SEARCH_MAX) {
                 break;
             }
-            // Before the wait, so that it holds too if the caller loses patience.
+            // The target is passed over before the login, so that it stays so if the caller cancels this future.
             self.pass_over(index);
             match dial(&self.targets[index], self.words, index).await {
                 Ok((stream, login)) if self.ends_search(&login) => {
@@ -219,7 +226,7 @@ impl Remote {
         state.memory.note_choice(self.targets[login.index].as_str(), login.contact() == Contact::Leader);
     }
 
-    /// Has the next request choose its host anew, since an answer suggests that this one has lost its leader.
+    /// Makes the next request choose its host again. Called when an answer suggests that the host has lost its leader.
     pub(crate) fn doubt(&self) {
         let mut state = self.state();
         if self.targets.len() > 1 && state.chosen.is_some_and(|chosen| chosen.elapsed() >= GREETING_HOLDS) {
@@ -250,7 +257,7 @@ impl Remote {
         }
     }
 
-    /// Has the next connection try the following target first.
+    /// Closes the idle connections to a target. If it was to be tried first, the following target takes its place.
     fn pass_over(&self, index: usize) {
         let mut state = self.state();
         state.idle.retain(|(_, login)| login.index != index);
@@ -259,7 +266,7 @@ impl Remote {
         }
     }
 
-    /// The same for a target that does not answer.
+    /// Passes over a target that does not answer, and records why.
     pub(crate) fn skip(&self, index: usize, why: &str) {
         self.pass_over(index);
         let mut state = self.state();
@@ -267,8 +274,8 @@ impl Remote {
         state.skipped.push((index, why.to_owned()));
     }
 
-    /// Whether to ask the next host, because this one has done nothing: it is no control node, or none yet. `asked`
-    /// has those that have said so to this request.
+    /// Whether to send a failed request to the next host. That is safe if this host has refused it because it is no
+    /// control node, or is not promoted yet. `asked` collects the hosts that have refused this request in that way.
     pub(crate) fn passes_on(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
         let current = self.state().current;
         let needs_control = matches!(&*failure.code, "NOT_CONTROL" | "NOT_CERTIFIED");

@@ -18,7 +18,8 @@ const THIS_HOST: &str = "localhost";
 /// The exit status of ssh's own errors.
 const SSH_FAILED: i32 = 255;
 
-/// What `scp` turns off too: a configuration for logins must not put a terminal or another command in the way.
+/// The options that turn off what `scp` turns off too. A user's settings for interactive logins must not add a terminal
+/// or run another command.
 const NOT_A_LOGIN: [&str; 6] = [
     "-oRequestTTY=no",
     "-oRemoteCommand=none",
@@ -50,7 +51,7 @@ impl FromStr for Target {
                 .hint("Write user@host, an alias of your ssh configuration, or ssh://user@host:port"))
         };
         let Parts { user, host, port } = Parts::of(text);
-        // ssh puts both into a ProxyCommand, which a shell reads.
+        // User and host are restricted, because ssh may put both into a `ProxyCommand`, which a shell reads.
         let is_word = |word: &str, more: &str| {
             !word.is_empty()
                 && !word.starts_with('-')

@@ -303,7 +303,7 @@ pub fn change(name: &Name, before: &ServerSpec, given: &Given) -> Result<ServerS
 
 /// The arguments that turn one server into another.
 pub fn arguments(from: &ServerSpec, to: &ServerSpec) -> Vec<Argument> {
-    // The local address follows the other options, so it needs a flag only where it is to differ from what follows.
+    // The local address is derived from the other options. It needs a flag only if `to` differs from the derived one.
     let local = if to.node.is_some() { local_after(from, to) } else { to.local.clone() };
     super::undo(&PRINTED, to, &ServerSpec { local, ..from.clone() })
 }

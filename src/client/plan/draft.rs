@@ -24,7 +24,7 @@ pub struct Draft {
     pub original: Option<Original>,
     /// What the operator should know once the change is made.
     pub warnings: Vec<String>,
-    /// What it was defined from, until its mounts are settled.
+    /// The description that its containers were defined from. It is kept until its mounts are settled.
     #[doc(hidden)]
     pub described: Option<Description>,
     /// What its mounts need before it is sent.
@@ -110,8 +110,9 @@ impl Draft {
         }
     }
 
-    /// Makes failover slow for a workload that gets a standby, unless a speed was chosen. No node takes it over, so a
-    /// short lease would only stop it sooner. Its mounts must be settled.
+    /// Makes failover slow for a workload that gets a standby, unless a speed was chosen. No other node takes such a
+    /// workload over when its lease ends, so a short lease would only stop it sooner. The draft's mounts must be
+    /// settled.
     #[doc(hidden)]
     pub fn settle_failover(&mut self, flags: &Flags, before: Option<&Workload>) {
         let had_standby = !self.is_declared && before.is_some_and(|before| has_standby(&before.spec));

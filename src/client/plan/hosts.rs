@@ -59,8 +59,8 @@ pub fn only_node(candidates: &[&Host], holders: &[String]) -> Result<Option<(Str
     })
 }
 
-/// Gives every ingress node these URLs in the place of its own, and returns warnings. `named` are the nodes that `--from`
-/// has given addresses, which stay. A node that does not answer is an ingress if it was one `before`.
+/// Replaces the URLs of every ingress node in `from` with `urls`, and returns warnings. The nodes in `named` keep the
+/// addresses that `--from` has given them. A node that does not answer counts as an ingress if it had URLs in `before`.
 pub fn spread(
     page: &HostPage,
     urls: &[&str],

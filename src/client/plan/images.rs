@@ -103,7 +103,7 @@ impl Draft {
                 self.warnings.extend(push(image, &host, &hosts.usable, send)?);
             }
         }
-        // An image that nobody has built is found missing before the others are pulled in vain.
+        // Images that are never pulled come first, so that a missing one fails the command before any pull.
         let (unpulled, others): (Vec<_>, Vec<_>) = images.iter().partition(|pair| pulls.get(pair.0) == Some(&false));
         for (service, image) in unpulled.into_iter().chain(others) {
             // Services that share an image get the same version of it.
@@ -208,7 +208,7 @@ impl Draft {
         if let Some(seconds) = description.stop_timeout_seconds
             && !flags.has("stop-timeout")
         {
-            // An update takes no time away that the operator may have given.
+            // An update never shortens the stop timeout, because the operator may have raised it.
             let seconds = seconds.clamp(1, STOP_TIMEOUT_SECONDS_MAX).max(self.spec.stop_timeout_seconds.unwrap_or(0));
             self.spec.stop_timeout_seconds = (seconds != STOP_TIMEOUT_SECONDS).then_some(seconds);
         }
@@ -229,7 +229,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Has a host pin the image of each service.
+    /// Asks a host to pin the image of each service.
     pub fn pin(
         &mut self,
         client: &Client,
@@ -348,8 +348,9 @@ fn pin_on(client: &Client, host: &EngineHost, image: &UsedImage) -> Result<Pinne
     Ok(as_named(jobs::run(client, &host.node, task)?, &image.reference))
 }
 
-/// A host has no say in an image's name, and in a digest that the operator has given. With another name it could have
-/// the other hosts run, and give it, the image of another workload.
+/// Overwrites the name in a host's answer with the one that was asked for, and likewise a digest that the operator has
+/// given. By answering with another name, a compromised host could make the other hosts run the image of another
+/// workload, and send it that image.
 fn as_named(pinned: PinnedImage, reference: &str) -> PinnedImage {
     let upstream =
         match (reference.split_once('@'), pinned.upstream.as_ref().and_then(|upstream| upstream.split_once('@'))) {
@@ -359,8 +360,8 @@ fn as_named(pinned: PinnedImage, reference: &str) -> PinnedImage {
     PinnedImage { reference: reference.to_owned(), upstream, ..pinned }
 }
 
-/// Has a second host pin an image that was named by a registry's digest. An engine does not keep the manifest that has
-/// this digest, so nobody can check the first host's content against it.
+/// Confirms an image that was named by a registry's digest, by asking a second host to pin it too. An engine does not
+/// keep the manifest with this digest, so the first host's content cannot be checked against the digest itself.
 fn confirm(
     image: &PinnedImage,
     first: &EngineHost,

@@ -1,4 +1,4 @@
-//! Has hosts do something with their container engines, through this control node.
+//! Runs jobs on the container engines of hosts, through this control node.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// How long a host may be unreachable while it has a job. Its connection to a control node comes back sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
-/// How many hosts are asked at once. A control node has few requests to other nodes under way.
+/// How many hosts are asked at once. A control node allows only a few concurrent requests to other nodes.
 const HOSTS_AT_ONCE: usize = 8;
 
 /// The hosts that have a container engine.

@@ -20,7 +20,7 @@ use postroad_cluster::{
 use postroad_core::collect::{Collect as _, StableSort as _};
 use serde_json::json;
 
-/// The paths that belong to a host's system, and those below which all does.
+/// Paths that belong to a host's system. `SYSTEM` lists single paths, and `SYSTEM_TREES` whole directory trees.
 const SYSTEM: &str = "/ /boot /etc /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/os-release \
     /etc/passwd /etc/resolv.conf /etc/timezone /lib /run /usr /usr/src /var/lib/docker /var/log /var/run";
 const SYSTEM_TREES: &str = "/dev /etc/ssl/certs /lib/modules /proc /run/dbus /run/udev /sys /usr/lib/modules \
@@ -130,7 +130,7 @@ pub fn settle(mounted: &Mounted, known: Known<'_>) -> Result<Settled, Failure> {
         let declared = declared(&wanted.mount, &named, known.kinds);
         let kind = kind(&wanted.mount, declared)?;
         let same = || all.iter().filter(|other| other.mount.identity() == wanted.mount.identity());
-        // One container that has it settles it for all.
+        // If any container has the mount's source already, its source is used for all services.
         let surest = same().find(|other| other.state == SourceState::Present).unwrap_or(wanted);
         let mount = Mount { kind, source: source(surest, kind, known), ..wanted.mount.clone() };
         let mount = Mount { is_read_only: mount.is_read_only || kind == MountKind::Config, ..mount };
@@ -167,7 +167,7 @@ fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) ->
     };
     let takers = mounted.inherited.iter().map(|(taker, ..)| taker);
     let mut waiting: BTreeSet<&String> = image_volumes.keys().chain(takers).collect_set();
-    // A service comes after those that it takes from. Compose refuses a circle.
+    // A service is handled after the services whose volumes it inherits. Compose refuses a cycle.
     while let Some(service) = waiting
         .iter()
         .copied()
@@ -247,7 +247,7 @@ fn source(wanted: &WantedMount, kind: MountKind, known: Known<'_>) -> String {
         MountOrigin::Bind if kind == MountKind::Host && !mount.source.is_empty() => mount.source.clone(),
         MountOrigin::Bind if kind == MountKind::Scratch => NOWHERE.to_owned(),
         MountOrigin::Bind => {
-            // What lies within another mount does so on the node too.
+            // A source that lies inside the source of another mount must also lie inside it on the node.
             let within = |other: &Mount| {
                 let rest = mount.name.strip_prefix(&other.name)?;
                 if !other.is_relative() {

@@ -19,7 +19,7 @@ use crate::Client;
 /// one does so within seconds.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The same after a replica has failed. One that fails for some seconds will go on to fail.
+/// How long a command waits after a replica has failed. A replica that fails for several seconds will keep failing.
 const FAILING_MAX: Duration = Duration::from_secs(6);
 
 /// How long a command waits while hosts get images, beside its other waits. Few pulls take longer.
@@ -29,11 +29,11 @@ const ASK_EVERY: Duration = Duration::from_millis(300);
 /// When a command says what it waits for. Most changes are done by then.
 const EXPLAINED_AFTER: Duration = Duration::from_secs(9);
 
-/// How many times in a row the same replicas have to run. A program that cannot run has stopped by then.
+/// How many answers in a row must show the same replicas running. A program that cannot run has exited by then.
 const STEADY_ANSWERS: usize = 4;
 
-/// How many answers a command awaits, once the workload runs, until another node could take it over. That takes a step of
-/// the leader and a report.
+/// Once the workload runs, a command waits for at most this many answers until another node could take it over. That
+/// needs one step of the leader and one report.
 const SPARE_ANSWERS_MAX: usize = 16;
 
 /// How long a command waits for an original's return, beside the time that replicas have to stop. The longest lease

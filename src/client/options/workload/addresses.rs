@@ -144,7 +144,7 @@ fn http(text: &str) -> Vec<HttpAddress> {
     HttpAddresses::new(text).and_then(|addresses| addresses.parse().ok()).unwrap_or_default()
 }
 
-/// Paths that are valid, and hardly do what their writer meant.
+/// Warns about paths that are valid, but probably do not do what their author meant.
 pub fn odd_paths(from: &BTreeMap<String, String>) -> Vec<String> {
     let warning = |(node, address): (&String, HttpAddress)| {
         let advice = if address.path.contains(",http") {
@@ -160,7 +160,8 @@ pub fn odd_paths(from: &BTreeMap<String, String>) -> Vec<String> {
     all.filter_map(warning).collect()
 }
 
-/// `--from` replaces all addresses of its node, and people who mean to add one would take a site down unawares.
+/// Warns about the HTTP addresses that a change removes from a node. `--from` replaces all addresses of its node, so
+/// somebody who means to add one could take a site down without noticing.
 pub fn replaced(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<String> {
     let warning = |(node, old): (&String, &String)| {
         let kept = http(after.get(node)?);

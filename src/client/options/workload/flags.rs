@@ -133,19 +133,21 @@ impl Flags {
         Ok(())
     }
 
-    /// The rules between options. Each resets only what the command has not given, and the cluster refuses the rest.
+    /// Resets the options that others have made meaningless. An option that the command has given is never reset, and
+    /// the cluster refuses it if it does not fit.
     fn settle(&self, spec: &mut WorkloadSpec, was_strict: bool) {
         let reset = |flag: &str, value: &mut u32, default: u32| *value = if self.has(flag) { *value } else { default };
         let policy = &mut spec.policy;
         let default = Policy::default();
-        // Only a single replica has a mode. It has no use for the limits of a change, nor with a lease for the timing.
+        // Only a workload with one replica has a mode. It needs neither `--max-unavailable` nor `--surge`, and with a
+        // lease it needs no `--replace-after` either.
         policy.available_mode &= policy.replicas == 1 || self.has("mode");
         if policy.replicas == 1 {
             reset("max-unavailable", &mut policy.max_unavailable, default.max_unavailable);
             reset("surge", &mut policy.max_surge, default.max_surge);
             if policy.mode().needs_lease() {
                 reset("replace-after", &mut policy.replace_after_seconds, default.replace_after_seconds);
-                // Nobody serves during a strict replica's drain, so a long one is not taken over from another mode.
+                // Nothing serves while a strict replica drains, so a long drain time is not kept from another mode.
                 if !was_strict {
                     reset("drain", &mut policy.drain_seconds, default.drain_seconds);
                 }

@@ -185,7 +185,8 @@ fn check_mut(spec: &mut WorkloadSpec) -> &mut CheckSpec {
     spec.check.get_or_insert_default()
 }
 
-/// An earlier kind of check replaces the new one. Without one, an empty value of this flag removes the check.
+/// The argument that undoes a new health check: this flag with an empty value. None is needed if the workload had a
+/// check before, because setting that one again replaces the new one.
 fn clear_kind(before: &WorkloadSpec, flag: &'static str) -> Option<Argument> {
     let CheckSpec { tcp, command, .. } = check(before);
     (before.health.is_none() && !tcp && command.is_none()).then(|| Argument::new(flag, ""))

@@ -47,7 +47,7 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
 )
 .parameter("mounts", ParameterKind::List, "What mounts hold, each as NAME=data, config, scratch or host")];
 
-/// No kind takes a declaration back.
+/// Parses `MOUNT=KIND`. An empty kind removes the mount's declaration.
 fn declaration(text: &str) -> Result<(&str, Option<MountKind>), String> {
     let wrong =
         || "write it as cache=scratch or /mnt/media=host; the kinds are data, config, scratch and host".to_owned();

@@ -17,7 +17,8 @@ use crate::options::{Key, KeyKind, Kind, Line, ParameterKind, Rule, Show};
 
 const SPEEDS: [&str; 3] = [FailoverSpeed::Fast.as_str(), FailoverSpeed::Normal.as_str(), FailoverSpeed::Slow.as_str()];
 
-/// A single replica either never has a second one beside it, or is never missing.
+/// The modes of a workload with one replica. Strict mode never runs two at once, and available mode avoids a gap
+/// instead.
 const MODES: [&str; 2] = ["strict", "available"];
 
 const DEFAULT: Policy = Policy::STRICT;

@@ -100,7 +100,7 @@ pub(super) fn size(text: &str) -> Result<Option<u64>, String> {
     let (number, shift) = with_unit.unwrap_or((text, 0));
     let bytes = || {
         let (whole, fraction) = number.trim_end().split_once('.').unwrap_or((number.trim_end(), ""));
-        // In much of the world 1.024 is a thousand and more.
+        // At most two decimals are accepted, because in many countries 1.024 means 1024.
         let divisor = [1, 10, 100].get(fraction.len())?;
         format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(1 << shift).map(|bytes| bytes / divisor)
     };
