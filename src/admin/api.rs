@@ -96,7 +96,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The result of an API call.
 pub(crate) type ApiResult = Result<Output, Failure>;
 
-/// What a definition lets its containers do on their host. The format of a definition is the engine driver's.
+/// Lists the access to their host that a definition gives its containers. It is passed in as a function, because only
+/// the engine's driver knows the format of a definition.
 type HostAccess = fn(&Definition) -> Result<Vec<String>, String>;
 
 /// What handlers work with.
@@ -158,7 +159,8 @@ impl ApiState {
         Failure::refused("NOT_CONTROL", message).hint(hint)
     }
 
-    /// The agreed state with everything that was acknowledged before, or with a warning that it may be older.
+    /// The cluster's state, including every change that was acknowledged before this call. If the leader does not
+    /// confirm that, the state comes with a warning that it may be older.
     async fn state(&self) -> Result<(Arc<Agreed>, Vec<String>), Failure> {
         let consensus = self.consensus()?;
         // A node that has just started may lack the last entries that it had applied, until a leader confirms them.

@@ -65,7 +65,7 @@ impl ApiState {
         let names = NodeNames::new(self.control());
         let with_names = |what: &str| {
             let mut what = what.to_owned();
-            // Other lines have an id beside its name, or quote a user.
+            // Only lines about relays need names. Other lines have the name beside the id, or quote a user's text.
             if what.starts_with("relay ") {
                 names.replace_ids(&mut what, "");
             }
@@ -80,7 +80,7 @@ impl ApiState {
         Ok(endpoint::AUDIT.answer(&types::Audit { now: self.context().wall(), lines: lines.collect() }))
     }
 
-    /// Has the cluster commit an audit entry before the action it describes.
+    /// Commits an audit entry. Call this before the action that the entry describes.
     pub(super) async fn note(&self, who: &Name, what: &str, reason: &str) -> Result<(), Failure> {
         let action = Action::AuditNote { who: who.clone(), what: what.to_owned(), reason: reason.to_owned() };
         propose_own(self.control(), action).await.map_err(Failure::from)
@@ -211,7 +211,8 @@ impl ApiState {
             .warn(warnings))
     }
 
-    /// Has each node whose automatic moves have failed try them again, and returns the names of those that do (RP-17).
+    /// Asks each node whose automatic moves have failed to retry them, and returns the names of the nodes that do
+    /// (RP-17).
     async fn retry_failed_moves(&self, warnings: &mut Vec<String>, name: impl Fn(NodeId) -> String) -> Vec<String> {
         let Some(facts) = self.settled_facts().await else { return Vec::new() };
         let Some(api) = self.me.upgrade() else { return Vec::new() };

@@ -17,8 +17,9 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 impl ApiState {
-    /// Checks the problems, so that their "since" is right, and hands them to the notifier, if this node notifies
-    /// people. `asks_nodes` also asks other nodes for their own; in between, their last answers count.
+    /// Checks the problems, so that the time at which each began is recorded, and hands them to the notifier if this
+    /// node sends alerts. With `asks_nodes`, other nodes are asked for their own problems. Otherwise their last answers
+    /// are used.
     pub(super) async fn observe_problems(&self, asks_nodes: bool, recent: &mut RecentProblems) {
         let status = self.status().await.into_inner();
         let recent = recent.note(&status.problems);
@@ -55,7 +56,7 @@ impl ApiState {
         self.node.components().alert.list().ok_or_else(|| self.not_control())
     }
 
-    /// The same for other control nodes, if this node leads.
+    /// Answers another control node with the alerts, if this node leads.
     async fn alerts_of_leader(&self, _: &ApiRequest) -> ApiResult {
         let alerts = self.alerts()?;
         if alerts.integrations.is_none() {

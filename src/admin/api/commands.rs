@@ -41,7 +41,7 @@ impl ApiState {
             let protocol = CommandStart::PROTOCOL;
             return Err(Failure::usage(format!("this needs a command, and the header Upgrade: {protocol}")));
         };
-        // First the way, so that the audit names no command that could not have run.
+        // The tunnel is opened first, so that the audit names no command that could not have run.
         let (node, tunnel) = self.tunnel_to(&start.node).await?;
         self.note_command(&start.workload, node, &start.command).await?;
         self.join(upgrade, Frame::Start(start), tunnel);
@@ -77,7 +77,8 @@ impl ApiState {
         Ok((node, tunnel))
     }
 
-    /// The first frame is the control node's, so a client cannot turn a push into a command.
+    /// Sends `first` through the tunnel, and then connects the client to it. The control node writes that frame itself,
+    /// so a client cannot turn a push into a command.
     fn join(&self, upgrade: OnUpgrade, first: Frame, mut tunnel: OpenTunnel) {
         let counted = self.node.components().workload.count_job();
         tokio::spawn(async move {

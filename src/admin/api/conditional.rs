@@ -51,7 +51,7 @@ pub(super) fn full() -> Failure {
     Failure::new(Kind::Unreachable, "TOO_MANY_WAIT", message).hint("Ask without ?wait=, or another node")
 }
 
-/// Looks again after each `change` until the answer is not the known one, or the time is over.
+/// Calls `look` again after each `change`, until the answer differs from the `known` tags or the wait is over.
 pub(super) async fn changed<C: Future<Output = ()>, L: Future<Output = Answered>>(
     known: &str,
     wait: Duration,
@@ -60,7 +60,7 @@ pub(super) async fn changed<C: Future<Output = ()>, L: Future<Output = Answered>
 ) -> Answered {
     let deadline = Instant::now() + wait;
     loop {
-        // From before the look, so that no change falls between the two.
+        // Subscribe before reading, so that no change is missed between the two.
         let next = change();
         let answered = look().await;
         if !is_known(known, &answered) || timeout_at(deadline, next).await.is_err() {

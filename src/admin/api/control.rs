@@ -253,8 +253,9 @@ impl ApiState {
         changed.map_err(changing)
     }
 
-    /// The vote first, since only the group may refuse that; then the node, so that the leader does not add it again;
-    /// then its place as a learner.
+    /// Removes a control node, on the leader. Its vote is taken first, since that is the only step that the Raft group
+    /// may refuse. Then the node is removed from the cluster, so that the leader does not add it to the group again.
+    /// Last, it is removed as a learner.
     async fn remove_here(&self, node: NodeId, action: Action) -> Result<(), Failure> {
         let consensus = self.consensus()?;
         let mut trial = (*consensus.state()).clone();

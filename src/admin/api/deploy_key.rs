@@ -1,5 +1,6 @@
-//! Holds a connection to what a deploy key may do: give its workloads new images, follow that, roll it back, and read
-//! their output. Whatever is not named here is refused, so a new route is closed to keys until somebody opens it.
+//! Restricts a connection to what a deploy key may do: give its workloads new images, follow the rollout, roll it back,
+//! and read their output. Whatever is not named here is refused, so a new route is closed to keys until somebody opens
+//! it.
 
 mod rules;
 

@@ -68,7 +68,7 @@ impl ApiState {
         output
     }
 
-    /// The same for other control nodes, if this node leads.
+    /// Answers another control node with the leader's verdicts on the servers, if this node leads.
     async fn judged_health(&self, call: &ApiRequest) -> ApiResult {
         let mesh = self.judged(call.filters().get("past") == "1");
         mesh.map(|mesh| self.mark_if_stale(endpoint::JUDGED_HEALTH.answer(&mesh)))

@@ -21,7 +21,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::INGRESS_PAGE.pattern, &ApiState::ingress_page),
 ];
 
-/// How many nodes are asked at once. A control node has few requests to other nodes under way.
+/// How many nodes are asked at once. A control node allows only a few concurrent requests to other nodes.
 const NODES_AT_ONCE: usize = 8;
 
 impl ApiState {

@@ -1,4 +1,4 @@
-//! The handlers of `/api/engines` and `/api/jobs`: what a control node has a host do with its container engine.
+//! The handlers of `/api/engines` and `/api/jobs`, by which a control node runs jobs on the container engine of a host.
 //!
 //! A job can take longer than any request, and a request can reach its host once through each control node. So a job
 //! has an id, runs once, and is asked for again until it is done.

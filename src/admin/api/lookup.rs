@@ -65,7 +65,7 @@ fn find<'a, Id: Copy + Display, Record>(
             Failure::not_found(code, message).hint(format!("The {noun} with that id is named {}", name(record)))
         );
     }
-    // A guess would invite the same command for another record.
+    // No similar name is suggested for a removed one, since that would invite the same command for another record.
     if was_removed(state, text) {
         let message = format!("there is no {noun} {text:?}, because it was removed");
         return Err(Failure::not_found(code, message).hint("See when, and by whom: postroad audit"));

@@ -57,7 +57,7 @@ impl ApiState {
             .warn([format!("no leader answers, so this is only what the balancer on {} knows", context.name)]))
     }
 
-    /// The same for other control nodes, if this node leads.
+    /// Answers another control node with the agent's status, if this node leads.
     async fn agent_status(&self, _: &ApiRequest) -> ApiResult {
         let status = self.node.components().media.agent_status();
         status
@@ -105,7 +105,8 @@ impl ApiState {
     }
 }
 
-/// What an action has changed that left the cluster at `version`. An equal table makes no version of its own.
+/// The tables before and after an action that has left the cluster at `version`. Publishing an unchanged table creates
+/// no version, and then there is no `after`.
 fn change(before: &MediaRecords, after: &MediaRecords, version: Version) -> MediaChange {
     if before.tables.contains_key(&version) || !after.tables.contains_key(&version) {
         return MediaChange { before: after.current().map(Into::into), after: None };

@@ -32,7 +32,7 @@ pub(super) const ROUTES: &[Route] = &[
 
 /// What nodes have reported of themselves.
 struct Heard {
-    /// The leader's, where it was reached.
+    /// What the leader knows, if it was reached.
     facts: Option<LeaderFacts>,
     releases: BTreeMap<NodeId, Release>,
 }
@@ -114,7 +114,7 @@ impl ApiState {
         // A leader of level 1 would take a forwarded request for an ordinary removal.
         state.check_level(action.needs_level())?;
         let mut output = endpoint::FORCED_REMOVAL.answer(&state.forced_removal(node));
-        // Below level 4 the removal itself leaves the tokens that a former control node knows.
+        // Below level 4, the removal does not revoke the tokens that a former control node knows, so that is done here.
         if state.level < Level(4) && state.is_former_control(node) {
             let now = self.context().wall();
             for (token, _) in state.tokens.iter().filter(|(_, token)| token.is_open(now)) {

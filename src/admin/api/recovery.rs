@@ -105,7 +105,8 @@ impl ApiState {
         Ok(endpoint::RESTORE_REPORT.answer(&report(&state, restore, facts.as_ref())).warn(warnings))
     }
 
-    /// Answers with what was accepted, which is not accepted if a node has shown more meanwhile.
+    /// Accepts the findings of a restore, and answers with its report. If a node has added a finding meanwhile, nothing
+    /// is accepted, and the report shows that.
     async fn restore_accept(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
         self.propose(Action::RestoreAccept { findings: latest_restore(&state)?.findings.len() as u64 }).await?;
@@ -167,7 +168,7 @@ impl ApiState {
         Ok(())
     }
 
-    /// Refuses a node that works (RP-56): whoever has the command can take its place.
+    /// Refuses to re-enrol a node that works (RP-56), because whoever gets the re-enrolment command can take its place.
     async fn check_failed(&self, node: NodeId, name: &Name) -> Result<(), Failure> {
         let is_heard = self.settled_facts().await.is_none_or(|facts| facts.hears(node));
         if reenrol::is_needed(name, is_heard, &self.status().await.into_inner().problems) {

@@ -64,7 +64,8 @@ impl ApiState {
         Ok(endpoint::RELEASE_VERIFY.answer(&archive))
     }
 
-    /// Has the other control nodes fetch the archive, without waiting for them.
+    /// Tells the other control nodes to fetch the archive, and answers how much each has. It does not wait for the
+    /// transfers.
     async fn release_spread(&self, call: &ApiRequest) -> ApiResult {
         let id = id_of(call)?;
         let own = self.release_store()?.held(id).await?;

@@ -80,8 +80,8 @@ impl ApiState {
         Ok(data(progress).warn(warnings))
     }
 
-    /// Takes from the node what its new role lacks, and then has the cluster agree on that role. Whatever refuses the
-    /// change comes before the first step.
+    /// Begins a change of role: gives up the vote and drains the relay if the new role has none, and then commits the
+    /// role. All checks that can refuse the change come before the first step. Returns what the change waits for.
     async fn begin_role(
         &self,
         call: &ApiRequest,
@@ -149,7 +149,8 @@ impl ApiState {
         })
     }
 
-    /// Follows a node whose role the cluster has agreed on, and gives a control node its vote.
+    /// Continues a change whose role is committed: notes in `progress` what it waits for, or gives a control node its
+    /// vote.
     async fn complete_role(
         &self,
         call: &ApiRequest,

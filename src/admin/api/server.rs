@@ -68,7 +68,7 @@ const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often problems are checked while nobody asks, so that their "since" is right.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// With every sixth of these checks, other nodes are asked for their own problems too, where people are notified.
+/// On a node that sends alerts, every sixth of these checks also asks the other nodes for their own problems.
 const FLEET_OBSERVATION_EVERY: u64 = 6;
 
 /// A control node that does not lead fetches all reports for each check. In a fleet of more than [`SMALL_FLEET_MAX`] nodes
@@ -110,7 +110,8 @@ async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
 
 /// Answers a call, from the socket or from another node.
 async fn answer(core: &ApiState, call: ApiRequest) -> (StatusCode, Vec<u8>) {
-    // Old names would double the pages that have to fit into a message between nodes. The node that was asked adds them.
+    // A forwarded answer leaves out the old names of fields, which would double a page that must fit into one message
+    // between nodes. The node that the client has asked adds them.
     let path = call.path.clone();
     let needs_old_names = !call.forwarded || call.is_old;
     match followed(core, call).await {
@@ -178,7 +179,8 @@ async fn handle(
     response
 }
 
-/// The API over the control protocol. The service that holds it is the node's own, so it must not keep the node alive.
+/// The API as it is served over the control protocol. The reference is weak, because the node owns the service that
+/// holds it, and a strong one would keep the node alive.
 struct Carried(Weak<ApiState>);
 
 impl service::ApiHandler for Carried {
@@ -371,8 +373,8 @@ impl ConsoleApi {
 }
 
 impl ApiServer {
-    /// Says how to find out what a definition lets containers do on their host. Until then no deploy key changes a
-    /// workload that has one.
+    /// Sets the function that lists the access to their host that a definition gives containers. Until it is set, no
+    /// deploy key can change a workload that has a definition.
     #[doc(hidden)]
     pub fn judge_definitions_by(&self, host_access: fn(&Definition) -> Result<Vec<String>, String>) {
         self.state.host_access.get_or_init(|| host_access);

@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 use super::{ApiState, compat, request::ApiRequest};
 
-/// The change is made, and its answer must not wait for a cluster that has just lost its leader by it.
+/// How long the audit line may take. The change is done by then, and its answer must not hang if the change itself has
+/// left the cluster without a leader.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A user's and a host's name.
@@ -28,7 +29,8 @@ pub(super) struct SshChange {
 }
 
 impl SshChange {
-    /// Nothing for a deploy key, whose line has a name that its user cannot choose.
+    /// Returns `None` unless the request is a change over ssh. A deploy key's request gives `None` too, because its own
+    /// audit line has the key's name, which its user cannot choose.
     pub(super) fn of(core: &ApiState, call: &ApiRequest, headers: &HeaderMap) -> Option<Self> {
         let user = headers.get(USER_HEADER)?.to_str().ok()?;
         let path = call.route_path()?;
@@ -42,7 +44,8 @@ impl SshChange {
         })
     }
 
-    /// Once the request has succeeded. It gets a line if the audit has got one meanwhile, and else only the log.
+    /// Logs who has made a successful request. If the audit has grown since the request began, the user is also added
+    /// there.
     pub(super) async fn note(self, core: &ApiState) {
         let Self { user, what, before } = self;
         tracing::info!(%user, request = %what, "request over ssh");

@@ -41,7 +41,7 @@ pub(super) const FACTS_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORTS_TIMEOUT: Duration = REPORT_INTERVAL.saturating_add(Duration::from_secs(1));
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The reports of the nodes that are present. Whether one is depends on the reports of the others too.
+/// The reports of the nodes that the leader counts as reachable. That also depends on what the other nodes report.
 pub(super) fn heard_reports(facts: &LeaderFacts) -> BTreeMap<NodeId, FleetReport> {
     let heard = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
     heard.map(|(node, report)| (*node, report.clone())).collect_map()
@@ -162,8 +162,9 @@ impl ApiState {
         }
     }
 
-    /// The same for a command that decides by them. A leader begins without reports, also after its own reload, so this
-    /// waits until every node has sent one or counts as unreachable. A node may have to dial the leader again first.
+    /// The leader's facts, for a command that decides by them. A leader starts without reports, also after its own
+    /// reload, so this waits until every node has sent one or counts as unreachable. A node may have to dial the leader
+    /// again first.
     pub(super) async fn settled_facts(&self) -> Option<LeaderFacts> {
         self.facts_when(|_| true).await
     }

@@ -48,7 +48,8 @@ pub(super) const ROUTES: &[Route] = &[
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ApiState {
-    /// With the leader's reports, unless it does not answer. An active run follows them by itself, and is asked for often.
+    /// The status of the latest run. For a run that is not active, the nodes' releases are added from the leader's
+    /// reports, if it answers. An active run tracks them itself, and its status is requested often.
     async fn update_status(&self, state: &ClusterState, has_leader: bool) -> UpdateStatus {
         let mut run = status::run(state);
         if let Some(run) = run.as_mut().filter(|run| has_leader && !run.is_active())
@@ -181,7 +182,7 @@ impl ApiState {
         if let Some(refusal) = self.update_refusal(&state, UpdateAction::Confirm) {
             return Err(refusal.into());
         }
-        // The level comes first: if a node holds it back, the way back stays open.
+        // The level is raised before the confirmation. If a node prevents that, the update can still be rolled back.
         let is_finished = state.updates.run.as_ref().is_some_and(|run| run.state == RunState::Finished);
         let (before, level) =
             if is_finished { self.service()?.raise_level().await? } else { (state.level, state.level) };

@@ -274,7 +274,7 @@ impl ApiState {
         let now = self.context().wall();
         let mut workloads = self.status().await.into_inner().workloads;
         workloads.retain(|status| status.replicas.iter().any(|replica| replica.node == record.name.as_str()));
-        // Whoever asks a second time waits for replicas that are on their way.
+        // Only the first request is refused for a replica that cannot move. A repeated one waits for the moves.
         let is_new = !state.workloads.drained.contains(&node);
         for status in workloads.iter().filter(|status| is_new && status.state != WorkloadState::Stopping) {
             if let Some(why) = status.why_immovable(now) {
@@ -296,7 +296,7 @@ impl ApiState {
         Ok(data(json!({ "node": record.name })))
     }
 
-    /// `vouched=1` removes one of which something may still run.
+    /// With `vouched=1`, the workload is removed even if parts of it may still run.
     async fn workload_remove(&self, call: &ApiRequest) -> ApiResult {
         let removed = self.workload(&call.parameter, None).await?;
         let (state, _) = self.state().await?;

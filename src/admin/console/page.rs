@@ -24,7 +24,7 @@ pub struct Page {
     pub of_a_node: bool,
     /// What a browser's page always asks the API for, as key and value, beside the filters of its address.
     pub asks: Option<(&'static str, &'static str)>,
-    /// Its title and its HTML from the API's answer. A page without them needs more than that.
+    /// Renders its title and its HTML from the API's answer. It is `None` for a page that needs more than that answer.
     pub html: Option<ToHtml>,
     /// Its tables in the terminal, if it is shown there.
     pub grids: Option<ToGrids>,

@@ -23,7 +23,7 @@ pub const SORTS: [&str; 7] = ["path", "depth", "wait", "rate", "busy", "restarts
 pub struct Row {
     #[serde(flatten)]
     pub actor: ActorRow,
-    /// Turns in each of the last seconds, oldest first.
+    /// How many messages it has handled in each of the last seconds, oldest first.
     pub seconds: Vec<u32>,
 }
 

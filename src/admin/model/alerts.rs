@@ -10,7 +10,8 @@ use postroad_cluster::{id::NodeId, printable::some};
 /// The problem that the checks of the whole fleet report for every node.
 const SAID_OF_ALL: &str = "POLICY_LEASE_ENDING";
 
-/// For how many checks a problem of the fleet is remembered: twice as many as lie between two answers of a node.
+/// For how many checks a problem of the fleet is remembered. A node is asked at every sixth check, so this is two
+/// rounds.
 pub const REMEMBERED_CHECKS: u64 = 12;
 
 /// The fleet's problems at the last checks, each with its age in checks. A node's last answer may still contain a problem

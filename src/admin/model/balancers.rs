@@ -321,7 +321,8 @@ impl Balancer {
         self.set(state, Some(format!("the workload is {}{reason}", workload.state.as_str())));
     }
 
-    /// Replicas that run say nothing of the path to them.
+    /// Worsens the row's state if an address of its workload is not online. Running replicas do not prove that requests
+    /// reach them.
     fn add_checks(&mut self, report: &NodeBalancers) {
         let mut own = report.addresses.iter().flatten().filter(|address| !address.is_link && address.name == self.name);
         let first = report.fault(own.next());

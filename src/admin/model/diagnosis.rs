@@ -163,7 +163,8 @@ impl Diagnosis {
     }
 }
 
-/// What the nodes' own figures show before it has lasted long enough to be a problem.
+/// A fault that the nodes' own figures show already, although it has not lasted long enough to be reported as a
+/// problem.
 fn at_once(overview: &Overview, check: &str) -> Option<String> {
     let (is_affected, what): (fn(&NodeCard) -> bool, _) = match check {
         "reconnects" => (

@@ -12,7 +12,7 @@ use super::{
     overview::{NodeCard, Overview},
 };
 
-/// A relay refuses often from this many refusals under load, if they are also one in a hundred of its tunnels.
+/// The number of refusals under load from which a relay counts as refusing often, if they are also 1 % of its tunnels.
 const OFTEN: u64 = 10;
 
 /// What relays can forward.
@@ -47,7 +47,7 @@ pub struct RelayHeadroom {
     pub reached_by: usize,
     /// The longest round trip from one of them, in microseconds.
     pub round_trip_us: Option<u64>,
-    /// What it forwards now, in bits a second; nothing if it did not say twice.
+    /// What it forwards now, in bits per second. It is `None` without two reports of the relay to compare.
     pub bits_per_second: Option<u64>,
     /// What it can forward, as given or measured, in bits a second.
     pub bandwidth_bits_per_second: Option<u64>,

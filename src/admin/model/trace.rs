@@ -96,7 +96,8 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// The page of whichever node made it, with no more than one may have: what draws it compares steps.
+    /// Cuts the page to its limits. It may come from another node, and the code that draws it compares steps with each
+    /// other.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         self.steps.truncate(TRACE_PAGE_STEPS_MAX);
@@ -168,7 +169,7 @@ pub fn part(
     NodeTrace { steps, cut }
 }
 
-/// What a node answered, as its own and no more than it may say: it may be compromised.
+/// Cuts a node's answer to the limit, and attributes every step to that node, because the node may be compromised.
 fn checked(node: &str, mut part: NodeTrace) -> NodeTrace {
     part.cut |= part.steps.len() > TRACE_SHOWN_MAX;
     part.steps.truncate(TRACE_SHOWN_MAX);

@@ -66,7 +66,7 @@ pub struct Branch {
     pub worst: Option<(ActorCondition, String)>,
     /// Events that wait for it, and for those below.
     pub depth: usize,
-    /// Turns a second of it, and of those below.
+    /// Messages handled per second, by this actor and those below it.
     pub rate: f64,
     pub restarts: u64,
     /// Its last restarts, newest first.

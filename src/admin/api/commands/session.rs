@@ -18,8 +18,8 @@ use tokio::{
 
 use crate::api::{ApiState, jobs::no_engine};
 
-/// How often the client of a silent command gets a frame. Behind input that the command does not read, only a failed
-/// write shows that the client has left.
+/// How often the client gets a heartbeat while the command prints nothing. If the command does not read its input, the
+/// end of the connection is never read, and only a failed write shows that the client has left.
 const BEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 impl ApiState {
@@ -126,8 +126,8 @@ async fn beating<T>(client: &mut (impl AsyncWrite + Unpin), awaited: impl Future
     }
 }
 
-/// Ends a command that nobody sees any more. The signal comes before the end of the input, so that a restore does not
-/// take the half of a dump for the whole.
+/// Ends a command whose client has left. The hang-up signal is sent before the input is closed, so that a database
+/// restore does not mistake half a dump for a complete one.
 async fn abandon(StartedCommand { input, output, control }: StartedCommand) {
     let _ = control.hang_up().await;
     drop((input, output));

@@ -135,7 +135,8 @@ pub enum Form {
     Tag,
     /// A new line instead of the text.
     Break,
-    /// Turns in each second of the last minute, as a picture instead of the text.
+    /// The number of messages that an actor has handled in each second of the last minute, as a picture instead of the
+    /// text.
     Sparkline(Vec<u32>),
     /// A share from 0 to 1, as a picture instead of the text.
     Bar(f64),

@@ -15,7 +15,7 @@ pub(super) struct ActorCounts {
     pub(super) refused: u64,
 }
 
-/// A series of moves, which one circuit to a peer continues after another.
+/// One metric series that counts the moves of circuits to a peer. When its circuit ends, a later one continues it.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     /// The circuit that has it now, and its moves at the last scrape.
@@ -29,7 +29,8 @@ pub struct Totals {
     /// The counts at the last scrape, by path and behavior.
     last: BTreeMap<(Arc<str>, String), ActorCounts>,
     pub(super) behaviors: BTreeMap<String, ActorCounts>,
-    /// A circuit's own number is random, and would make new series without end as a label.
+    /// The series of each peer. A circuit's own number is no label, because it is random and would add series without
+    /// end.
     pub(super) slots: BTreeMap<NodeId, Vec<Slot>>,
 }
 
@@ -76,7 +77,7 @@ impl Totals {
                 None => slots.push(Slot { holder, moves }),
             }
         }
-        // So many peers were never there at once: most have left the cluster.
+        // A node never has this many peers at once, so most have left the cluster. Those without a circuit are dropped.
         if self.slots.len() > CIRCUITS_MAX {
             self.slots.retain(|_, slots| slots.iter().any(|slot| slot.holder.is_some()));
         }

@@ -109,7 +109,8 @@ impl<'a> RelayFacts<'a> {
         }
     }
 
-    /// A reason for a failed session that has one of these words. If any node reaches the relay, the fault is elsewhere.
+    /// The first reason for a failed session that `is_meant` accepts. It is `None` if any node reaches the relay,
+    /// because the fault is then elsewhere.
     fn all_fail_with(&self, is_meant: fn(SessionFailure<'a>) -> bool) -> Option<&'a str> {
         let mut reasons = self.missed_by.iter().map(|(_, reason)| *reason).filter(|_| self.reached_by == 0);
         reasons.find(|reason| is_meant(SessionFailure(reason)))
@@ -143,7 +144,7 @@ fn process(facts: &RelayFacts<'_>) -> Finding {
     if let Some(problem) = facts.restarts {
         return failed(&problem.message, shortened(&problem.hint, 2 * REASON_BYTES_MAX));
     }
-    // Whatever refuses a handshake runs.
+    // A relay that refuses a handshake is at least running.
     let answers = facts.reached_by > 0 || facts.all_fail_with(SessionFailure::is_refusal).is_some();
     match facts.own {
         Some(_) => facts.problem("ACTOR_DOWN").unwrap_or(Finding::Ok),
