@@ -99,7 +99,7 @@ struct Left {
 }
 
 /// Opens the data directory and the host's clock, randomness and network. It must be called within a tokio runtime.
-/// `carriage` runs sockets and flows.
+/// `carriage` is the runtime on which sockets and flows run.
 ///
 /// # Errors
 /// When the directory is in use, readable by others or broken, belongs to a node that has left, or the system refuses.
@@ -219,7 +219,7 @@ pub(crate) fn setup_failure(error: &SetupError) -> Failure {
              move the directory away: postroad node, postroad leave. If the cluster has removed that node, only move the \
              directory away",
         ),
-        // The code stands in a refusal's own text already.
+        // The text of a refusal contains its code already, so the refusal is converted instead of quoted.
         SetupError::Refused(refusal) => refusal.clone().into(),
         SetupError::Join(JoinError::Refused { refusal, .. }) => {
             Refusal { message: format!("join refused: {}", refusal.message), ..refusal.clone() }.into()
@@ -273,7 +273,8 @@ pub fn run(loaded: &Loaded) -> Result<(), Failure> {
         run_until_stopped(&loaded.config, opened, orders, &started).await
     });
     result.map_err(|failure| {
-        // systemd does not restart a refused node. The other process may end at any moment, so this is a failure.
+        // systemd does not restart a node that exits as refused. The process that holds the directory or the socket may
+        // exit at any moment, so a service exits as failed, and is restarted.
         let is_temporary = matches!(&*failure.code, "DATA_IN_USE" | "SOCKET_IN_USE");
         if is_temporary && systemd::is_service() { Failure { kind: Kind::Failed, ..failure } } else { failure }
     })
@@ -314,7 +315,7 @@ async fn run_until_stopped(
              enforces their limits nor stops them cleanly. Install it again, with the same flags as before: postroad service install"
         );
     }
-    // The directory's lock goes with the port: it is kept to the end, so that no second process can start.
+    // The disk port holds the directory's lock. This clone keeps it to the end, so that no second process can start.
     let _directory = Arc::clone(&ports.disk);
     let node = start::start(ports, settings, roles.for_node(), databases.clone()).await;
     let node = Arc::new(node.map_err(|error| start_failure(&error, config))?);

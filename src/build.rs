@@ -18,7 +18,8 @@ fn main() {
 fn commit_of_checkout() -> Option<String> {
     // An archive may be unpacked inside the repository of something else.
     Path::new(".git").exists().then_some(())?;
-    // Git appends to the log of HEAD whenever that names another commit. A missing file would count as changed in every build.
+    // Git appends to the log of HEAD whenever HEAD moves to another commit. Only existing files are watched, because
+    // Cargo would treat a missing one as changed in every build.
     let watched = ["HEAD", "logs/HEAD"].into_iter().filter_map(|file| git(&["rev-parse", "--git-path", file]));
     for path in watched.filter(|path| Path::new(path).exists()) {
         println!("cargo::rerun-if-changed={path}");

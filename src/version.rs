@@ -1,7 +1,7 @@
 //! The version that this program announces.
 
-/// It precedes the version in the program's file. Tests of updates rewrite the version in a copy of that file, which
-/// spares them a second build.
+/// The marker before the version in the program's file. Tests of updates find the version by it and rewrite it in a
+/// copy of the file, which saves a second build.
 const MARK: &[u8] = b"<postroad version>";
 
 /// The mark, the version, and zeros.
@@ -19,7 +19,7 @@ static FIELD: [u8; MARK.len() + postroad_cluster::limits::RELEASE_CHARS_MAX] = {
 /// The version, and the commit where the build knew it: `0.2.0+1a2b3c4`.
 pub fn version() -> &'static str {
     const START: usize = MARK.len();
-    // The compiler must not use what it knows of the field.
+    // `black_box` forces a read at run time, so that a version which was rewritten in the file takes effect.
     let text = std::hint::black_box(&FIELD)[START..].utf8_chunks().next().map_or("", |chunk| chunk.valid());
     text.trim_end_matches('\0')
 }

@@ -49,7 +49,7 @@ impl Command {
         self.check_destination(context)?;
         let lock = self.lock()?;
         let answer = context.send(endpoint::BACKUP.request())?;
-        // The usual reader would put the answer into its error.
+        // `read` is not used, because its error would quote the answer, which is the unencrypted backup.
         let document: BackupDocument = serde_json::from_value(answer.data)
             .map_err(|_| Failure::failed("ANSWER_MALFORMED", "the node's answer has an unknown format"))?;
         let written = file::encrypt(&document, lock).and_then(|bytes| write(&self.file, &bytes).map(|()| bytes.len()));
@@ -111,6 +111,6 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if written.is_err() {
         let _ = fs::remove_file(&partial);
     }
-    // Writing nothing more syncs the directory with the new name.
+    // This empty write syncs the directory, which makes the new name durable.
     written.and_then(|()| init::write(&mut file, &[], path))
 }

@@ -16,7 +16,7 @@ pub struct Command {
 }
 
 impl Command {
-    /// The completions as text.
+    /// Generates the shell's completion script. The output has it as text, and in its JSON beside the shell's name.
     pub fn run(&self, _: &Context) -> Result<Output, Failure> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "postroad", &mut script);

@@ -98,7 +98,7 @@ fn contact(context: &Context) -> Result<Value, Failure> {
     })
 }
 
-/// `io::copy` would splice, which holds a pipe's lock while it waits for a socket.
+/// Copies through a buffer. `io::copy` would use `splice`, which holds a pipe's lock while it waits for a socket.
 fn copy(from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {

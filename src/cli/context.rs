@@ -126,7 +126,7 @@ impl Context {
         }
     }
 
-    /// The same context for a command line that says this.
+    /// A copy of the context that sends its requests where `wish` says.
     pub(super) fn wishing(&self, wish: Wish) -> Self {
         Self { wish, route: Arc::default(), ..self.clone() }
     }
@@ -151,7 +151,8 @@ impl Context {
         Self { route: Arc::new(OnceLock::from(Ok(Route::through(targets)))), ..self.clone() }
     }
 
-    /// The same context without the host of a node that is not trusted, unless it is the only one or was named.
+    /// A copy of the context that does not use the host of an untrusted node, unless that host is the only one or was
+    /// named.
     pub(super) fn avoiding(&self, node: &str) -> Result<Self, Failure> {
         let hosts = self.route()?.hosts().filter(|hosts| hosts.named.is_none());
         let Some(saved) = hosts.and_then(|hosts| hosts.saved.as_ref()) else { return Ok(self.clone()) };
@@ -271,7 +272,7 @@ pub(super) fn confirm(yes: bool, what: &str) -> Result<(), Failure> {
     confirm_by("yes", yes, what)
 }
 
-/// Asks for a word before something that happens to what it names.
+/// Asks the user to confirm `what` by typing `word`.
 pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());

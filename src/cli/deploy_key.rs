@@ -83,7 +83,8 @@ fn public_key(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Has the node hold this connection to a key. No byte of the key's holder may be sent before this has succeeded.
+/// Asks the node to restrict this connection to a deploy key. No byte from the key's holder may be sent before this has
+/// succeeded.
 pub(super) async fn limit(stream: &mut UnixStream, key: &DeployKey) -> Result<(), Failure> {
     let address = endpoint::CONNECTION_LIMIT.with(key).call.address();
     let request = exchange::request(Method::POST, &address, Some(&json!(key)), "")?;

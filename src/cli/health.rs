@@ -165,7 +165,7 @@ fn summary(page: &Mesh, style: Style) -> String {
     )
 }
 
-/// What the probers think whose probes are recent.
+/// The opinions of the probers that have probed the server recently.
 fn opinions(server: &ServerHealth) -> impl Iterator<Item = Opinion> {
     server.probers.values().filter_map(|sight| sight.opinion)
 }

@@ -62,7 +62,7 @@ impl Arguments {
              To undo: postroad token revoke {}",
             token.command,
             from.as_deref().unwrap_or("any host"),
-            // Days are rounded down, and a moment of the seven has passed.
+            // A minute is added, because days are rounded down and a new token would otherwise seem to last a day less.
             format::relative_time(token.expires.after(Duration::from_mins(1)), now()),
             token.id
         );
@@ -131,7 +131,7 @@ pub(super) fn next_steps(advice: &Advice, joined: &NodeIdentity) -> String {
 /// `node remove NAME --force`.
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
     let name = segment(name)?;
-    // A thief could answer that the removal is done.
+    // The request avoids the node's own host. If that was stolen, it could falsely answer that the removal is done.
     let others = context.avoiding(name)?;
     if !yes {
         let (planned, _) = others.call(endpoint::FORCED_REMOVAL_SHOW.request(name))?;

@@ -134,7 +134,7 @@ pub(super) fn run(
     let command = words.join(" ");
     let is_typed = |id: &str| leaf.value_source(id) == Some(ValueSource::CommandLine);
     let special = WITH_ARGUMENT.iter().find(|(name, id, _)| *name == command && is_typed(id));
-    // A test demands a line for every command. Without one, it would stay on its host.
+    // A test demands an entry in `COMMANDS` for every command. One without an entry would be treated as `HostOnly`.
     let reach = special.map(|(.., reach)| *reach).or_else(|| of(&command)).unwrap_or(HostOnly);
     let is_door = command == "connect";
     let context = context.wishing(Wish {
@@ -166,12 +166,13 @@ pub(super) fn run(
         }
         (Here | Cluster, _) => here(&context),
     };
-    // What was only read, and what a command in a replica has printed, is the user's own text.
+    // Flags are added only to the text about a change. What was merely read, or printed by a command in a replica, is
+    // the user's own text and must stay as it is.
     let is_ours = context.changed().is_some() && !matches!(command.as_str(), "workload exec" | "workload run");
     match result {
         Ok(output) => {
             let mut human = if is_ours { flags.add_to(&output.human) } else { output.human };
-            // These speak of "this node" and "this host".
+            // These two commands speak of "this node" and "this host", so the host that has answered is named.
             if let ("status" | "diagnose", Some(target)) = (command.as_str(), hosts.client.target()) {
                 human.extend(["\n", &context.style.dim(format_args!("As seen from {target}"))]);
             }

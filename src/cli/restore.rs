@@ -121,7 +121,8 @@ impl Command {
             (None, Some(path)) => {
                 let authority = self.create_authority(path, &document.cluster)?;
                 backup.replace_authority(&authority, &SystemEntropy);
-                // No cluster has it, and the same command has to work again.
+                // If the restore fails, the new authority's file is removed. No cluster uses it, and it would make the
+                // same command fail the next time.
                 let state = restore(backup, &authority).inspect_err(|_| drop(fs::remove_file(path)))?;
                 let next = how_nodes_move(&state, path, &advice);
                 (state, next)
@@ -287,7 +288,8 @@ fn describe_report(report: &RestoreReport) -> String {
     text
 }
 
-/// Each end of a new link shows only its own flag. The findings are sorted, so these are joined into one command.
+/// A line for each finding. Each end of a new link is a finding with only its own flag. The findings are sorted, so the
+/// ends of one link are adjacent, and are joined into one command.
 fn finding_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     // The link whose command is the last line.

@@ -207,7 +207,7 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
         return Ok(Output::new(data, files[0].1.clone()).warn(plan.warnings.clone()).warn(others));
     }
     if target.fallback().is_some_and(|packaged| packaged.text() == files[0].1) {
-        // A copy would miss what later packages change.
+        // The package's unit is used instead of a copy, which would miss the changes of later packages.
         let own: Vec<PathBuf> = [target.path()].into_iter().filter(|path| path.exists()).collect();
         let mut lines = vec![format!("the package's unit fits this configuration: {PACKAGED}")];
         lines.extend(remove_files(&[own, target.keeper_files()].concat())?);

@@ -130,7 +130,7 @@ impl Command {
 impl Hosts {
     /// `postroad node add`.
     pub(super) fn add(&self, context: &Context) -> Result<Output, Failure> {
-        // The trace of its last change would show only a token.
+        // The client records its changes separately, so that no trace is printed. The last one would show only a token.
         let client = context.client()?.noting(LastChange::default());
         let saved = context.saved()?;
         let (status, _) = client.call(endpoint::STATUS_SHOW.request())?;

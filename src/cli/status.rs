@@ -138,7 +138,7 @@ impl Command {
             lines.push(format!("and {} more: postroad workload list", all.len() - shown.len()));
         }
         for workload in shown {
-            // The problem of a workload that is down gives the reason, once it has lasted.
+            // The reason is left out once the workload has a `WORKLOAD_DOWN` problem, which gives the same reason.
             let is_down =
                 |problem: &Problem| problem.code == "WORKLOAD_DOWN" && problem.name() == workload.name.as_str();
             if let Some(reason) = &workload.reason

@@ -71,7 +71,7 @@ fn is_set(loaded: &Loaded, key: &str) -> bool {
     loaded.settings.iter().any(|setting| setting.key.path() == key && matches!(setting.origin, Origin::Set(_)))
 }
 
-/// They are found from here, and not by a service, which starts in another directory.
+/// Warns about relative paths in the file. They may work here, but a service starts in another directory.
 fn relative_paths(loaded: &Loaded) -> Vec<String> {
     let in_file = loaded.settings.iter().filter(|setting| matches!(setting.origin, Origin::Set(Location::File { .. })));
     in_file
@@ -188,7 +188,8 @@ fn is_foreign(mut address: SocketAddr) -> bool {
     UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
-/// Only the wildcard of IPv6 takes its port in both families.
+/// Whether two listeners would need the same port. IPv4 and IPv6 collide only through the IPv6 wildcard, which binds
+/// both.
 fn collide(one: SocketAddr, other: SocketAddr) -> bool {
     let is_dual = |address: SocketAddr| address.is_ipv6() && address.ip().is_unspecified();
     let share_family = one.is_ipv4() == other.is_ipv4() || is_dual(one) || is_dual(other);

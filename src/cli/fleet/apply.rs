@@ -65,7 +65,7 @@ impl Command {
         let progress = ProgressOutput::new(context.style, context.global.json);
         progress.line(&output.human);
         confirm(self.yes, &question(&plan))?;
-        // A person may have taken long, and so may a pull.
+        // The cluster is read again, because the confirmation or a pull may have taken long.
         let before = &plan.cluster.configuration;
         let now = Configuration::read(&context.client()?)?;
         let declared = plan.files.resources().map(|(kind, name, _)| (kind, name.as_str()));
@@ -109,7 +109,8 @@ impl Command {
     fn carry_out(&self, context: &Context, plan: &Plan, place: usize) -> Result<Output, Failure> {
         let change = &plan.changes[place];
         let client = context.client()?;
-        // An earlier rollout may have taken minutes. The second half of a change finds what the first has made.
+        // The resource is checked again, because an earlier rollout may have taken minutes. The second half of a split
+        // change is not checked, since its first half has changed the resource.
         if place > 0 && !matches!(change.work, Work::Links(..)) {
             let mut now = Configuration::default();
             now.read_part(&client, change.kind, &change.name)?;
@@ -127,7 +128,8 @@ impl Command {
             Work::Steps(steps) => carry_out(&client, steps),
             Work::Media(request) => client.send(endpoint::MEDIA_PUBLISH.with(request)),
             Work::Workload(prepared) => {
-                // It may not become healthy without the links that it gets later.
+                // The first half of a split change is not awaited: the workload may need its later links to become
+                // healthy.
                 let is_half = |later: &Change| later.kind == Kind::Workload && later.name == change.name;
                 let waits = !plan.changes[place + 1..].iter().any(is_half);
                 prepared.clone().carry_out(context, self.yes, &self.following, waits)

@@ -123,12 +123,13 @@ pub(super) fn find(context: &Context, files: &Files, cluster: &Cluster, sends: b
     if errors.is_empty() { Ok(changes) } else { Err(refusal(&errors)) }
 }
 
-/// Whether another file could help. Nothing in one helps against a host that does not answer.
+/// Whether editing the files could fix a failure. It cannot if a host or its engine does not answer.
 fn is_about_file(failure: &Failure) -> bool {
     !matches!(failure.kind, refusal::Kind::Unreachable | refusal::Kind::TimedOut) && failure.code != "ENGINE_FAILED"
 }
 
-/// What fails while a workload is prepared is about its images or its project, unless it names another key.
+/// Turns a failure to prepare a workload into an error in its file. The error is placed at `image` or `compose`, unless
+/// the failure names another key.
 fn of_workload(source: &Source, failure: &Failure) -> ConfigError {
     let hint = failure.hint.as_deref().unwrap_or_default();
     let origin = || source.all("image").chain(source.all("compose")).next();
@@ -140,7 +141,7 @@ fn of_workload(source: &Source, failure: &Failure) -> ConfigError {
     )
 }
 
-/// An error for each node, secret and file that the files name in vain.
+/// An error for each node, secret and file that the files name, but that does not exist.
 fn missing(files: &Files, cluster: &Cluster) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     let present = &cluster.configuration;
@@ -359,7 +360,8 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     lines.extend(
         lines.is_empty().then(|| "~ what follows from the file and has no key, such as published ports".to_owned()),
     );
-    // The definition has the values of variables, which a digest of it would let anybody guess. The files have not.
+    // The Compose files are hashed instead of the definition. The definition contains the values of variables, which
+    // anybody could guess from its digest.
     let files = source.all("compose").map(|said| fs::read(&said.value).unwrap_or_default());
     let files =
         files.map(|bytes| HEXLOWER.encode(&sha256(&[String::from_utf8_lossy(&bytes).replace('\r', "").as_bytes()])));

@@ -121,7 +121,7 @@ impl Configuration {
             .chain(self.workloads.keys().map(|name| (Kind::Workload, name)))
     }
 
-    /// A text that is another once somebody has changed this thing.
+    /// A fingerprint of one resource, which differs once somebody has changed the resource.
     pub(super) fn stamp(&self, kind: Kind, name: &str) -> String {
         let named = name.parse::<Name>().ok();
         let named = named.as_ref();

@@ -88,7 +88,7 @@ pub(super) struct Plan {
     pub(super) changes: Vec<Change>,
     /// What the files lack, and only `--prune` removes.
     kept: Vec<Change>,
-    /// It is the same as long as the same changes lead from the same state of what they change.
+    /// The plan's id. Two plans have the same id if they make the same changes to resources in the same state.
     pub(super) id: String,
 }
 

@@ -37,7 +37,8 @@ const DEFINITION: Version = Version(0);
 
 struct Model {
     state: ClusterState,
-    /// What the cluster has, and would refuse as an addition today. Its changes are left to the cluster.
+    /// Resources that the cluster has, but that its present rules would refuse to add. The model lacks them, so only
+    /// the cluster checks their changes.
     unknown: BTreeSet<(Kind, String)>,
 }
 
@@ -229,7 +230,7 @@ impl Model {
         }
     }
 
-    /// The rules refuse the number of a node that is not there.
+    /// The id of a node in the model. An unknown name gives an id that no node has, which the rules then refuse.
     fn node(&self, name: &str) -> NodeId {
         self.state.nodes.iter().find(|(_, node)| node.name.as_str() == name).map_or(NodeId(0), |(id, _)| *id)
     }

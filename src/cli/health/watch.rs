@@ -146,7 +146,8 @@ impl Watch {
                 Ok(()) => {
                     progress.done = Some(text);
                     progress.again = None;
-                    // Without a file or a command the lines are all that it does, and nobody reads them any more.
+                    // Without a file or a command, printing is the only job. So the watch ends once its output is
+                    // closed.
                     if say(&newest, context.global.json).is_err() && self.file.is_none() && self.exec.is_none() {
                         return Ok(Output::default());
                     }

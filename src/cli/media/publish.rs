@@ -32,7 +32,7 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, Failure> {
-    // Afterwards they have moved already.
+    // The namespaces are read first, because they have moved already once the table is published.
     let in_use = of_leader(context).map(|status| status.namespaces);
     let (MediaChange { before, after }, mut output) = context.call(endpoint::MEDIA_PUBLISH.with(request))?;
     let previous = before.as_ref().map(|before| before.version);

@@ -1,4 +1,4 @@
-//! `postroad node reload`: has the supervisor replace the worker, and waits for the outcome.
+//! `postroad node reload`: asks the supervisor to replace the worker, and waits for the outcome.
 
 use std::{
     thread::sleep,
@@ -58,7 +58,8 @@ pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
         .hint("It goes on; its outcome is shown by: postroad status --verbose"))
 }
 
-/// The node may run all the same, in the directory that its configuration has named until now.
+/// Rewords the failure to reach the node. It may still run in the directory that its configuration named before an
+/// edit.
 fn doubt_the_place(failure: Failure) -> Failure {
     let Some(start) = failure.hint.clone() else { return failure };
     if failure.kind != Kind::Unreachable {

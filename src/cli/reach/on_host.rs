@@ -33,7 +33,7 @@ const MARK: &str = "postroad-begins";
 /// Flags with a value that stays on this machine.
 const LOCAL_FLAGS: [&str; 4] = ["--context", "--node", "--token", "--token-file"];
 
-/// Either exists where the host's node is root's or a service's.
+/// One of these paths exists if the host's node is run by root or by a service.
 const SERVICE_PATHS: [&str; 2] = ["/var/lib/postroad", "/etc/postroad"];
 
 /// On the host: runs the command line again through sudo, if the login has no node but the host has one.
@@ -71,7 +71,7 @@ pub(in crate::cli) fn run(target: &Target, words: &[impl AsRef<str>], input: &st
     let mut command = target.command(&words)?;
     let ended =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().and_then(|mut child| {
-            // A command that ends without reading says why.
+            // A failed write is ignored. A command that exits without reading its input reports the reason itself.
             let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
             child.wait_with_output()
         });
@@ -124,7 +124,7 @@ pub(super) fn forward(
     if context.global.json && ended.stdout.is_empty() {
         return Err(Failure::unreachable(format!("postroad failed on {target}: {}", last_words(&ended.stderr))));
     }
-    // A reader that has gone needs no more.
+    // Failed writes are ignored, because they only mean that the reader has gone.
     if !context.global.json {
         let _ = writeln!(io::stderr(), "On {target}:");
     }

@@ -108,7 +108,7 @@ impl Account {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::DirBuilder::new().mode(0o700).create(path)?;
         lchown(path, Some(self.user.uid.as_raw()), Some(self.user.gid.as_raw())).inspect_err(|_| {
-            // The next attempt would take it for done.
+            // The directory is removed, because the next attempt would otherwise assume that it has the right owner.
             let _ = fs::remove_dir(path);
         })
     }

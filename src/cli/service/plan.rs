@@ -62,7 +62,7 @@ impl Plan {
                 let is_named =
                     loaded.settings.iter().any(|setting| setting.key.path() == "node.data" && is_set(setting));
                 if !is_named && data != Path::new(STATE) && data.exists() {
-                    // The default of the user who installs it is not that of the service.
+                    // The directory is passed as a flag, because the service's default differs from this user's.
                     data_flag = Some(data.clone());
                 }
                 plan.data = (is_named || data_flag.is_some()).then_some(data);
@@ -204,8 +204,8 @@ impl Plan {
         self.write_in(file.parent().unwrap_or(file));
     }
 
-    /// A directory in `/run` is gone after a boot, so systemd has to make it. It also takes it over, which it must not do
-    /// with that of another program.
+    /// Lets the service write in a directory. One in `/run` is gone after a boot, so systemd has to create it. systemd
+    /// then also takes ownership of it, so this is not done for the directory of another program.
     fn write_in(&mut self, directory: &Path) {
         let inner = ["/run", "/var/run"].into_iter().find_map(|run| directory.strip_prefix(run).ok()?.to_str());
         let is_plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));

@@ -51,7 +51,8 @@ fn quote(text: &str, escaped: String) -> String {
     if escaped != text || text.contains([' ', ';', '\'']) { format!("\"{escaped}\"") } else { escaped }
 }
 
-/// The words of a value that was written here. `doubled` are the characters that it has twice for once.
+/// Splits a value that this module has written back into its words. `doubled` are the characters that are escaped by
+/// doubling.
 pub(super) fn words(value: &str, doubled: &[char]) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();

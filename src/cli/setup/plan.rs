@@ -35,7 +35,7 @@ pub(super) enum Step {
     Docker(Vec<&'static str>),
     Configure(Vec<Edit>),
     Found,
-    /// It resumes if the cluster has admitted the host, but the answer did not reach it.
+    /// With `resumes`, the cluster has admitted the host already, but its answer did not reach the host.
     Join {
         resumes: bool,
     },
@@ -376,7 +376,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
         edits.fill("listen.outbound", "[::]:0");
     }
 
-    // The owner of a protected host has refused the cluster all of this.
+    // A protected host gets neither workloads nor an ingress, because its owner has denied the cluster both.
     if configuration.get("relay.protected").is_none_or(|value| value != "on") {
         host.has_workloads = edits.fill("workload.run", "on") == "on";
         ingress(host, &mut edits, is_running);

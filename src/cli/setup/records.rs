@@ -146,7 +146,8 @@ impl Records {
 
     pub(super) fn save(&self) -> Result<(), Failure> {
         let Some(after) = self.changed() else { return Ok(()) };
-        // First, since only a missing context shows a later run that this is still to do.
+        // The context is made current before it is saved. After an interruption, a later run repeats these steps only
+        // if the context is missing.
         if self.becomes_current() {
             after.make_current()?;
         }

@@ -56,7 +56,7 @@ pub(super) struct Work<'a> {
     pub(super) bytes: &'a [u8],
     /// It is there if the plan founds the cluster or gives a vote.
     pub(super) authority: Option<&'a Authority>,
-    /// Of the control nodes that are there before any host joins.
+    /// A client of the control nodes that exist before any host joins.
     pub(super) client: &'a Client,
 }
 
@@ -134,7 +134,7 @@ impl Work<'_> {
             }
             Step::Start | Step::Restart => {
                 begin(if *step == Step::Start { "starting the node" } else { "restarting the node" });
-                // Only root runs containers, and on Ubuntu any workload.
+                // The node must run as root to run containers, and on Ubuntu to run any workload.
                 let user: &[&str] = if host.has_workloads { &["--user", "root"] } else { &[] };
                 shell::run(target, "start the node", &[&["start", program], user].concat(), &[])?;
             }

@@ -98,7 +98,7 @@ impl Which {
                 "Name it with --container or --project, as docker ps or docker compose ls does; and its node with --on",
             ));
         };
-        // A host says this of every mount for the sake of older commands, which would adopt without the mounts.
+        // A host reports this obstacle for every mount, to stop older commands, which would adopt without the mounts.
         if description.definition.is_some() {
             description.obstacles.retain(|obstacle| obstacle.code != code::AVAILABILITY_HAS_MOUNTS.as_str());
         }

@@ -152,7 +152,8 @@ impl Logs {
                 }
             }
             merge(&mut waiting, &parts, !is_one);
-            // The nodes are asked one after the other. So a line waits until all have been asked again, for older ones.
+            // The nodes are asked one after the other, so another node may still have older lines. A line is held back
+            // until all nodes have been asked again.
             let later = waiting.split_off(waiting.partition_point(|line| is_one || Some(line.at) <= known));
             out.write_all(text(&waiting).as_bytes())?;
             out.flush()?;

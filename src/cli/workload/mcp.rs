@@ -155,7 +155,8 @@ impl ServerHandler for Server {
     ) -> Result<CallToolResponse, ErrorData> {
         let call = tools::call(&request.name, request.arguments.unwrap_or_default())
             .ok_or_else(|| ErrorData::invalid_params("there is no such tool", None))?;
-        // Since this revision that also holds for arguments that do not fit the tool's schema.
+        // Since protocol revision 2025-11-25, arguments that do not fit the tool's schema give a failed result too.
+        // Older revisions expect an error of the protocol.
         let is_older =
             context.protocol_version().is_none_or(|version| version.as_str() < ProtocolVersion::V_2025_11_25.as_str());
         let call = match call {

@@ -54,7 +54,7 @@ use crate::cli::{Context, confirm};
 /// The bytes of an archive in one request. In Base64 they stay below what the API takes.
 const PART_BYTES: usize = 84 << 10;
 
-/// The warnings about other hosts and lost leases, which a workload on one node has not.
+/// The warnings about other hosts and lost leases, which do not apply to a workload that stays on one node.
 pub(super) const OF_OTHER_HOSTS: [&str; 2] = ["AVAILABILITY_HOST_PORTS_NOT_REPLICATED", "AVAILABILITY_STOP_TIMEOUT"];
 
 fn ask<T: DeserializeOwned>(client: &Client, node: &str, task: StorageTask) -> Result<T, Failure> {
@@ -231,7 +231,8 @@ fn home(draft: &Draft, before: Option<&Workload>, has_data: bool) -> Option<Stri
 /// The paths that the image of each service declares as volumes.
 type ImageVolumes = BTreeMap<String, Vec<String>>;
 
-/// Those of `spec`, or why the cluster is too old to tell. `kept` are the present containers, if their definition stays.
+/// The volumes that the images of `spec` declare, or else the failure of a cluster that is too old to tell. `kept` are
+/// the present containers, if their definition stays.
 fn volumes_of_images(
     client: &Client,
     spec: &ContainerSpec,
@@ -251,7 +252,7 @@ fn volumes_of_images(
         Err(failure) if jobs::is_too_old(&failure) => return Ok((BTreeMap::new(), Some(failure))),
         Err(failure) => return Err(failure),
     };
-    // What the last image has declared without getting a mount, its definition covers with a tmpfs.
+    // If the previous image declared a volume that got no mount, the kept definition covers its path with a tmpfs.
     if let Some(kept) =
         kept.filter(|kept| kept.definition.is_some() && found.values().any(|volumes| !volumes.is_empty()))
     {

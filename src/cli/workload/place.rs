@@ -43,7 +43,8 @@ pub(super) fn is_afar(client: &Client) -> bool {
 pub(super) struct Choice(HostPage);
 
 impl Choice {
-    /// Nothing if there is no choice to make. A file without nodes keeps those that its workload needs.
+    /// Reads the hosts to choose from, or returns `None` if there is no choice to make. If a file names no nodes, an
+    /// existing workload keeps the nodes that it needs.
     pub(super) fn prepare(
         client: &Client,
         draft: &mut Draft,

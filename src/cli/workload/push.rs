@@ -86,7 +86,8 @@ impl<'a> Push<'a> {
             all.extend((!is_pulled).then_some(image.reference.as_str()));
             own.extend(built.contains(service).then_some(image.reference.as_str()));
         }
-        // A digest in a name is a registry's promise, which only a pull keeps.
+        // An image that is named by its digest is not pushed, because only a pull from the registry preserves that
+        // digest.
         for reference in all.iter().filter(|reference| !reference.contains('@')) {
             let is_foreign = |exported: &Exported| {
                 exported.is_from_registry && !platforms.iter().any(|host| exported.image.fits(host))

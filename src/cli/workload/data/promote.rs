@@ -67,8 +67,8 @@ fn no_copy(name: &Name, data: &DataStatus, message: String) -> Failure {
         .hint(format!("See which nodes have its data, and whether {owner} answers: postroad workload data {name}"))
 }
 
-/// What the operator has to know, and the loss to which they say yes. The cluster decides what is allowed: this refuses
-/// only what no honest question could be asked about.
+/// What the operator has to know before a promotion, and the loss that they are asked to confirm. The cluster decides
+/// what is allowed. This function refuses only where it could not describe the loss truthfully.
 fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec<String>, String), Failure> {
     let name = &workload.name;
     let owner = &data.owner;

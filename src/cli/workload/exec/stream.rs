@@ -47,7 +47,8 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
     let mut kept = is_json.then(KeptOutput::default);
     let ended = runtime.block_on(async {
         let connection = client.upgrade(&endpoint::COMMAND_START.with(start), CommandStart::PROTOCOL).await?;
-        // Before the terminal changes. Without raw mode there is nothing to restore, and signals act as usual.
+        // Signals are caught before raw mode begins, so that the terminal is always restored. Without raw mode there is
+        // nothing to restore, and signals act as usual.
         let ending = [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()];
         let signals = ending.into_iter().filter(|_| is_raw).map(|kind| Ok((kind, signal(kind)?)));
         let signals = signals.collect::<io::Result<Vec<_>>>().map_err(|error| local("catch signals", &error))?;
@@ -64,7 +65,7 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
     runtime.shutdown_background();
     let status =
         ended.map_err(|failure| Failure { message: format!("{}: {}", start.node, failure.message), ..failure })?;
-    // Only the lowest byte would count, which may be 0.
+    // A status above 255 becomes 255. Its lowest byte alone could be 0, which would mean success.
     let _ = context.exit.set(u8::try_from(status).unwrap_or(u8::MAX).into());
     Ok(kept.map(|kept| super::answer(&start.node, &kept.with(Some(status)))).unwrap_or_default())
 }
@@ -81,7 +82,8 @@ async fn first_of(mut signals: Vec<(SignalKind, Signal)>) -> SignalKind {
     signals[index].0
 }
 
-/// Completes only if the input fails. Its end is then not passed on, since the command would take it for whole.
+/// Sends standard input to the host, and completes only if reading it fails. No end of file is sent then, because the
+/// command would take the input for complete.
 async fn pass_input(host: &mut (impl AsyncWrite + Unpin), start: &CommandStart) -> Failure {
     let (sender, mut frames) = mpsc::channel(1);
     if start.terminal.is_some() {

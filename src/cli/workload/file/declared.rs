@@ -49,8 +49,9 @@ pub(in crate::cli) fn stored(client: &Client, name: &Name) -> Result<Workload, F
     Ok(present::workload_to_change(client, name)?.0)
 }
 
-/// What a file makes of a workload; nothing if it is so already. Hosts may pull images for it, and nothing else changes.
-/// With `sends`, an image that no host can get is built on this machine, or taken from it.
+/// Prepares the workload that a file describes, or returns `None` if the workload matches the file already. Hosts may
+/// pull images for it, but nothing else changes. With `sends`, an image that no host can get is built on this machine,
+/// or taken from it.
 pub(in crate::cli) fn prepare(
     context: &Context,
     name: &Name,
@@ -204,7 +205,8 @@ impl Prepared {
         let following = &Following { detach: following.detach || !waits, ..following.clone() };
         let Self { mut draft, before, flags, .. } = self;
         mounts::provide(context, &mut draft, yes)?;
-        // A yes to a plan is none to the terms of an authority, and after --yes nobody expects a question.
+        // Confirming a plan does not accept the terms of an ACME authority, so those need their own question. After
+        // `--yes` nobody expects a question, so none is asked.
         let asks = !(yes && passphrase::is_interactive());
         urls::publish(context, &mut draft, &flags, before.as_ref(), asks.then_some(false))?;
         match before {

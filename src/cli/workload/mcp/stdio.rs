@@ -127,7 +127,8 @@ impl Transport<RoleServer> for StdioTransport {
         ready(self.write(&message))
     }
 
-    /// Where this waits for an answer, it waits for ever: sending one needs `self` too, so this is dropped and called again.
+    /// The next message of the client. While open requests must be answered first, this future never completes. Sending
+    /// an answer needs `self` too, so the caller drops the future and calls this again.
     async fn receive(&mut self) -> Option<ClientJsonRpcMessage> {
         while !self.is_output_closed {
             if self.open.len() >= OPEN_MAX {
