@@ -9,7 +9,7 @@
 //! - `conditional`: answers that a client knows already, and waiting for others
 //! - `console`: the pages of the console as JSON, of the fleet and of other nodes
 //! - `actions`: actions of operators
-//! - `lookup` and `partial_lookup`: what a name or an id stands for
+//! - `lookup`: what a name or an id stands for
 //! - [`stop`]: how the API stops a node that has left
 //! - [`types`]: the JSON of lists and single items
 //!
@@ -39,7 +39,6 @@ mod media;
 mod names;
 mod nodes;
 mod output;
-mod partial_lookup;
 mod process;
 mod recovery;
 mod relays;

@@ -215,7 +215,6 @@ endpoints! {
     LEADER: Fixed, GET "leader", () => LeaderFacts;
     CONTACT_PAGE: Fixed, GET "console/contact", () => crate::status::contact::Contact;
     PROBLEMS_PAGE: Fixed, GET "console/problems", () => Vec<Problem>;
-    ID_ACCEPTED_PAGE: Fixed, GET "console/id-accepted", () => bool;
 
     // Tokens
     TOKEN_LIST: Fixed, GET "tokens", () => TokenList;

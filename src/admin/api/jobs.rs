@@ -49,9 +49,7 @@ pub(super) const ROUTES: &[Route] = &[
 const HELD_MAX: Duration = Duration::from_secs(REMOTE_ACTION_TIMEOUT.as_secs() / 2);
 
 impl ApiState {
-    /// With `host=`, the list is empty unless that names one of its hosts. A command cannot tell from the list alone
-    /// whether an id may be meant as a name.
-    async fn engine_list(&self, call: &ApiRequest) -> ApiResult {
+    async fn engine_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         secrets::require_level_2(self.control()).await?;
         let has_asked_engines = |facts: &LeaderFacts| {
@@ -75,16 +73,8 @@ impl ApiState {
             let is_control = record.roles.contains(&Role::Control);
             Some(EngineHost { id: *id, node: record.name.to_string(), engine, is_control })
         });
-        let mut hosts: Vec<EngineHost> = hosts.collect();
-        let wanted = call.filters().get("host").to_owned();
-        if !wanted.is_empty() {
-            let candidates = hosts.iter().map(|host| (host.id, host.node.as_str(), ())).collect();
-            if self.pick_among(&wanted, candidates).await.is_none() {
-                hosts.clear();
-            }
-        }
         let relays = state.nodes.values().filter(|record| record.roles.contains(&Role::Relay)).count();
-        Ok(endpoint::ENGINE_LIST.answer(&EnginePage { hosts, relays }).warn(warnings))
+        Ok(endpoint::ENGINE_LIST.answer(&EnginePage { hosts: hosts.collect(), relays }).warn(warnings))
     }
 
     /// Gives a host a job. A command in a replica is in the audit before it runs.

@@ -5,7 +5,7 @@ mod behind;
 use std::{collections::BTreeMap, time::Duration};
 
 use postroad_actors::relays::flow::link_test::{self, LinkTestError};
-use postroad_api::endpoint;
+use postroad_api::{endpoint, pick};
 use postroad_cluster::{
     address::localhost_port,
     command::{Action, LinkChange, LinkSpec, Outcome},
@@ -83,8 +83,7 @@ impl ApiState {
             return Ok((to_api_link(&state, id, record), warnings));
         }
         let (links, warnings) = self.links().await?;
-        let candidates = links.iter().map(|link| (link.id, link.name.as_str(), link)).collect();
-        match self.pick_among(name, candidates).await {
+        match pick(name, links.iter().map(|link| (link.id, link.name.as_str(), link))) {
             Some(link) => Ok((link.clone(), warnings)),
             None => Err(unknown_link(name, links.iter().map(|link| link.name.as_str()))),
         }
@@ -283,13 +282,8 @@ impl ApiState {
         let name = call.parameter.as_str();
         let context = self.context();
         let links = context.snapshot().map(|accepted| accepted.content.links.clone()).unwrap_or_default();
-        let mut candidates = Vec::new();
-        for (id, link) in &links {
-            if !id.leads_to_replica() {
-                candidates.push((id, link.name.as_str(), (id, link)));
-            }
-        }
-        let found = self.pick_among(name, candidates).await;
+        let added_links = links.iter().filter(|(id, _)| !id.leads_to_replica());
+        let found = pick(name, added_links.map(|(id, link)| (id, link.name.as_str(), (id, link))));
         let Some((link, view)) = found.filter(|(_, link)| link.listen.is_some()) else {
             // If no link has that name at all, `link_show` gives the better error.
             self.link_show(call).await?;

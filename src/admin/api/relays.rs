@@ -5,7 +5,7 @@ mod load;
 use std::time::Duration;
 
 use postroad_actors::{control::renewal, relays::status::Relay};
-use postroad_api::endpoint;
+use postroad_api::{endpoint, pick};
 use postroad_cluster::{
     command::Action,
     id::{NodeId, Role},
@@ -44,8 +44,7 @@ impl ApiState {
         let name = call.parameter.as_str();
         let found = self.status().await;
         let relays = &found.relays().list;
-        let candidates = relays.iter().map(|relay| (relay.id, relay.name.as_str(), relay)).collect();
-        let relay = self.pick_among(name, candidates).await.ok_or_else(|| {
+        let relay = pick(name, relays.iter().map(|relay| (relay.id, relay.name.as_str(), relay))).ok_or_else(|| {
             let names = relays.iter().map(|relay| relay.name.as_str());
             unknown("RELAY_UNKNOWN", "relay", name, names, "See them all: postroad relay list")
         })?;

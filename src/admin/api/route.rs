@@ -28,7 +28,6 @@ const ROUTES: &[&[Route]] = &[
     super::media::ROUTES,
     super::nodes::ROUTES,
     super::output::ROUTES,
-    super::partial_lookup::ROUTES,
     super::recovery::ROUTES,
     super::process::ROUTES,
     super::relays::ROUTES,

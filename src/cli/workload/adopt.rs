@@ -188,7 +188,7 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
         Err(failure) => return Err(failure),
     };
     let search = || {
-        let page = jobs::engines_for(&client, host)?;
+        let page = jobs::engines(&client)?;
         Ok((which.find(&client, name, Hosts::choose(&page, host, &[])?)?, page))
     };
     let (found, page) = search().map_err(|failure: Failure| match &*failure.code {
@@ -261,7 +261,7 @@ pub(super) fn adopt(
     if present::workload(&client, name).is_ok() {
         return Err(taken(name));
     }
-    let page = jobs::engines_for(&client, flags.host())?;
+    let page = jobs::engines(&client)?;
     let mut found = which.find(&client, name, Hosts::choose(&page, flags.host(), &plain.on)?)?;
     let flags = &if flags.has("on") { flags.clone() } else { flags.with("on", &found.host.node) };
     let kind = if found.description.is_project { ContainerKind::Compose } else { flags.kind().unwrap_or_default() };

@@ -76,8 +76,7 @@ impl<'a> Push<'a> {
         if !is_wanted(flags) {
             return Ok(push);
         }
-        let page = jobs::engines_for(&context.client()?, flags.host())?;
-        let hosts = Hosts::choose(&page, flags.host(), &draft.spec.on)?;
+        let hosts = Hosts::choose(&jobs::engines(&context.client()?)?, flags.host(), &draft.spec.on)?;
         let platforms: Vec<&str> = hosts.usable.iter().map(|host| host.engine.platform.as_str()).collect();
         let mut all = flags.image().into_iter().collect_set();
         let mut own = flags.image().into_iter().collect_set();

@@ -90,7 +90,7 @@ impl Draft {
         if let Some(before) = before {
             self.keep_definition(client, before)?;
         }
-        let mut hosts = Hosts::choose(&jobs::engines_for(client, flags.host())?, flags.host(), &self.spec.on)?;
+        let mut hosts = Hosts::choose(&jobs::engines(client)?, flags.host(), &self.spec.on)?;
         let pushed = supply.pushed.as_ref().map_or(&[][..], |(images, _)| images);
         let mut known = pushed.iter().map(|image| (image.reference.clone(), image.clone())).collect_map();
         leave_out_unfit(&mut hosts, pushed)?;

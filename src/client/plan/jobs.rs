@@ -24,14 +24,7 @@ const HOSTS_AT_ONCE: usize = 8;
 
 /// The hosts that have a container engine.
 pub fn engines(client: &Client) -> Result<EnginePage, Failure> {
-    engines_for(client, None)
-}
-
-/// The hosts that have a container engine, or none if the node finds that `--host` names none of them. Only the node
-/// knows whether a word like `n3` is, or has been, the name of another node.
-#[doc(hidden)]
-pub fn engines_for(client: &Client, host: Option<&str>) -> Result<EnginePage, Failure> {
-    Ok(client.call(endpoint::ENGINE_LIST.request().query("host", host.unwrap_or_default()))?.0)
+    Ok(client.call(endpoint::ENGINE_LIST.request())?.0)
 }
 
 /// The hosts that a command may ask, and a warning for each that it has to leave out.
