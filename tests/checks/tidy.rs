@@ -1,5 +1,6 @@
 //! Style and the import law as a test: each failure says where, what, why and what to do.
 
+mod dialect;
 mod order;
 mod requirements;
 mod rules;
@@ -266,6 +267,8 @@ fn check(source: &Source) -> Vec<Breach> {
     if source.is_rust() {
         let rules = [imports, bans, shape, contexts, selects, included_files, renamed_exports, unsafety];
         found.extend(rules.iter().flat_map(|rule| rule(source)));
+        found.extend(dialect::assigned_tuples(source));
+        found.extend(dialect::vague_names(source));
     }
     if source.path.ends_with("Cargo.toml") {
         found.extend(edges(source));

@@ -1,0 +1,103 @@
+//! Compressed forms that the product's code does without: several bindings in one statement, and variables named `it`.
+
+use postroad_test_support::source::Source;
+
+use super::{Breach, begins, breach, stands};
+
+/// The code of earlier formats is left as it was released.
+fn is_covered(source: &Source) -> bool {
+    begins(&source.path, &["actors/", "cluster/", "src/"]) && !source.path.contains("/compat")
+}
+
+/// What follows the tuple with which `code` begins, or `None` if it begins with something else.
+fn after_tuple(code: &str) -> Option<&str> {
+    let inside = code.strip_prefix('(')?;
+    let mut depth = 0_usize;
+    let mut has_comma = false;
+    for (at, letter) in inside.char_indices() {
+        match letter {
+            ',' if depth == 0 => has_comma = true,
+            ')' if depth == 0 => return has_comma.then_some(&inside[at + 1..]),
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// What follows `(a, b) = (x, y)` or `(a, b): (A, B) = (x, y)` at the beginning of `code`.
+fn after_assigned_tuple(code: &str) -> Option<&str> {
+    let mut rest = after_tuple(code)?;
+    if let Some(types) = rest.strip_prefix(": ") {
+        rest = after_tuple(types)?;
+    }
+    let value = rest.strip_prefix(" =")?;
+    after_tuple(value.trim_start())
+}
+
+/// Statements that assign a tuple to a tuple. `if let` and `let … else` may, since they test several values at once.
+pub(super) fn assigned_tuples(source: &Source) -> Vec<Breach> {
+    let mut found = Vec::new();
+    if !is_covered(source) {
+        return found;
+    }
+    let mut code = String::new();
+    for line in &source.lines {
+        if !line.test {
+            code.push_str(&line.code);
+        }
+        code.push('\n');
+    }
+    for (at, _) in code.match_indices(" (") {
+        // After a colon stands the type of one binding.
+        if code[..at].ends_with(':') {
+            continue;
+        }
+        let Some(rest) = after_assigned_tuple(&code[at + 1..]) else { continue };
+        if rest.trim_start().starts_with([';', ',', ')', '}']) {
+            let line = code[..at].matches('\n').count() + 1;
+            let why = "the reader must count to find a name's value";
+            found.push(breach(source, line, "a tuple assigned to a tuple", why, "write one binding a line"));
+        }
+    }
+    found
+}
+
+/// Variables named `it`.
+pub(super) fn vague_names(source: &Source) -> Vec<Breach> {
+    let mut found = Vec::new();
+    if !is_covered(source) {
+        return found;
+    }
+    for line in source.lines.iter().filter(|line| !line.test && stands(&line.code, "it")) {
+        let why = "the name says nothing about the value";
+        found.push(breach(source, line.number, "a variable named `it`", why, "name it after what it holds"));
+    }
+    found
+}
+
+#[test]
+fn compressed_forms_are_told_from_plain_ones() {
+    for (path, text, breaches) in [
+        ("src/a.rs", "let (a, mut b) = (x, f(y, z));", 1),
+        ("src/a.rs", "let (a, b): (u8, _) =\n    (x, \"y\");", 1),
+        ("src/a.rs", "    (self.a, self.b) = (x, y);", 1),
+        ("src/a.rs", "None => (a, b) = (x, y),", 1),
+        ("src/a.rs", "change(|state| (state.a, state.b) = (x, y));", 1),
+        ("cluster/src/a.rs", "nodes.iter().any(|it| it.is_ready)", 1),
+        ("src/a.rs", "let (a, b) = split(x, y);", 0),
+        ("src/a.rs", "let pair: (u8, u8) = (x, y);", 0),
+        ("src/a.rs", "let is_same = (a, b) == (x, y);", 0),
+        ("src/a.rs", "if let (Some(a), Some(b)) = (x, y) {}", 0),
+        ("src/a.rs", "let (Some(a), Some(b)) = (x, y) else { return };", 0),
+        ("src/a.rs", "let item = \"it\"; // it", 0),
+        ("src/a.rs", "#[cfg(test)]\nfn a() {\n    let (it, b) = (x, y);\n}", 0),
+        ("cluster/src/compat/a.rs", "let (it, b) = (x, y);", 0),
+        ("tests/a.rs", "let (it, b) = (x, y);", 0),
+    ] {
+        let source = Source::new(path, text, &[]);
+        let found = assigned_tuples(&source).len() + vague_names(&source).len();
+        assert_eq!(found, breaches, "{path} {text:?}");
+    }
+}
