@@ -105,7 +105,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "max-loss",
         "SECONDS",
         Kind::Text,
-        "With --promote-after: promote only a copy that was taken at most this long before the owner fell silent",
+        "With --promote-after: promote only a copy that was taken at most this long before the lost owner's lease ended",
         |spec| one(spec.data.max_loss_seconds),
         |spec, text| put(&mut spec.data.max_loss_seconds, number(text)),
     )

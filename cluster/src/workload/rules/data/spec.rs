@@ -7,6 +7,7 @@ use super::{
 use crate::{
     capability::ClusterInfo,
     id::Name,
+    limits::REPORT_INTERVAL,
     printable::{cleaned, printable},
     refusal::{Refusal, code},
     workload::{
@@ -17,6 +18,7 @@ use crate::{
         },
         record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
         revision::Template,
+        spec::FailoverSpeed,
     },
 };
 
@@ -75,10 +77,17 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
         // a running owner is lost. The survival verdict says that such a workload needs an operator.
         (_, Some(loss)) if u64::from(loss) < every => invalid(
             format!("{name} is copied every {every} s, so a promotion could rarely keep to a loss of {loss} s"),
-            format!("Allow more, or copy more often: --max-loss {}", every * 3),
+            format!("Allow more, or copy more often: --max-loss {}", advised_loss_seconds(every, spec.failover)),
         ),
         _ => Ok(()),
     }
+}
+
+/// A `--max-loss` that leaves room for a late copy. The leader counts the loss up to the end of the owner's lease, which
+/// matters where copies are frequent.
+fn advised_loss_seconds(every: u64, failover: FailoverSpeed) -> u64 {
+    let after_last_copy = failover.terms().duration + REPORT_INTERVAL;
+    2 * every + every.max(after_last_copy.as_secs())
 }
 
 /// Refuses what would let a workload run without its data, or let a copy harm other files.
@@ -224,4 +233,18 @@ pub(crate) fn check_rollback(name: &Name, known: &WorkloadRecord, number: u32) -
         format!("revision {number} of {name} has data that was no longer in use, and stayed on a former owner"),
         format!("Choose a later revision, or go forward with a new one: postroad workload history {name}"),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_loss_outlasts_a_copy_interval_and_the_lease() {
+        assert_eq!(advised_loss_seconds(300, FailoverSpeed::Normal), 900);
+        for failover in [FailoverSpeed::Fast, FailoverSpeed::Normal, FailoverSpeed::Slow] {
+            let lease = failover.terms().duration + REPORT_INTERVAL;
+            assert!(advised_loss_seconds(10, failover) > 10 + lease.as_secs(), "{failover:?}");
+        }
+    }
 }
