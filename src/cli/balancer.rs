@@ -23,6 +23,7 @@ use postroad_host::{
         errors::Failure,
         format,
         result::{Output, Style},
+        shell::quoted,
         table::{Table, Width},
     },
     system::handover::worker,
@@ -214,7 +215,10 @@ fn configured_admin(file: &Path, context: &Context) -> Result<SocketAddr, Failur
         [] => Ok(default_admin()),
         [(_, address)] => Ok(*address),
         several => {
-            let each: Vec<_> = several.iter().map(|(name, address)| format!("--admin {address} for {name}")).collect();
+            let each: Vec<_> = several
+                .iter()
+                .map(|(name, address)| format!("--admin {} for {name}", quoted(address.to_string())))
+                .collect();
             let message = format!("{} names {} balancers", file.display(), several.len());
             Err(Failure::usage(message).hint(format!("Choose one: {}", each.join(", "))))
         }

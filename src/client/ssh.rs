@@ -10,7 +10,7 @@ use std::{
 };
 
 use postroad_api::Failure;
-use postroad_cluster::printable::printable;
+use postroad_cluster::printable::{printable, shell_word};
 
 /// How a target names the host that the command runs on.
 const THIS_HOST: &str = "localhost";
@@ -164,7 +164,7 @@ impl Target {
     pub fn lost(&self, status: ExitStatus, stderr: &[u8]) -> Option<Failure> {
         (!self.is_this_host() && status.code() == Some(SSH_FAILED)).then(|| {
             Failure::unreachable(format!("could not reach {self}: {}", last_words(stderr)))
-                .hint(format!("Check that this works: ssh {self} true"))
+                .hint(format!("Check that this works: ssh {} true", shell_word(self.as_str())))
         })
     }
 
@@ -212,6 +212,14 @@ pub fn last_words(stderr: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advice_for_a_lost_host_quotes_its_address() {
+        let target: Target = "ssh://[2001:db8::1]".parse().unwrap();
+        let status = std::os::unix::process::ExitStatusExt::from_raw(SSH_FAILED << 8);
+        let failure = target.lost(status, b"").unwrap();
+        assert_eq!(failure.hint.as_deref(), Some("Check that this works: ssh 'ssh://[2001:db8::1]' true"));
+    }
 
     #[test]
     fn a_target_is_never_an_option_or_shell_code() {

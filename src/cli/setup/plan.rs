@@ -12,7 +12,7 @@ use postroad_cluster::{
     id::{Name, NodeId, Role},
     printable::some,
 };
-use postroad_host::output::errors::Failure;
+use postroad_host::output::{errors::Failure, shell::quoted};
 
 use super::{
     configuration::{Configuration, Edit},
@@ -279,7 +279,8 @@ fn place(
         }
         if let Some(other) = plan.hosts.iter().find(|other| other.address.as_ref() == Some(&address)) {
             let why = format!("would have the address {address}, as {} does", other.target());
-            return Err(unfit(seen, &why, &format!("Add --advertise {target}=ADDRESS")));
+            let hint = format!("Add --advertise {}", quoted(format!("{target}=ADDRESS")));
+            return Err(unfit(seen, &why, &hint));
         }
         host.address = Some(address);
     }
