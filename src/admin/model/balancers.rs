@@ -231,7 +231,7 @@ impl Balancer {
 
     fn add_database(&mut self, role: &BalancerRoleStatus) {
         let Some(status) = &role.status else {
-            // Without `changed` it does not run: its host has no file for it.
+            // Without `changed` it does not run: its host has no file for it, or it has not started.
             let state = if role.changed.is_some() { Condition::Pending } else { Condition::Failing };
             return self.set(state, role.error.clone());
         };

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BalancerState {
-    /// It runs.
+    /// Assigned to this node and configured on this host. It has no `status` until it has started.
     Running,
     /// Assigned to this node, but not configured on this host.
     NotConfigured,
