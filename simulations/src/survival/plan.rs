@@ -133,12 +133,14 @@ fn draw_nodes(rng: &mut StdRng, count: usize, has_sites: bool) -> Vec<NodePlan> 
     for (index, name) in NAMES.into_iter().enumerate().take(count) {
         let mut host = name;
         let mut site = if has_sites { sites[rng.random_range(0..sites.len())] } else { name };
-        if index > 0 && rng.random_ratio(1, 12) {
+        let becomes_relay = !is_control(index) && rng.random_bool(0.6);
+        // A host has at most one relay, so only a plain node can join another node's host.
+        if !is_control(index) && !becomes_relay && rng.random_ratio(1, 3) {
             let neighbour = &nodes[rng.random_range(0..index)];
             host = neighbour.host;
             site = neighbour.site;
         }
-        nodes.push(NodePlan { host, site, becomes_relay: !is_control(index) && rng.random_bool(0.6) });
+        nodes.push(NodePlan { host, site, becomes_relay });
     }
     nodes
 }
