@@ -30,6 +30,7 @@ pub(super) mod container;
 pub(super) mod data;
 pub(super) mod definition;
 pub(super) mod deploy;
+mod deploy_command;
 pub(super) mod drain;
 mod history;
 pub(super) mod order;
@@ -296,7 +297,7 @@ fn revise(
     if known.scheduling() != scheduling(&spec, known.ownership.as_deref(), cluster) {
         switch_scheduling(entry, known, &spec, cluster)?;
     }
-    deploy::set_command(known, entry, &spec.before_rollout, is_rollout);
+    deploy_command::set_command(known, entry, &spec.before_rollout, is_rollout);
     if is_rollout {
         history::adopt(known);
         deploy::begin(known, entry, template, fallback, cluster);

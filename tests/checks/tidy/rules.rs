@@ -14,8 +14,17 @@ pub(crate) struct Import {
 const PRODUCT: &[&str] = &["src/", "tests/", "Cargo.toml"];
 
 /// The root crate and its tests.
-const TOP: &[&str] =
-    &["src/boot", "src/cli", "src/demo", "src/deprecated.rs", "src/lib.rs", "src/main.rs", "src/supervisor", "tests/", "Cargo.toml"];
+const TOP: &[&str] = &[
+    "src/boot",
+    "src/cli",
+    "src/demo",
+    "src/deprecated.rs",
+    "src/lib.rs",
+    "src/main.rs",
+    "src/supervisor",
+    "tests/",
+    "Cargo.toml",
+];
 
 /// Who may name which library, outside tests. Whatever is not here may be named by all.
 pub(crate) const IMPORTS: &[Import] = &[

@@ -2,10 +2,10 @@
 
 use postroad_core::level::Level;
 
-use self::command::{begin_command, cancel_command, end_command};
-pub(super) use self::command::{reopen, set_command};
 use super::{
-    container, data, history,
+    container, data,
+    deploy_command::{begin_command, cancel_command, end_command, reopen},
+    history,
     refusals::{check_at_rest, name_of, unknown},
     spec,
 };
@@ -24,8 +24,6 @@ use crate::{
         routing::ingress,
     },
 };
-
-mod command;
 
 /// The revision to which a new rollout would return: the last proven one, unless a rollback to that has just failed
 /// and another proven one was serving.
@@ -107,7 +105,7 @@ fn held(known: &WorkloadRecord, has_command: bool) -> Option<u32> {
 }
 
 /// Lets the current revision replace the one that was held.
-const fn release(known: &mut WorkloadRecord, entry: Entry) {
+pub(super) const fn release(known: &mut WorkloadRecord, entry: Entry) {
     if known.history.held.take().is_some() {
         known.replica_version = entry.version;
         known.lease.revision = entry.version.0;
@@ -345,7 +343,7 @@ pub(super) fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Op
 
 /// Counts a failed attempt. With a proven revision to return to, one failed replica is enough: each further attempt would
 /// cost requests.
-fn fail(
+pub(super) fn fail(
     known: &mut WorkloadRecord,
     entry: Entry,
     mut failure: Failure,

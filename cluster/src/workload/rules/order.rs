@@ -1,7 +1,7 @@
 //! What operators order of a workload's replicas: to start, stop, move, restart or reload.
 
 use super::{
-    adoption, container, data, deploy, only_node, order_stop,
+    adoption, container, data, deploy, deploy_command, only_node, order_stop,
     refusals::{check_at_rest, drained, name_of, not_listed, unknown},
     voters_version,
 };
@@ -91,7 +91,7 @@ pub(crate) fn apply(
             format!("workload {name} is to move to {}", name_of(node, cluster))
         }
         ReplicaOrder::Retry => {
-            deploy::reopen(known, entry);
+            deploy_command::reopen(known, entry);
             known.changed = entry.version;
             format!("workload {name} is tried again where it has failed")
         }

@@ -2,7 +2,10 @@
 
 use postroad_core::time::WallTime;
 
-use super::{fail, release};
+use super::{
+    deploy::{fail, release},
+    refusals::name_of,
+};
 use crate::{
     capability::{ClusterInfo, Entry},
     id::{NodeId, Version},
@@ -10,7 +13,6 @@ use crate::{
         before_rollout::{CommandOutcome, CommandRun},
         record::WorkloadRecord,
         rollout::{Failure, FailureKind, RolloutState},
-        rules::refusals::name_of,
     },
 };
 
@@ -66,7 +68,7 @@ pub(super) const fn cancel_command(known: &mut WorkloadRecord) {
 
 /// Gives the command before the rollout another attempt, if the rollout has failed without a proven revision to return
 /// to.
-pub(in crate::workload::rules) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
+pub(super) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
     let is_due = known.is_command_due();
     if let Some(rollout) =
         known.history.rollouts.last_mut().filter(|rollout| is_due && rollout.state == RolloutState::Failed)
@@ -80,12 +82,7 @@ pub(in crate::workload::rules) fn reopen(known: &mut WorkloadRecord, entry: Entr
 }
 
 /// Replaces the command. Unless a new rollout follows, a rollout that waits for the old command runs the new one.
-pub(in crate::workload::rules) fn set_command(
-    known: &mut WorkloadRecord,
-    entry: Entry,
-    words: &[String],
-    is_rollout: bool,
-) {
+pub(super) fn set_command(known: &mut WorkloadRecord, entry: Entry, words: &[String], is_rollout: bool) {
     let before = core::mem::replace(&mut known.spec.before_rollout, words.to_vec());
     if is_rollout || before == words || !known.is_command_due() {
         return;
