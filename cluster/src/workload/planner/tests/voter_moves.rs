@@ -108,3 +108,24 @@ fn relays_that_nodes_do_not_reach_replace_removed_voters_only_to_fill_up() {
         assert_eq!(fleet.after(120, &[], 1, Duration::ZERO), Some(Change::VotersReplaced(voters)));
     }
 }
+
+/// A fleet whose last change has removed the voter 1. That relay reports no vote any more, as if it were silent.
+fn fleet_after_a_move() -> Fleet {
+    let mut fleet = Fleet::new(5, 5, workload(2..=4));
+    fleet.record().former_voters = (1..=4).map(VoterId).collect();
+    fleet
+}
+
+#[test]
+fn after_a_move_a_stop_is_proved_without_one_of_the_voters() {
+    let mut fleet = fleet_after_a_move();
+    fleet.record().lease.wanted = crate::workload::lease::Wanted::Stopped;
+    let change = fleet.after(60, &[1, 4], 4, Duration::ZERO);
+    assert!(matches!(change, Some(Change::StopProved { .. })), "{change:?}");
+}
+
+#[test]
+fn after_a_move_a_dead_voter_is_replaced() {
+    let mut fleet = fleet_after_a_move();
+    assert_eq!(fleet.after(700, &[1, 4], 2, HELD), Some(Change::VoterAdded(VoterId(5))));
+}
