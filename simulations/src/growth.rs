@@ -193,7 +193,7 @@ pub(crate) async fn enrol(world: &mut World, index: usize, becomes_relay: bool) 
     Ok(())
 }
 
-async fn make_relay(world: &mut World, index: usize) -> Result<(), String> {
+pub(crate) async fn make_relay(world: &mut World, index: usize) -> Result<(), String> {
     let context = world.hosts[index].node.as_ref().ok_or("the node does not run")?.context();
     let advertised = Some(format!("{}:{PORT}", NAMES[index]));
     propose(world, Action::NodeRole { node: context.me, role: Role::Relay, advertised }).await?;

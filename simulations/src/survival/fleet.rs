@@ -43,6 +43,12 @@ const PROVE_AFTER_SECONDS: u32 = 5;
 /// How long all workloads may take to run, to be proven, and to get a first copy.
 const START_WITHIN: Duration = Duration::from_mins(2);
 
+/// The longest time between two changes of a lease's voters, while they move.
+const VOTER_CHANGE_WITHIN: Duration = Duration::from_secs(70);
+
+/// Enough changes to add five voters and to remove five.
+const VOTER_CHANGES_MAX: usize = 10;
+
 /// How long a client waits for an answer. It may first try a replica that is lost.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
@@ -59,7 +65,7 @@ pub(super) async fn build(world: &mut World, plan: &Plan) -> Result<(), String> 
         domain.network = node.site.parse().ok();
     }
     for (index, node) in plan.nodes.iter().enumerate() {
-        growth::enrol(world, index, node.becomes_relay).await?;
+        growth::enrol(world, index, node.becomes_relay && !plan.has_late_relays).await?;
     }
     // By then every node has reported and every relay is ready, so the first voters and candidates are the final ones.
     sleep(REPORT_STALE).await;
@@ -74,9 +80,33 @@ pub(super) async fn build(world: &mut World, plan: &Plan) -> Result<(), String> 
         }
         sleep(Duration::from_secs(1)).await;
     }
+    if plan.has_late_relays {
+        for (index, node) in plan.nodes.iter().enumerate() {
+            if node.becomes_relay {
+                growth::make_relay(world, index).await?;
+            }
+        }
+        await_last_change_of_voters(world).await?;
+    }
     // Spares and voters have to report what they have learnt.
     sleep(REPORT_STALE).await;
     Ok(())
+}
+
+async fn await_last_change_of_voters(world: &World) -> Result<(), String> {
+    let mut before = Vec::new();
+    for _ in 0..=VOTER_CHANGES_MAX {
+        let mut voters = Vec::new();
+        for workload in ask(world)? {
+            voters.push(workload.voters.into_iter().map(|voter| voter.relay).collect::<Vec<_>>());
+        }
+        if voters == before {
+            return Ok(());
+        }
+        before = voters;
+        sleep(VOTER_CHANGE_WITHIN).await;
+    }
+    Err(format!("the voters never come to rest: {before:?}"))
 }
 
 async fn add_workload(world: &World, plan: &WorkloadPlan) -> Result<(), String> {

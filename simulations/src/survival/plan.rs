@@ -30,6 +30,8 @@ const TIGHT_LOSS_SECONDS: u32 = owners::COPY_EVERY_SECONDS;
 pub(super) struct Plan {
     pub(super) nodes: Vec<NodePlan>,
     pub(super) workloads: Vec<WorkloadPlan>,
+    /// Whether plain nodes become relays only once the workloads run, so that voters move to them.
+    pub(super) has_late_relays: bool,
     pub(super) earlier: Option<Earlier>,
     pub(super) loss: Loss,
 }
@@ -91,7 +93,8 @@ impl Plan {
             1 | 2 if has_sites => Loss::Site(chosen.site),
             _ => Loss::Host(chosen.host),
         };
-        Self { nodes, workloads, earlier, loss }
+        let has_late_relays = nodes.iter().any(|node| node.becomes_relay) && rng.random_bool(0.5);
+        Self { nodes, workloads, has_late_relays, earlier, loss }
     }
 
     /// The nodes that still run, and that the loss takes.
@@ -224,6 +227,9 @@ impl fmt::Display for Plan {
             } else {
                 writeln!(f, ", reached from {:?}", names(&workload.consumers))?;
             }
+        }
+        if self.has_late_relays {
+            writeln!(f, "  the relays have come after the workloads")?;
         }
         match self.earlier {
             Some(Earlier::Crash(index)) => writeln!(f, "  earlier, {} has crashed", NAMES[index])?,
