@@ -57,7 +57,7 @@ pub struct WorkloadRecord {
     pub links_version: Version,
     /// The lease's candidates and voters, and whether a replica should run.
     pub lease: LeasePolicy,
-    /// The voters before the last change of voters. The next change waits for them.
+    /// The voters before the last change of voters, from which the present ones differ by at most one.
     pub former_voters: BTreeSet<VoterId>,
     /// Set once the leader has proved that no replica runs.
     pub stopped: Option<Stopped>,

@@ -51,9 +51,7 @@ pub(super) struct Chaos {
     slow: Option<(usize, u64)>,
     has_pauses: bool,
     policy: LeasePolicy,
-    /// The voters before the last change.
-    former_voters: BTreeSet<VoterId>,
-    /// The same, until a majority of them has it on disk, and when the next may follow then.
+    /// The voters of a change that has not settled. Once a majority has it on disk, also when the next may follow.
     last_voters: Option<(BTreeSet<VoterId>, Option<u64>)>,
     /// Whether the cluster believes that no replica runs, and none will.
     pub(super) is_stopped: bool,
@@ -117,7 +115,6 @@ impl Chaos {
             overtaken: OVERTAKEN,
             slow: None,
             has_pauses: defect == Some(Defect::ClockSleeps) || rng.random_bool(0.5),
-            former_voters: policy.voters.clone(),
             policy,
             last_voters: None,
             is_stopped: false,
@@ -390,25 +387,24 @@ impl World {
         if self.plan.defect == Some(Defect::VotersExchanged) && !others.is_empty() {
             next = voters.iter().copied().skip(1).chain(others.last().copied()).collect();
         }
-        self.chaos.former_voters.clone_from(&voters);
-        self.chaos.last_voters = Some((voters, None));
+        self.chaos.last_voters = Some((next.clone(), None));
         self.change_policy(|policy, _| {
             policy.voters = next;
             policy.voters_version = policy.revision as u32;
         });
     }
 
-    /// The next change waits until a majority of the voters before has the last one on disk, and then until every promise
+    /// The next change waits until a majority of the new voters has the last one on disk, and then until every promise
     /// that they gave without it has ended.
     fn follow_voters(&mut self) {
-        let Some((before, until)) = self.chaos.last_voters.clone() else { return };
+        let Some((voters, until)) = self.chaos.last_voters.clone() else { return };
         let version = self.chaos.policy.voters_version;
-        let knows = self.count_voters(&before, |voter, _| {
+        let knows = self.count_voters(&voters, |voter, _| {
             voter.disk.as_ref().is_some_and(|disk| disk.policy.voters_version >= version)
         });
         match until {
             Some(until) if until <= self.now => self.chaos.last_voters = None,
-            None if knows > before.len() / 2 => self.chaos.last_voters = Some((before, Some(self.now + PROMISES_END))),
+            None if knows > voters.len() / 2 => self.chaos.last_voters = Some((voters, Some(self.now + PROMISES_END))),
             _ => {}
         }
     }
@@ -446,7 +442,7 @@ impl World {
         });
     }
 
-    /// A workload is stopped when a majority knows that on disk and has no promise running, of the former voters too.
+    /// A workload is stopped when a majority knows that on disk and has no promise running.
     pub(super) fn follow_stop(&mut self) {
         if self.chaos.policy.wanted != Wanted::Stopped || self.chaos.is_stopped {
             return;
@@ -459,8 +455,7 @@ impl World {
         let majority = |voters: &BTreeSet<VoterId>| self.count_voters(voters, is_free) > voters.len() / 2;
         let nothing_runs =
             !by_word || self.nodes.iter().all(|node| node.replica.as_ref().is_none_or(|replica| !replica.runs()));
-        self.chaos.is_stopped =
-            nothing_runs && majority(&self.chaos.policy.voters) && majority(&self.chaos.former_voters);
+        self.chaos.is_stopped = nothing_runs && majority(&self.chaos.policy.voters);
     }
 
     /// Nothing goes wrong any more: soon somebody holds the lease, and keeps it.

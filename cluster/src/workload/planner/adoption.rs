@@ -35,5 +35,5 @@ fn have_others_stopped(facts: Facts<'_>, node: NodeId) -> bool {
         return record.placements.keys().all(|other| *other == node || facts.is_proved_empty(*other));
     }
     let runs_elsewhere = record.lease.candidates.iter().any(|other| *other != node && facts.runs_on(*other));
-    !runs_elsewhere && facts.do_majorities_show(|vote| vote.left.is_zero() || vote.holder == Some(node))
+    !runs_elsewhere && facts.does_majority_show(|vote| vote.left.is_zero() || vote.holder == Some(node))
 }

@@ -1,7 +1,6 @@
 //! What every concern is given: one workload and the leader's knowledge, at one moment.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use postroad_core::time::MonotonicTime;
 
@@ -155,22 +154,23 @@ impl<'a> Facts<'a> {
         self.holder().filter(|holder| !self.is_heard(*holder))
     }
 
-    /// Whether a majority of the voters has stored the current policy and meets a condition. The same must hold for the
-    /// former voters, which may have made promises that the others do not know.
-    pub(super) fn do_majorities_show(self, condition: impl Fn(&VoteReport) -> bool) -> bool {
+    /// Whether a majority of the voters has stored the current policy and meets a condition.
+    ///
+    /// That also covers promises from before the last change of voters. Voters change one at a time, so this majority
+    /// shares a voter with every majority of the former ones. Asking for a majority of those too would need every
+    /// remaining voter of four, since a removed voter reports no vote.
+    pub(super) fn does_majority_show(self, condition: impl Fn(&VoteReport) -> bool) -> bool {
         let lease = &self.record.lease;
         let counts =
             |voter: VoterId| self.vote(voter).is_some_and(|vote| vote.revision >= lease.revision && condition(vote));
-        let has_majority =
-            |voters: &BTreeSet<VoterId>| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2;
-        has_majority(&lease.voters) && has_majority(&self.record.former_voters)
+        lease.voters.iter().filter(|voter| counts(**voter)).count() > lease.voters.len() / 2
     }
 
     /// Whether no candidate runs a replica, and a majority of the voters has no promise left. That proves a stop: a
     /// replica starts only with new promises, and a voter that knows of the stop gives none.
     pub(super) fn is_lease_vacant(self) -> bool {
         let runs = self.record.lease.candidates.iter().any(|node| self.runs_on(*node));
-        !runs && self.do_majorities_show(|vote| vote.left.is_zero())
+        !runs && self.does_majority_show(|vote| vote.left.is_zero())
     }
 }
 

@@ -104,7 +104,7 @@ pub(super) fn end_lease_on_only_node(facts: Facts<'_>) -> Answer {
     let is_own_replica = |holder: NodeId| holder == only && facts.runs_on(only);
     let is_closed_to_others = record.lease.candidates == [only]
         && record.lease.admits(only)
-        && facts.do_majorities_show(|vote| vote.holder.is_none_or(is_own_replica));
+        && facts.does_majority_show(|vote| vote.holder.is_none_or(is_own_replica));
     // A node that hears no control node would lose its voters, and not learn that it needs none.
     if facts.is_live_host(only) && is_closed_to_others {
         Answer::Change(Change::Placed(vec![only]))

@@ -69,7 +69,7 @@ fn observe_policy(facts: Facts<'_>) -> Progress {
     {
         progress.since = now;
     }
-    if progress.stored_since.is_none() && facts.do_majorities_show(|_| true) {
+    if progress.stored_since.is_none() && facts.does_majority_show(|_| true) {
         progress.stored_since = Some(now);
     }
     progress
