@@ -68,9 +68,11 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
         Reason::OwnerReportedLately { owner } => {
             format!("{} has reported sound data a moment ago. The promotion goes on if it stays silent.", name(owner))
         }
-        Reason::OwnerMayStillRun { owner } => {
-            format!("The promotion waits for the proof that {} runs no replica.", name(owner))
-        }
+        Reason::OwnerMayStillRun { owner } => format!(
+            "The promotion waits for the proof that {0} runs no replica: a majority of the voting relays must report \
+             that its lease has run out. Where there is no lease, {0} itself must report that it runs none.",
+            name(owner)
+        ),
         Reason::PromotionUnrecorded { to } => {
             format!("The promotion waits until {} has recorded that it takes no copy from the old owner.", name(to))
         }
@@ -97,7 +99,9 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
             name(node)
         ),
         Reason::NoWholeCopy => "No node that could be promoted answers with a whole copy of the data.".to_owned(),
-        Reason::NoNodeForData => "No other listed node answers and could take the data.".to_owned(),
+        Reason::NoNodeForData => "No other listed node could take the data. A node must answer, run workloads, not be \
+                                  drained, and keep no old data of this workload."
+            .to_owned(),
         Reason::NextStandbyCopying { node } => {
             format!("{} becomes the standby of the data once it has a current copy.", name(node))
         }
@@ -154,8 +158,9 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
         Reason::VotersRemoved => "Most voters of the lease were removed. The leader names new ones once every old \
                                   promise has expired, and a candidate has reported for as long."
             .to_owned(),
-        Reason::VotersChangedLately => "The leader changes a voter of the lease once the voters and the holder know \
-                                        the last change, and every earlier promise has expired."
+        Reason::VotersChangedLately => "This is routine, and a running replica keeps running. The leader changes the \
+                                        relays that vote on the lease one at a time, and waits until the last change \
+                                        has taken effect."
             .to_owned(),
         Reason::VoterChangeUnsafe => {
             "Too few voters support the lease's holder, so a change of voters could stop the replica.".to_owned()
@@ -265,7 +270,12 @@ fn describe_change(change: &Change, name: NameOf<'_>) -> String {
         Change::Adoption(AdoptionStep::TakenOver) => "records that the original was taken over".to_owned(),
         Change::Adoption(AdoptionStep::Closed) => "has the original given back".to_owned(),
         Change::Adoption(AdoptionStep::GivenBack) => "removes the workload, whose original was given back".to_owned(),
-        Change::Spares(SpareStep::Named { nodes, .. }) => format!("names the spares: {}", list_nodes(nodes, name)),
+        Change::Spares(SpareStep::Named { nodes, .. }) if nodes.is_empty() => {
+            "records that no node would replace a lost replica if all control nodes went down".to_owned()
+        }
+        Change::Spares(SpareStep::Named { nodes, .. }) => {
+            format!("lets {} replace a lost replica if all control nodes go down", list_nodes(nodes, name))
+        }
         Change::Spares(SpareStep::Placed(node)) => format!("counts the spare {} as a replica", name(*node)),
         Change::Spares(SpareStep::Forgotten(nodes)) => format!("forgets former spares: {}", list_nodes(nodes, name)),
         Change::Rollout(step) => describe_rollout_step(step, name),
@@ -308,5 +318,24 @@ fn describe_data_step(step: &DataStep, name: NameOf<'_>) -> String {
             format!("gives up the change of the data's owner, because of {}", name(*node))
         }
         DataStep::Resolved { owner, .. } => format!("records that {} owns the data after the restore", name(*owner)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_choice_of_spares_says_what_they_are_for() {
+        let name_of = |node: NodeId| format!("ams-{}", node.0);
+        let change = Change::Spares(SpareStep::Named { nodes: vec![NodeId(2)], voters: BTreeSet::new() });
+        assert_eq!(
+            describe_change(&change, &name_of),
+            "lets ams-2 replace a lost replica if all control nodes go down"
+        );
+        let change = Change::Spares(SpareStep::Named { nodes: Vec::new(), voters: BTreeSet::new() });
+        assert!(describe_change(&change, &name_of).starts_with("records that no node would replace a lost replica"));
     }
 }
