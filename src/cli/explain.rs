@@ -3,8 +3,14 @@
 
 use clap::Args;
 use postroad_admin::console::grid;
-use postroad_api::{endpoint, page::workload_plan::WorkloadPlan};
-use postroad_host::output::{errors::Failure, result::Output};
+use postroad_api::{closest_match, endpoint, page::workload_plan::WorkloadPlan, status::workload::WorkloadStatus};
+use postroad_cluster::refusal::code;
+use postroad_core::time::WallTime;
+use postroad_host::output::{
+    errors::Failure,
+    format::{now, relative_time},
+    result::Output,
+};
 
 use super::{Context, read, segment};
 
@@ -52,12 +58,30 @@ fn explain_name(context: &Context, name: &str) -> Result<Output, Failure> {
         answer => return answer,
     }
     match explain_workload(context, name) {
-        Err(failure) if is_no_workload(context, name, &failure) => {
-            Err(Failure::refused("NAME_UNKNOWN", format!("this node knows no link, relay or workload {name:?}"))
-                .hint("See them: postroad link list, postroad relay list, postroad workload list"))
-        }
-        answer => answer,
+        Ok(plan) => Ok(add_troubles(context, name, plan)),
+        Err(failure) if is_no_workload(context, name, &failure) => Err(unknown_name(name, &known_names(context))),
+        Err(failure) => Err(failure),
     }
+}
+
+/// The names of the links, relays and workloads. They serve only as suggestions, so a failed request is ignored.
+fn known_names(context: &Context) -> Vec<String> {
+    let mut names = Vec::new();
+    if let Ok((page, _)) = context.call(endpoint::EXPLAIN_PAGE.request()) {
+        names.extend(page.links);
+        names.extend(page.relays);
+    }
+    if let Ok((page, _)) = context.call(endpoint::WORKLOAD_PAGE.request()) {
+        names.extend(page.workloads.iter().map(|workload| workload.name.to_string()));
+    }
+    names
+}
+
+fn unknown_name(name: &str, known: &[String]) -> Failure {
+    let near = closest_match(name, known.iter().map(String::as_str));
+    let suggestion = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
+    Failure::refused("NAME_UNKNOWN", format!("this node knows no link, relay or workload {name:?}{suggestion}"))
+        .hint("See them: postroad link list, postroad relay list, postroad workload list")
 }
 
 /// An empty name stands for all links, or for all relays.
@@ -83,8 +107,81 @@ pub(super) fn explain_workload(context: &Context, name: &str) -> Result<Output, 
     Ok(output)
 }
 
-/// Without a leader, or with one of an earlier release, no workload is explained. The node is then asked whether it
-/// knows this one, so that a mistyped name has the same code as ever.
+/// The plan says what the leader waits for, but not why that takes long. The workload's status often knows.
+fn add_troubles(context: &Context, name: &str, plan: Output) -> Output {
+    let Ok((workload, _)) = context.call(endpoint::WORKLOAD_SHOW.request(name)) else { return plan };
+    let Some(status) = &workload.status else { return plan };
+    let troubles = describe_troubles(status, now());
+    if troubles.is_empty() {
+        return plan;
+    }
+    let heading = context.style.heading(format!("The status of {name}"));
+    let troubles = troubles.join("\n  ");
+    let human = format!("{}\n{heading}\n  {troubles}\n  See more: postroad workload show {name}", plan.human);
+    Output { human, ..plan }
+}
+
+/// Why the workload is not as it should be, its open or failed rollout, and the replicas that have stopped.
+fn describe_troubles(status: &WorkloadStatus, now: WallTime) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(reason) = &status.reason {
+        lines.push(format!("it is {}: {reason}", status.state.as_str()));
+    }
+    if let Some(rollout) = status.open_rollout() {
+        lines.push(rollout.summary());
+    }
+    for candidate in &status.candidates {
+        let serves = status.serving().any(|replica| replica.node == candidate.node);
+        if !serves && let Some((at, failure)) = &candidate.failure {
+            lines.push(format!(
+                "the last replica on {} stopped {}: {failure}",
+                candidate.node,
+                relative_time(*at, now)
+            ));
+        }
+    }
+    lines
+}
+
+/// A node answers `NO_LEADER` only for a workload that it knows. After any other failure it is asked whether it knows
+/// this one, so that a mistyped name has the same code as ever.
 fn is_no_workload(context: &Context, name: &str, failure: &Failure) -> bool {
+    if failure.code == code::NO_LEADER.as_str() {
+        return false;
+    }
     failure.code == "WORKLOAD_UNKNOWN" || context.send(endpoint::WORKLOAD_SHOW.request(name)).is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_mistyped_name_gets_a_suggestion() {
+        let known = ["db".to_owned(), "site".to_owned()];
+        assert!(unknown_name("sit", &known).message.ends_with("; did you mean site?"));
+        assert!(!unknown_name("nobody", &known).message.contains("did you mean"));
+    }
+
+    #[test]
+    fn a_rollback_and_a_failed_replica_are_named() {
+        let rollout = json!({
+            "id": 7, "state": "rolled-back", "revision": 3, "fallback": 2, "is_manual_rollback": false, "began": 0,
+            "since": 0, "rollback_began": 0, "has_failed": true, "is_dismissed": false,
+        });
+        let status = json!({
+            "name": "site", "state": "down", "reason": "no node may run it", "wanted": 1, "failover": "fast",
+            "copies": [], "voters": [], "rollout": rollout,
+            "candidates": [{ "node": "par-1", "failure": [0, "it exited with status 1"] }, { "node": "fra-1" }],
+        });
+        let status: WorkloadStatus = serde_json::from_value(status).unwrap();
+        let expected = [
+            "it is down: no node may run it",
+            "revision 3 failed; rolled back to revision 2",
+            "the last replica on par-1 stopped now: it exited with status 1",
+        ];
+        assert_eq!(describe_troubles(&status, WallTime(0)), expected);
+    }
 }

@@ -58,8 +58,10 @@ impl ApiState {
     async fn page_of_control(&self, call: &ApiRequest) -> ApiResult {
         let page = if call.forwarded { None } else { self.of_control(&call.path).await };
         page.unwrap_or_else(|| {
-            Err(Failure::unreachable("no control node answers, and only control nodes know all workloads")
-                .hint("Running replicas are not affected; to see this host's output: postroad workload logs NAME"))
+            Err(Failure::unreachable("no control node answers, and only control nodes know all workloads").hint(
+                "Replicas keep running, but one with a lease needs a majority of its voting relays. To see this \
+                 host's output: postroad workload logs NAME",
+            ))
         })
     }
 

@@ -1,7 +1,7 @@
 //! `postroad workload explain`: why a workload runs where it does, why not elsewhere, and what would happen next.
 
 use postroad_api::{
-    status::workload::{CandidateStatus, ReplicaStatus, WorkloadStatus},
+    status::workload::{CandidateStatus, ReplicaStatus, WorkloadState, WorkloadStatus},
     types::{Workload, WorkloadSpec},
 };
 use postroad_host::output::{
@@ -24,12 +24,22 @@ pub(super) fn output(workload: &Workload, style: Style) -> Output {
     let mut lines = vec![style.heading(&workload.name)];
     lines.extend(room::need(status).map(|need| format!("  {need}")));
     for (node, runs, why) in &reasons {
-        lines.push(format!("  {} {node}: {why}", if *runs { "on" } else { "not on" }));
+        let place = if *runs {
+            "on"
+        } else if is_unobserved(status, node) {
+            "perhaps on"
+        } else {
+            "not on"
+        };
+        lines.push(format!("  {place} {node}: {why}"));
         lines.extend(room::capacity(status, node).map(|host| {
             format!("    {}{}", room::free(host), if host.holds(status.need) { "" } else { ", which is too little" })
         }));
     }
     lines.extend(status.reason.iter().map(|reason| format!("  it is {}: {reason}", status.state.as_str())));
+    if let Some(rollout) = status.open_rollout() {
+        lines.push(format!("  {}", rollout.summary()));
+    }
     lines.extend(next.iter().map(|next| format!("  {next}")));
     let node = |(node, runs, why): &Reason| json!({ "node": node, "runs": runs, "why": why, "capacity": room::capacity(status, node) });
     let nodes: Vec<_> = reasons.iter().map(node).collect();
@@ -43,15 +53,31 @@ fn reasons(spec: &WorkloadSpec, status: &WorkloadStatus) -> Vec<Reason> {
     here.chain(others.map(|candidate| (candidate.node.clone(), false, why_not(status, candidate)))).collect()
 }
 
+/// Whether the workload's state is unknown, and the answering control node has no report of this node's replica.
+fn is_unobserved(status: &WorkloadStatus, node: &str) -> bool {
+    status.state == WorkloadState::Unknown
+        && status.candidates.iter().any(|candidate| candidate.node == node && !candidate.is_reporting)
+}
+
+/// Whether the node has the workload's data, so that no other one may run the replica.
+fn has_data(status: &WorkloadStatus, node: &str) -> bool {
+    match &status.data {
+        Some(data) => data.owner == node,
+        None => status.has_data,
+    }
+}
+
 /// Why a replica is on its node and not on one that comes before it.
 fn why_here(spec: &WorkloadSpec, status: &WorkloadStatus, replica: &ReplicaStatus) -> String {
     let since = relative_time(replica.since, now());
     let runs = |node: &str| status.replicas.iter().any(|replica| replica.node == node);
     let mut before = spec.on.iter().take_while(|node| **node != replica.node).filter(|node| !runs(node));
     let why = match before.next() {
+        _ if has_data(status, &replica.node) => "it has the data".to_owned(),
         None if spec.on.is_empty() => "any node may run it, and it stays where it is healthy".to_owned(),
         _ if spec.unordered => "its nodes have no order, and it stays where it is healthy".to_owned(),
         None => "no free node comes before it in the workload's order".to_owned(),
+        Some(first) if is_unobserved(status, first) => format!("{first} is preferred, and its state is unknown"),
         Some(first) => {
             let known = status.candidates.iter().find(|candidate| candidate.node == *first);
             match (known.and_then(|known| known.obstacle.as_ref()), spec.policy.failback_delay_seconds) {
@@ -67,14 +93,75 @@ fn why_here(spec: &WorkloadSpec, status: &WorkloadStatus, replica: &ReplicaStatu
 }
 
 fn why_not(status: &WorkloadStatus, candidate: &CandidateStatus) -> String {
+    if is_unobserved(status, &candidate.node) {
+        return "it is unknown whether a replica runs there".to_owned();
+    }
     if let Some(obstacle) = &candidate.obstacle {
         return obstacle.clone();
+    }
+    if let Some(data) = &status.data
+        && data.owner != candidate.node
+    {
+        let is_standby = data.standby.as_ref() == Some(&candidate.node);
+        let role = if is_standby { "it is the standby, and " } else { "" };
+        return format!("{role}only the owner of the data, {}, may run a replica", data.owner);
     }
     if let Some((at, failure)) = &candidate.failure {
         return format!("its last replica stopped {}: {failure}", relative_time(*at, now()));
     }
+    if !status.is_wanted() {
+        return "the workload is not to run".to_owned();
+    }
+    if status.data.is_some() {
+        return "it has the data, but its replica does not run".to_owned();
+    }
+    if status.replicas.is_empty() {
+        return "no replica has started there".to_owned();
+    }
     match status.wanted {
         1 => "one replica runs at a time".to_owned(),
         wanted => format!("{wanted} replicas are wanted"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::view::ReplicaUsage;
+    use serde_json::Value;
+
+    use super::*;
+
+    /// The text for a workload whose data is on fra-1, with ams-1 as its standby.
+    fn explain(state: &str, replicas: &Value, owner: &Value) -> String {
+        let status = json!({
+            "name": "db", "state": state, "wanted": 1, "failover": "fast", "copies": replicas, "voters": [],
+            "candidates": [owner, { "node": "ams-1", "is_reporting": true }],
+            "data": { "owner": "fra-1", "standby": "ams-1" },
+        });
+        let workload = json!({ "name": "db", "spec": {}, "made": 0, "changed": 1, "status": status });
+        let workload: Workload = serde_json::from_value(workload).unwrap();
+        output(&workload, Style::default()).human
+    }
+
+    #[test]
+    fn the_data_decides_where_a_replica_runs() {
+        let owner = json!({ "node": "fra-1", "is_reporting": true });
+        let text = explain("down", &json!([]), &owner);
+        assert!(text.contains("not on fra-1: it has the data, but"), "{text}");
+        assert!(text.contains("not on ams-1: it is the standby, and only the owner of the data, fra-1,"), "{text}");
+
+        let usage = ReplicaUsage::default();
+        let replicas = json!([{ "node": "fra-1", "epoch": 1, "since": 0, "is_old": false, "usage": usage }]);
+        let text = explain("running", &replicas, &owner);
+        assert!(text.contains("; it has the data"), "{text}");
+    }
+
+    #[test]
+    fn without_a_leader_a_silent_node_may_run_the_replica() {
+        let owner = json!({ "node": "fra-1", "obstacle": "it is unreachable" });
+        let text = explain("unknown", &json!([]), &owner);
+        assert!(text.contains("perhaps on fra-1: it is unknown whether a replica runs there"), "{text}");
+        let text = explain("down", &json!([]), &owner);
+        assert!(text.contains("not on fra-1: it is unreachable"), "{text}");
     }
 }

@@ -121,8 +121,9 @@ impl ApiState {
             return consensus.state().links.values().map(|link| link.name.to_string()).collect();
         }
         let Some(accepted) = self.context().snapshot() else { return Vec::new() };
-        // A workload has several of one name.
-        let names: BTreeSet<_> = accepted.content.links.values().map(|link| link.name.to_string()).collect();
+        // The links that the cluster makes for a workload have its name, and would hide it from `postroad explain`.
+        let added_links = accepted.content.links.iter().filter(|(id, _)| !id.leads_to_replica());
+        let names: BTreeSet<_> = added_links.map(|(_, link)| link.name.to_string()).collect();
         names.into_iter().collect()
     }
 

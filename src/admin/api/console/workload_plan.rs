@@ -43,7 +43,12 @@ impl ApiState {
         if call.forwarded {
             return Err(self.not_control());
         }
-        let mut last_failure = no_leader();
+        let mut last_failure = if self.has_workload_in_snapshot(&call.parameter) {
+            no_leader()
+        } else {
+            Failure::unreachable("no control node answers, and only control nodes know all workloads")
+                .hint("See what is wrong: postroad status")
+        };
         for control in self.control().connections().into_keys() {
             let Ok(answer) = self.get_page(control, &call.path).await else { continue };
             match answer {
@@ -53,6 +58,16 @@ impl ApiState {
             }
         }
         Err(last_failure)
+    }
+
+    /// Whether this node runs the workload, votes on its lease, or connects to it.
+    fn has_workload_in_snapshot(&self, name: &str) -> bool {
+        let Some(snapshot) = self.context().snapshot() else { return false };
+        let view = &snapshot.content.workloads;
+        let mut workloads = view.workloads.keys().chain(view.placements.keys()).chain(view.targets.keys());
+        let mut links = snapshot.content.links.iter();
+        workloads.any(|known| known.as_str() == name)
+            || links.any(|(id, link)| id.leads_to_replica() && link.name.as_str() == name)
     }
 
     /// The page of this node's own planner, if it leads.
@@ -113,8 +128,9 @@ fn plan_page(
 
 fn no_leader() -> Failure {
     let message = "no leader answers, and only the leader plans for workloads";
-    Refusal::new(code::NO_LEADER, message, "Running replicas are not affected. See what is wrong: postroad status")
-        .into()
+    let hint = "Replicas keep running, but one with a lease needs a majority of its voting relays. See what is wrong: \
+                postroad status";
+    Refusal::new(code::NO_LEADER, message, hint).into()
 }
 
 fn too_old(who: &str) -> Failure {
