@@ -60,7 +60,7 @@ fn check_names_the_hosts_that_should_become_relays() {
     let hosts = five_hosts();
     add_workload(&hosts);
     let text = until_printed(&hosts, 0, "workload check api", "postroad node role web-4 relay");
-    assert!(text.contains("without control nodes it stops, since 0 of 3"), "{text}");
+    assert!(text.contains("without the hosts of all control nodes it stops, since 0 of 3"), "{text}");
     hosts.say(0, "workload stop api").done();
 }
 
@@ -80,7 +80,7 @@ fn av50_a_strict_replica_outlives_three_control_nodes() {
     // A lease that is not renewed ends after 8 s.
     sleep(Duration::from_secs(10));
     assert_eq!(ask(port), Some(epoch));
-    assert!(check.contains("without control nodes it keeps running"), "{check}");
+    assert!(check.contains("without the hosts of all control nodes it keeps running"), "{check}");
 }
 
 #[test]

@@ -68,14 +68,15 @@ fn host_name<'a>(relays: &'a Relays, node: &'a str) -> &'a str {
 fn sum_up(workloads: &[WorkloadStatus]) -> (bool, String) {
     let mut down = Vec::new();
     let mut weak = Vec::new();
-    let mut sound = Vec::new();
+    let mut running = Vec::new();
     for workload in workloads.iter().filter(|workload| workload.is_wanted()) {
         if matches!(workload.state, WorkloadState::Down | WorkloadState::Unknown) {
             down.push(workload.name.as_str());
-        } else if workload.weakness().is_some() {
+            continue;
+        }
+        running.push(workload);
+        if workload.weakness().is_some() {
             weak.push(workload.name.as_str());
-        } else {
-            sound.push(workload);
         }
     }
     let exceptions = match weak[..] {
@@ -83,12 +84,12 @@ fn sum_up(workloads: &[WorkloadStatus]) -> (bool, String) {
         [name] => format!(", but {name} may not: see its note"),
         _ => format!(", but {} may not: see their notes", some(&weak)),
     };
-    let sites = warning_about_sites(&sound);
+    let sites = warning_about_sites(&running);
     if down.is_empty() {
         return (weak.is_empty(), format!("It survives the loss of any one host{exceptions}.{sites}"));
     }
     let outage = format!("No healthy replica of {} is known to run", some(down));
-    if sound.is_empty() {
+    if weak.len() == running.len() {
         return (false, format!("{outage}, even without a further loss."));
     }
     (false, format!("{outage}. The rest survives the loss of any one host{exceptions}.{sites}"))
@@ -175,6 +176,15 @@ mod tests {
             let (found, sentence) = verdict(&control, &relays, &[workload(&given)]);
             assert!(found == survives && sentence.ends_with(ending), "{given}: {sentence}");
         }
+    }
+
+    #[test]
+    fn a_weakness_on_one_host_does_not_hide_a_site() {
+        let (control, relays) = fleet(["a", "b", "c"]);
+        let given =
+            json!({ "hosts": forecasts("stops", "needs-promotion"), "sites": forecasts("stops", "standby-lost") });
+        let (_, sentence) = verdict(&control, &relays, &[workload(&given)]);
+        assert!(sentence.contains("see its note. The loss of a site could stop api"), "{sentence}");
     }
 
     #[test]

@@ -223,6 +223,7 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
         promises: found.lines(name, &containers, &[]),
         found: obstacles,
         notes: found.notes(stays).cloned().chain(lack).chain(few_relays).collect(),
+        has_outage: false,
     };
     let can_have_standby = containers.anchor().is_some_and(|anchor| anchor.is_data());
     let spec = &WorkloadSpec { containers: Some(containers), ..WorkloadSpec::default() };

@@ -31,6 +31,9 @@ pub(super) struct Report {
     pub(super) found: Vec<Obstacle>,
     /// What the operator should know, and may have chosen.
     pub(super) notes: Vec<Obstacle>,
+    /// Whether `promises` names a loss that the workload would not survive. That alone is no obstacle.
+    #[serde(skip)]
+    pub(super) has_outage: bool,
 }
 
 pub(super) fn finding(code: &str, message: String, hint: impl Into<String>) -> Obstacle {
@@ -47,7 +50,9 @@ impl Report {
                 lines.push(format!("  {sign} {} ({code})\n    {hint}", printable(message)));
             }
         }
-        if self.found.is_empty() {
+        if self.found.is_empty() && self.has_outage {
+            lines.push("  nothing is broken now, but it would not survive some of the losses above".to_owned());
+        } else if self.found.is_empty() {
             lines.push(format!("  {} no problem was found", style.good("✓")));
         }
         let exit = (!self.found.is_empty()).then_some(Kind::Failed);
@@ -72,7 +77,7 @@ pub(super) fn report(workload: &Workload) -> Report {
     let anchor =
         workload.spec.containers.as_ref().and_then(ContainerSpec::anchor).filter(|_| workload.spec.on.len() == 1);
     promises.extend(anchor.map(|anchor| format!("it {}, so no other node can take it over", anchor.reason)));
-    Report { promises, found, notes }
+    Report { promises, found, notes, has_outage: losses::has_outage(workload) }
 }
 
 /// What the order of a project's services adds to each start, and so to a takeover.
@@ -306,11 +311,54 @@ mod tests {
         for line in [
             "without a it moves to b after about 9 s",
             "without the site ams it stops, since 1 of 3 voting relays would be left, and it needs 2",
-            "without control nodes it keeps running; meanwhile it can fail over to b",
+            "without the hosts of all control nodes it keeps running; meanwhile it can fail over to b",
         ] {
             assert!(checked.human.contains(line), "{}", checked.human);
         }
         assert_eq!(checked.exit, None);
+    }
+
+    #[test]
+    fn the_last_line_admits_a_loss_that_is_not_survived() {
+        for (outcome, ending) in [("keeps-serving", "no problem was found"), ("stops", "some of the losses above")] {
+            let checked = output(&running(&json!({ "control_nodes": { "outcome": outcome } })), Style::default());
+            assert!(checked.human.ends_with(ending), "{}", checked.human);
+            assert_eq!(checked.exit, None);
+            assert!(checked.data.get("has_outage").is_none());
+        }
+    }
+
+    #[test]
+    fn an_owner_on_a_control_node_is_named_as_the_cause() {
+        let reasons = json!([{ "kind": "standby-lost" }, { "kind": "too-few-control-nodes", "left": 0, "all": 3 }]);
+        let mut workload = running(&json!({
+            "control_nodes": { "replicas": ["a"], "outcome": "stops", "reasons": reasons },
+            "advice": "its votes move",
+        }));
+        workload.status.as_mut().unwrap().data = Some(Box::default());
+        let text = output(&workload, Style::default()).human;
+        assert!(
+            text.contains("without its replica on a, it stops, since a promotion needs the control nodes"),
+            "{text}"
+        );
+        assert!(text.contains("the owner of its data must be on a host") && !text.contains("its votes move"), "{text}");
+    }
+
+    #[test]
+    fn a_busy_cpu_is_said_to_leave_room() {
+        for (taken, is_explained) in [(200, true), (0, false)] {
+            let mut workload = running(&serde_json::Value::Null);
+            let status = workload.status.as_mut().unwrap();
+            let capacity = json!({
+                "total": { "memory_bytes": 0, "cpu_percent": 200 },
+                "taken": { "memory_bytes": 0, "cpu_percent": taken },
+            });
+            status.candidates = serde_json::from_value(json!([{ "node": "b", "capacity": capacity }])).unwrap();
+            status.need.cpu_percent = 10;
+            let text = output(&workload, Style::default()).human;
+            assert!(text.contains("there is room for a failover"), "{text}");
+            assert_eq!(text.contains("a busy CPU only slows it down"), is_explained, "{text}");
+        }
     }
 
     #[test]

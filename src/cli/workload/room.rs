@@ -71,7 +71,9 @@ pub(super) fn for_failover(status: &WorkloadStatus) -> Option<Result<String, Obs
     };
     let figures = format!("{need}, and on {next} {}", free(host));
     if status.no_room_without.is_empty() {
-        return Some(Ok(format!("there is room for a failover: {figures}")));
+        let is_busy = host.free().cpu_percent < status.need.cpu_percent;
+        let remark = if is_busy { "; a busy CPU only slows it down" } else { "" };
+        return Some(Ok(format!("there is room for a failover: {figures}{remark}")));
     }
     let lost = some(&status.no_room_without);
     let rivals = if host.holds(status.need) { ", but other replicas would move there too" } else { "" };

@@ -175,7 +175,7 @@ fn remark(workload: &WorkloadStatus) -> Option<Cell> {
     }
 }
 
-/// The state of a workload's copy, with its weakness unless that says the same.
+/// A workload's weakness and the state of its copy. The weakness comes first, since the verdict refers to it.
 fn data_notes(data: &DataStatus, weakness: Option<&str>) -> String {
     if let Some(change) = &data.change {
         return format!("{} is becoming the owner", change.to);
@@ -185,7 +185,7 @@ fn data_notes(data: &DataStatus, weakness: Option<&str>) -> String {
     let weakness = weakness.map(str::to_owned).or_else(|| copy.is_none().then(|| data.copy_summary()));
     let kept = some(data.replaced.iter().map(|replaced| &replaced.node));
     let kept = (!kept.is_empty()).then(|| format!("old data is kept on {kept}"));
-    [copy, weakness, kept].into_iter().flatten().collect::<Vec<_>>().join("; ")
+    [weakness, copy, kept].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 /// A URL with a host name says where it leads by itself. Any other address needs its nodes.
@@ -226,4 +226,18 @@ fn votes(workload: &WorkloadStatus) -> Cell {
     let votes = Cell::list(workload.voters.iter().map(|voter| cell(format!("{}: {}", voter.relay, voter.vote()))));
     let share = cell(format!("{} of {}", workload.voting(), workload.voters.len()));
     share.and(cell("").form(&Form::Break).and(votes.dim()).wide())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_note_begins_with_the_weakness() {
+        let data: DataStatus = serde_json::from_value(json!({ "standby": "b", "copy": { "age_seconds": 5 } })).unwrap();
+        let note = data_notes(&data, Some("a takeover needs your promotion"));
+        assert!(note.starts_with("a takeover needs your promotion; the copy on b is "), "{note}");
+    }
 }

@@ -81,14 +81,21 @@ fn render(overview: &Overview, query: &Query) -> Markup {
     }
 }
 
+/// How many nodes of one role may still fail, if that is known.
+fn tolerated_losses(role: &str, count: Option<u64>) -> Markup {
+    let count = count.map_or_else(|| "–".to_owned(), format::count);
+    html! {
+        div { dt { (role) } dd { (count) small { " may fail" } } }
+    }
+}
+
 fn stats(overview: &Overview, alerts: usize) -> Markup {
     let relays = &overview.relays;
     let flows = overview.flows.fleet.unwrap_or(overview.flows.open);
-    let controls = overview.can_lose.controls.map_or_else(|| "–".to_owned(), format::count);
     html! {
         dl.figures {
-            div { dt { "spare control nodes" } dd { (controls) } }
-            div { dt { "spare relays" } dd { (format::count(overview.can_lose.relays)) } }
+            (tolerated_losses("control nodes", overview.can_lose.controls))
+            (tolerated_losses("relays", Some(overview.can_lose.relays)))
             div { dt { "relays ready" } dd { (relays.ready) small { " of " (relays.list.len()) } } }
             div { dt { a href="/links" { "links" } } dd { (format::count(overview.links as u64)) } }
             div { dt { "connections" } dd { (format::count(flows)) } }
@@ -151,6 +158,12 @@ mod tests {
     use postroad_actors::problem::Severity;
 
     use super::*;
+
+    #[test]
+    fn a_figure_says_how_many_nodes_may_fail() {
+        let figure = tolerated_losses("relays", Some(1)).into_string();
+        assert_eq!(figure, "<div><dt>relays</dt><dd>1<small> may fail</small></dd></div>");
+    }
 
     #[test]
     fn a_flood_of_one_code_is_folded_and_hides_no_other() {

@@ -3,7 +3,7 @@
 use postroad_api::{
     status::workload::{
         WorkloadStatus,
-        verdict::{Reason, Verdict},
+        verdict::{Forecast, Reason, Verdict},
     },
     types::Workload,
 };
@@ -28,8 +28,26 @@ pub(super) fn lines(status: &WorkloadStatus) -> Vec<String> {
     for site in &verdict.sites {
         lines.push(format!("without the site {} {}", site.name, status.describe(site)));
     }
-    lines.push(format!("without control nodes {}", status.describe_outage(verdict)));
+    lines.push(outage_line(status, verdict));
+    lines.extend(status.advice_on_outage(verdict).map(str::to_owned));
     lines
+}
+
+/// The line names the replicas on those hosts, so that nobody takes it for an outage of the control plane alone.
+fn outage_line(status: &WorkloadStatus, verdict: &Verdict) -> String {
+    let replicas = match verdict.control_nodes.replicas.as_slice() {
+        [] => String::new(),
+        [node] => format!(", and so without its replica on {node},"),
+        nodes => format!(", and so without its replicas on {},", some(nodes)),
+    };
+    format!("without the hosts of all control nodes{replicas} {}", status.outcome_of_outage(verdict))
+}
+
+/// Whether some loss would take the workload from its clients.
+pub(super) fn has_outage(workload: &Workload) -> bool {
+    let Some(status) = &workload.status else { return false };
+    let Some(verdict) = &status.verdict else { return false };
+    verdict.control_nodes.is_outage() || verdict.hosts.iter().chain(&verdict.sites).any(Forecast::is_outage)
 }
 
 /// Hosts with the same forecast share a line, since a workload may have hundreds of replicas.

@@ -57,22 +57,55 @@ impl WorkloadStatus {
             Outcome::Stops if forecast.successors.is_empty() => ", since",
             _ => ";",
         };
-        format!("{outcome}{joint} {}", self.describe_reasons(&forecast.reasons))
+        format!("{outcome}{joint} {}", self.describe_reasons(&forecast.reasons, &forecast.successors))
     }
 
-    /// What happens without the control nodes, and what happens if a replica is lost meanwhile.
+    /// What happens without the control nodes, with the advice on it.
     #[doc(hidden)]
     #[must_use]
     pub fn describe_outage(&self, verdict: &Verdict) -> String {
-        let forecast = self.describe(&verdict.control_nodes);
-        if let Some(advice) = &verdict.advice {
-            return format!("{forecast}; {advice}");
+        let outcome = self.outcome_of_outage(verdict);
+        match self.advice_on_outage(verdict) {
+            Some(advice) => format!("{outcome}; {advice}"),
+            None => outcome,
         }
+    }
+
+    /// How the workload could outlive the control nodes. Other voters do not help an owner that is lost with them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn advice_on_outage<'a>(&self, verdict: &'a Verdict) -> Option<&'a str> {
+        if self.loses_owner_in_outage(verdict) {
+            return Some("to outlive them, the owner of its data must be on a host without a control node");
+        }
+        verdict.advice.as_deref()
+    }
+
+    fn loses_owner_in_outage(&self, verdict: &Verdict) -> bool {
+        self.data.is_some() && verdict.control_nodes.reasons.iter().any(is_lack_of_leader)
+    }
+
+    /// What the loss of all control nodes' hosts does, and what happens if a replica is lost meanwhile. A stop comes
+    /// with its main reason only, since this loss usually has several.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outcome_of_outage(&self, verdict: &Verdict) -> String {
+        if self.loses_owner_in_outage(verdict) {
+            return "it stops, since a promotion needs the control nodes".to_owned();
+        }
+        let loss = &verdict.control_nodes;
+        // That no control node would be left goes without saying.
+        if loss.outcome == Outcome::Stops
+            && let Some(reason) = loss.reasons.iter().find(|reason| !is_lack_of_leader(reason))
+        {
+            return format!("it stops, since {}", self.describe_reason(reason));
+        }
+        let forecast = self.describe(loss);
         let replacement = &verdict.during_outage;
-        if verdict.control_nodes.outcome != Outcome::KeepsServing {
+        if loss.outcome != Outcome::KeepsServing {
             forecast
         } else if replacement.nodes.is_empty() {
-            let reasons = self.describe_reasons(&replacement.reasons);
+            let reasons = self.describe_reasons(&replacement.reasons, &replacement.nodes);
             format!("{forecast}; a replica that is lost meanwhile is not replaced, since {reasons}")
         } else {
             format!("{forecast}; meanwhile it can fail over to {}", some(&replacement.nodes))
@@ -105,6 +138,9 @@ impl WorkloadStatus {
                 None => "its data has no copy".to_owned(),
             },
             Reason::StandbyLost => format!("{} would be lost too", self.standby_name()),
+            Reason::StandbyUnfit if self.is_standby_drained() => {
+                format!("its standby {} is drained", self.standby_name())
+            }
             Reason::StandbyUnfit => format!("{} could not start it yet", self.standby_name()),
             Reason::NeedsPromotion => "a takeover needs your promotion".to_owned(),
             Reason::CopyTooOld => "a promotion would exceed --max-loss".to_owned(),
@@ -144,8 +180,20 @@ impl WorkloadStatus {
         }
     }
 
-    fn describe_reasons(&self, reasons: &[Reason]) -> String {
-        let sentences: Vec<String> = reasons.iter().map(|reason| self.describe_reason(reason)).collect();
+    /// Beside `successors`, a lack of nodes concerns only the replicas that those do not replace.
+    fn describe_reasons(&self, reasons: &[Reason], successors: &[String]) -> String {
+        let mut sentences = Vec::new();
+        for reason in reasons {
+            sentences.push(match reason {
+                Reason::NoSpare if !successors.is_empty() => {
+                    "no further spare is ready for the rest of its lost replicas".to_owned()
+                }
+                Reason::NoOtherNode if !successors.is_empty() => {
+                    "no further node could run the rest of its lost replicas".to_owned()
+                }
+                other => self.describe_reason(other),
+            });
+        }
         sentences.join("; also, ")
     }
 
@@ -159,6 +207,14 @@ impl WorkloadStatus {
     fn standby_name(&self) -> &str {
         self.data.as_ref().and_then(|data| data.standby.as_deref()).unwrap_or("its standby")
     }
+
+    fn is_standby_drained(&self) -> bool {
+        self.candidates.iter().any(|candidate| candidate.is_drained && candidate.node == self.standby_name())
+    }
+}
+
+const fn is_lack_of_leader(reason: &Reason) -> bool {
+    matches!(reason, Reason::TooFewControlNodes { .. })
 }
 
 impl Forecast {
@@ -166,5 +222,54 @@ impl Forecast {
     #[must_use]
     pub fn place(&self) -> &str {
         self.replicas.first().unwrap_or(&self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn status(data: &Value, candidates: &Value) -> WorkloadStatus {
+        let status = json!({
+            "name": "db", "state": "running", "copies": [], "wanted": 1, "failover": "fast",
+            "candidates": candidates, "voters": [], "data": data,
+        });
+        serde_json::from_value(status).unwrap()
+    }
+
+    #[test]
+    fn beside_a_successor_only_a_further_spare_is_missing() {
+        let forecast = Forecast {
+            outcome: Outcome::TakenOver,
+            successors: vec!["d".to_owned()],
+            after_seconds: Some(20),
+            reasons: vec![Reason::NoSpare],
+            ..Forecast::default()
+        };
+        assert_eq!(
+            status(&Value::Null, &json!([])).describe(&forecast),
+            "it moves to d after about 20 s; no further spare is ready for the rest of its lost replicas"
+        );
+    }
+
+    #[test]
+    fn a_stop_without_the_control_nodes_has_one_reason() {
+        let reasons = vec![Reason::TooFewControlNodes { left: 0, all: 3 }, Reason::NoSpare];
+        let control_nodes = Forecast { outcome: Outcome::Stops, reasons, ..Forecast::default() };
+        let verdict = Verdict { control_nodes, ..Verdict::default() };
+        assert_eq!(
+            status(&Value::Null, &json!([])).describe_outage(&verdict),
+            "it stops, since no spare node is ready to step in"
+        );
+    }
+
+    #[test]
+    fn a_drained_standby_is_called_drained() {
+        for (is_drained, expected) in [(true, "its standby b is drained"), (false, "b could not start it yet")] {
+            let status = status(&json!({ "standby": "b" }), &json!([{ "node": "b", "is_drained": is_drained }]));
+            assert_eq!(status.describe_reason(&Reason::StandbyUnfit), expected);
+        }
     }
 }
