@@ -187,7 +187,9 @@ impl Tour {
             };
             config += match node {
                 _ if self.of_nodes.is_first || self.of_commands.is_first => "",
-                "ams-1" | "ams-2" => "[alert]\nwebhook = 'http://{web}/hook'\nbegins_after_seconds = 1\n",
+                "ams-1" => "[alert]\nwebhook = 'http://{web}/hook'\nbegins_after_seconds = 1\n",
+                // A replica on one of two control nodes is a single point of failure, which the status shows.
+                "ams-2" => "[alert]\nwebhook = 'http://{web}/hook'\nbegins_after_seconds = 1\n[workload]\nrun = 'on'\n",
                 "web-1" => {
                     "[http]\nlisten = '{ingress}'\n\
                      [media]\nlisten = '{media}'\ncertificate = '{dir}/tls.pem'\nkey = '{dir}/tls.key'\n"
