@@ -2,17 +2,20 @@
 //! other hosts, and removing them.
 //!
 //! - `pin`: from a name to a digest, which is that of the `manifest`
-//! - `receive`: from another host, through the `transfer` and the `endpoint` on loopback
+//! - `receive`: from another host, through the `transfer`, as an archive to `load` into its `destination`
 //! - `push`: the same from a command, which takes it from its `local` engine
 //! - `backup`: to a file of a backup, and back
 //! - `spool`, `archive`: how an image comes out of the engine
 //! - `tags`, `records`: which images this node holds on to, and which it may remove
+//! - `described`: what an image sets for its containers
 //! - `store`, `credentials`, `reference`: the engine's calls, and what they need
 
 mod archive;
 mod backup;
 mod credentials;
-mod endpoint;
+mod described;
+mod destination;
+mod load;
 #[doc(hidden)]
 pub mod local;
 mod manifest;
@@ -38,16 +41,18 @@ use postroad_actors::ports::{
     links::{ImagePeers, PeerStream},
 };
 use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
-use postroad_core::collect::Collect;
+use postroad_core::collect::{Collect, StableSort};
 use postroad_runtime::locks::lock;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
 pub use self::credentials::Credentials;
+pub(super) use self::described::inspect_image;
 use self::{
     archive::Archive,
     manifest::Digest,
+    receive::{NO_ZSTD, NO_ZSTD_REMEDY, Received, receive},
     records::Content,
-    reference::Reference,
+    reference::{OWN_REGISTRY, Reference},
     spool::Spools,
     store::Store,
     tags::{Arrival, Tags},
@@ -55,8 +60,8 @@ use self::{
 };
 use super::client::Client;
 
-/// The registry in this node's tags. No name below `.invalid` resolves, so nothing can be pulled from it.
-const OWN_REGISTRY: &str = "postroad.invalid";
+/// A host's answer about an image that it knows as the workload's, and lacks. Other hosts compare these words.
+const LACKING: &str = "its engine does not have the image";
 
 /// What an error shows of each source's reason, and of how many sources.
 const REASON_CHARS_MAX: usize = 400;
@@ -104,14 +109,18 @@ impl Images {
     ///
     /// # Errors
     /// [`EngineErrorKind::Missing`] for an image that is not there, without `peers`. [`EngineErrorKind::Refused`] if an
-    /// image cannot run on this host's platform. Any other failure may pass (AV-29).
+    /// image cannot run on this host, or if it was removed here and every source has answered that it lacks it too.
+    /// Any other failure may pass (AV-29).
     pub async fn ensure(
         &self,
         images: &BTreeMap<String, PinnedImage>,
         peers: Option<&dyn ImagePeers>,
     ) -> Result<BTreeMap<String, String>, EngineError> {
         let mut names = BTreeMap::new();
-        for (service, image) in images {
+        // The containerd store leaves a pulled image incomplete if another host has sent one of its layers before.
+        let mut pulled_first: Vec<(&String, &PinnedImage)> = images.iter().collect();
+        pulled_first.stable_sort_by_key(|(_, image)| image.upstream.is_none());
+        for (service, image) in pulled_first {
             let tag = local_name(image);
             if self.0.store.find(&tag).await?.is_none() && !self.0.tags.restore(&tag).await? {
                 let missing = format!("this host does not have the image {}", image.reference);
@@ -164,7 +173,15 @@ impl Images {
     async fn spool(&self, digest: Digest, allowed: &[PinnedImage]) -> Result<Arc<Archive>, EngineError> {
         let is_wanted = |pinned: &&PinnedImage| Digest::parse(&pinned.digest) == Some(digest);
         let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect_set();
+        if tags.is_empty() {
+            // The answer does not depend on the engine, so that a host learns nothing about other workloads. This host
+            // may also not have heard of the image's revision yet.
+            return Err(EngineError::refused("it does not have the image"));
+        }
         for tag in tags {
+            if self.0.store.find(&tag).await?.is_none() {
+                self.0.tags.restore(&tag).await?;
+            }
             let Some(image) = self.0.store.find(&tag).await? else { continue };
             let whole = self.0.spools.spool(&image.id).await?;
             if whole.manifest.digest() == digest {
@@ -172,8 +189,7 @@ impl Images {
             }
             return Err(EngineError::refused("it has the image for another platform or in another format"));
         }
-        // The same words for an image that is not allowed, so that a host learns nothing about other workloads.
-        Err(EngineError::refused("it does not have the image"))
+        Err(EngineError::refused(LACKING))
     }
 
     async fn fetch(&self, image: &PinnedImage, tag: &str, peers: &dyn ImagePeers) -> Result<(), EngineError> {
@@ -184,6 +200,8 @@ impl Images {
         let info = self.0.store.client.info().await?;
         let is_native = is_same_platform(&image.platform, &info.platform);
         let mut reasons = Vec::new();
+        // Whether any source has failed otherwise than by answering that it lacks the image.
+        let mut may_exist = false;
         if let Some(upstream) = upstream_of(image)
             && !lock(&self.0.unsuited).contains(tag)
         {
@@ -192,7 +210,10 @@ impl Images {
                 Ok(false) => {
                     lock(&self.0.unsuited).insert(tag.to_owned());
                 }
-                Err(error) => reasons.push(format!("from {}: {error}", upstream.registry)),
+                Err(error) => {
+                    may_exist = !is_unknown_to_registry(&error);
+                    reasons.push(format!("from {}: {error}", upstream.registry));
+                }
             }
         }
         if !is_native && reasons.is_empty() {
@@ -212,18 +233,35 @@ impl Images {
             self.0.store.find(tag).await?;
             let receiving = async {
                 let stream = peers.open(node).await.map_err(|error| EngineError::unavailable(error.to_string()))?;
-                receive::receive(&self.0.store, &self.0.spools, stream, (digest, image.size), info.is_podman).await
+                receive(&self.0.store, &self.0.spools, &self.0.tags, stream, (digest, image.size), &info).await
             };
             match receiving.await {
-                Ok((arrival, bytes)) => {
+                Ok(Received { arrival, bytes, is_exportable }) => {
                     tracing::info!(image = image.reference, from = %name, bytes, "received an image from another host");
                     let content = Content { digest, size: image.size, is_from_docker_hub: false };
-                    return self.0.tags.keep(&arrival, tag, Some(content), None).await;
+                    return self.0.tags.keep(&arrival, tag, is_exportable.then_some(content), None).await;
                 }
-                Err(error) => reasons.push(format!("from {name}: {error}")),
+                Err(error) if !error.is_transient() && error.message == NO_ZSTD => {
+                    let message = format!("{} cannot run here: {NO_ZSTD}. {NO_ZSTD_REMEDY}", image.reference);
+                    return Err(EngineError::refused(message));
+                }
+                Err(error) => {
+                    may_exist |= error.message != LACKING;
+                    reasons.push(format!("from {name}: {error}"));
+                }
             }
         }
-        Err(unavailable(image, &reasons))
+        if may_exist {
+            return Err(unavailable(image, &reasons));
+        }
+        let message = format!(
+            "no host and no registry has this version of {} any more, as after docker image prune --all. Build or push \
+             it again, and deploy it with workload set",
+            image.reference
+        );
+        // A host that has never had the image may be about to get it from a backup.
+        let was_removed = self.0.tags.was_set(tag).await;
+        Err(if was_removed { EngineError::refused(message) } else { EngineError::unavailable(message) })
     }
 
     /// Whether the registry has the image for this host's platform.
@@ -319,14 +357,16 @@ fn is_same_platform(one: &str, other: &str) -> bool {
     one.split('/').take(2).eq(other.split('/').take(2))
 }
 
+/// Whether a pull has failed because its registry lacks the image, and not for want of an answer or a login.
+fn is_unknown_to_registry(error: &EngineError) -> bool {
+    // The containerd store does not pass the registry's own words on.
+    let is_unresolved = error.kind == EngineErrorKind::Missing && error.message.contains(": not found");
+    is_unresolved || error.message.contains("manifest unknown")
+}
+
 fn unavailable(image: &PinnedImage, reasons: &[String]) -> EngineError {
     let shown: Vec<String> = reasons.iter().take(REASONS_MAX).map(|why| cleaned(why, 2 * REASON_CHARS_MAX)).collect();
-    let why = if shown.is_empty() {
-        "from anywhere: no registry and no other host has it".to_owned()
-    } else {
-        shown.join("; nor ")
-    };
-    EngineError::unavailable(format!("this host cannot get the image {} {why}", image.reference))
+    EngineError::unavailable(format!("this host cannot get the image {} {}", image.reference, shown.join("; nor ")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Describes a container or a Compose project that runs on this host. Nothing is changed on the engine.
+//! Describes a container or a Compose project that runs on this host. The engine is left as it was.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::{
     clone::{Inspected, SHORT_ID, is_builtin},
     contents::{Contents, is_set, member, members},
-    create::{find, is_described},
+    create::find,
 };
 use crate::workload::docker::{
     client::{Client, Request, escaped, filters},
@@ -28,6 +28,7 @@ use crate::workload::docker::{
         Tool,
         running::{self, HASH_LABEL, Member},
     },
+    images::inspect_image,
     inspect::{self, items, text},
     mounts::described,
     names::{COMPOSE_PROJECT, COMPOSE_RUN},
@@ -176,16 +177,41 @@ async fn listed_member(client: &Client, listed: &Value) -> Result<Member, Engine
     complete(client, client.get(&format!("/containers/{}/json", escaped(text(&listed["Id"])))).await?).await
 }
 
-async fn complete(client: &Client, container: Value) -> Result<Member, EngineError> {
-    let image = find(client, &format!("/images/{}/json", escaped(text(&container["Image"])))).await?;
+async fn complete(client: &Client, mut container: Value) -> Result<Member, EngineError> {
+    let mut image = image_config(client, text(&container["Image"])).await?;
+    if image.is_none()
+        && let Some(id) = rebuilt_image(client, &container).await?
+    {
+        image = image_config(client, &id).await?;
+        container["Image"] = Value::String(id);
+    }
     let image = image.ok_or_else(|| {
         let name = text(&container["Name"]).trim_start_matches('/');
         EngineError::refused(format!("the engine no longer has the image of {name}. Create the container again"))
     })?;
     let changes = Request::get(format!("/containers/{}/changes", escaped(text(&container["Id"]))));
     let changes = client.call(changes.timeout(CHANGES_TIMEOUT)).await.ok();
-    let image = if is_described(&image) { image["Config"].clone() } else { Value::Null };
     Ok(Member { container, image, changes })
+}
+
+/// Nothing if the engine lacks the image, and null if it refuses to show the image's settings.
+async fn image_config(client: &Client, id: &str) -> Result<Option<Value>, EngineError> {
+    match inspect_image(client, id).await {
+        Ok(image) => Ok(image.map(|image| image["Config"].clone())),
+        Err(error) if error.is_transient() => Err(error),
+        Err(_) => Ok(Some(Value::Null)),
+    }
+}
+
+/// The id of an image that has the manifest from which a container was created. In the containerd store an id also
+/// covers the record of the image's build. So a build that changes nothing replaces the id, while Compose keeps the
+/// container.
+async fn rebuilt_image(client: &Client, container: &Value) -> Result<Option<String>, EngineError> {
+    let Some(digest) = container["ImageManifestDescriptor"]["digest"].as_str() else { return Ok(None) };
+    let images = client.get("/images/json?manifests=1").await?;
+    let is_same = |manifest: &Value| manifest["Descriptor"]["digest"] == digest;
+    let rebuilt = items(&images).iter().find(|image| items(&image["Manifests"]).iter().any(is_same));
+    Ok(rebuilt.map(|image| text(&image["Id"]).to_owned()))
 }
 
 fn original(container: &Value, service: &str) -> RunningOriginal {

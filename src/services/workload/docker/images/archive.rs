@@ -17,7 +17,7 @@ use super::manifest::{Blob, Digest, Manifest};
 /// What is read, hashed, written or sent at a time.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
-/// What a spool leaves free on its file system, which also holds the node's state.
+/// What an image leaves free on a file system, which may also hold the node's state.
 pub(super) const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// The JSON files of one archive that are held in memory. A configuration takes some tens of KiB.

@@ -149,8 +149,12 @@ impl Manifest {
         self.layers.iter().chain([&self.config]).find(|blob| blob.digest == digest).copied()
     }
 
+    pub(super) fn has_zstd(&self) -> bool {
+        self.layers.iter().any(|layer| layer.is_zstd)
+    }
+
     fn media_types(&self) -> MediaTypes {
-        if self.layers.iter().any(|layer| layer.is_zstd) { OCI } else { DOCKER }
+        if self.has_zstd() { OCI } else { DOCKER }
     }
 }
 

@@ -6,10 +6,10 @@ use postroad_actors::ports::engine::{EngineError, EngineErrorKind, EngineInfo};
 use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
 
 use super::{
-    Images, OWN_REGISTRY, local_name,
+    Images, local_name,
     manifest::Digest,
     records::Content,
-    reference::{DOCKER_HUB, Reference, is_id},
+    reference::{DOCKER_HUB, OWN_REGISTRY, Reference, is_id},
     store::LocalImage,
     tags::Arrival,
 };
@@ -75,7 +75,7 @@ impl Images {
         // Only a pull leaves an image that the engine cannot export.
         let is_incomplete = content.as_ref().is_err_and(|error| !error.is_transient());
         let is_from_docker_hub = content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
-        let was_pulled = arrival.pulled_as.is_some() || is_incomplete || is_from_docker_hub;
+        let was_pulled = arrival.came_as.is_some() || is_incomplete || is_from_docker_hub;
         let upstream = parsed.and_then(|parsed| upstream(&parsed, image, was_pulled, is_podman));
         let substitute = if is_incomplete { self.confirmed(upstream.as_deref()).await } else { None };
         let (digest, size) = match (&content, substitute) {

@@ -19,10 +19,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, du
 
 use super::{
     Images,
-    archive::{Archive, CHUNK_BYTES, FREE_BYTES_MIN},
+    archive::{Archive, CHUNK_BYTES},
     is_same_platform, local_name,
     manifest::Digest,
-    receive::receive,
+    receive::{NO_ZSTD, NO_ZSTD_REMEDY, Received, receive},
+    records::Content,
+    store::LocalImage,
     transfer::Sender,
 };
 
@@ -41,12 +43,11 @@ impl Images {
         let (mut from_client, mut to_client) = split(client);
         let (inner, outer) = duplex(CHUNK_BYTES);
         let (mut requests, mut answers) = split(outer);
-        let about = self.0.store.client.get("/info").await.unwrap_or_default();
         let mut stopped = None;
-        // A pull that was dropped could leave an image that no record knows. So the pull is never cancelled: its input
+        // A load that was dropped could leave an image that no record knows. So the load is never cancelled: its input
         // is closed, and it then ends by itself.
         let up = async {
-            stopped = Some(pass_input(&mut from_client, &mut answers, about["DockerRootDir"].as_str()).await);
+            stopped = Some(pass_input(&mut from_client, &mut answers).await);
             let _ = answers.shutdown().await;
             pending().await
         };
@@ -67,7 +68,12 @@ impl Images {
                 let why = stopped.filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
                 let why = why.map_or(error.message, |why| why.to_string());
                 tracing::info!(image = image.reference, why, "a push has failed");
-                Frame::Failed(failed(&why).hint("Check that host's engine and disk, and run the command again"))
+                let hint = if why == NO_ZSTD {
+                    NO_ZSTD_REMEDY
+                } else {
+                    "Check that host's engine and disk, and run the command again"
+                };
+                Frame::Failed(failed(&why).hint(hint))
             }
         };
         // A client that has left needs no answer.
@@ -77,21 +83,14 @@ impl Images {
     pub(super) async fn take(&self, stream: Box<dyn PeerStream>, image: &PinnedImage) -> Result<i32, EngineError> {
         let digest = Digest::parse(&image.digest).ok_or_else(|| EngineError::refused("the digest is malformed"))?;
         let info = self.0.store.client.info().await?;
-        let (arrival, bytes) =
-            receive(&self.0.store, &self.0.spools, stream, (digest, image.size), info.is_podman).await?;
-        // An engine that has the configuration asks for no layer, whichever the manifest names. What was claimed of such
-        // an image must not enter the records, from which other workloads get the digests of their images.
-        let checked = match (&arrival.image.platform, self.content(&arrival.image).await) {
-            (Some(platform), _) if !is_same_platform(platform, &info.platform) => {
+        let Received { arrival, bytes, is_exportable } =
+            receive(&self.0.store, &self.0.spools, &self.0.tags, stream, (digest, image.size), &info).await?;
+        let checked = match &arrival.image.platform {
+            Some(platform) if !is_same_platform(platform, &info.platform) => {
                 Err(EngineError::refused(format!("the image is for {platform}, and the host runs {}", info.platform)))
             }
-            (_, Ok(content)) if content.digest == digest => Ok(Some(content)),
-            (_, Ok(_)) => Err(EngineError::refused(
-                "the engine has other layers for the image than were named, as it does if they are packed with zstd",
-            )),
-            (_, Err(error)) if error.is_transient() => Err(error),
-            // The containerd store cannot export a layer that it has unpacked from bytes with another compression.
-            (_, Err(_)) => Ok(None),
+            _ if is_exportable => self.checked_content(&arrival.image, digest).await.map(Some),
+            _ => Ok(None),
         };
         if checked.is_err() {
             self.0.tags.discard(&arrival).await;
@@ -101,30 +100,26 @@ impl Images {
         tracing::info!(image = image.reference, bytes, "received an image from a command");
         Ok(if content.is_some() { WHOLE } else { ONLY_RUNS })
     }
+
+    /// An engine reads no layer that it has already, whichever the manifest names. What was claimed of such
+    /// an image must not enter the records, from which other workloads get the digests of their images.
+    async fn checked_content(&self, image: &LocalImage, claimed: Digest) -> Result<Content, EngineError> {
+        let content = self.content(image).await?;
+        if content.digest != claimed {
+            return Err(EngineError::refused("the engine has other layers for the image than were named"));
+        }
+        Ok(content)
+    }
 }
 
-/// Returns why it has ended. `root` is the engine's directory, which needs room to unpack what has arrived.
-async fn pass_input(
-    client: &mut (impl AsyncRead + Unpin),
-    answers: &mut (impl AsyncWrite + Unpin),
-    root: Option<&str>,
-) -> io::Error {
-    let mut received = 0;
+/// Returns why it has ended.
+async fn pass_input(client: &mut (impl AsyncRead + Unpin), answers: &mut (impl AsyncWrite + Unpin)) -> io::Error {
     loop {
         let passed = async {
             let Frame::Input(packed) = Frame::read(client).await? else {
                 return Err(io::Error::other("the command has sent something other than the image"));
             };
             let bytes = inflate(&packed)?;
-            received += bytes.len() as u64;
-            // Some file systems report no size at all.
-            let disk = root.and_then(|root| rustix::fs::statvfs(root).ok()).filter(|disk| disk.f_blocks > 0);
-            if disk.is_some_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN + received) {
-                let spare = FREE_BYTES_MIN >> 20;
-                return Err(io::Error::other(format!(
-                    "the engine needs room to unpack the image, and {spare} MiB more"
-                )));
-            }
             answers.write_all(&bytes).await
         };
         if let Err(error) = passed.await {
@@ -213,7 +208,7 @@ mod tests {
         ] {
             let (mut input, mut output) = (Vec::new(), Vec::new());
             frame.write(&mut input).await.unwrap();
-            let error = pass_input(&mut &input[..], &mut output, None).await.to_string();
+            let error = pass_input(&mut &input[..], &mut output).await.to_string();
             assert!(output.len() == passed && error.contains(end), "{end}: {} bytes, {error}", output.len());
         }
     }

@@ -1,128 +1,188 @@
-//! Gets an image from another host: the engine pulls from an endpoint on loopback, and each blob that it asks for comes
-//! over the stream, unless another image of this host has it.
+//! Gets an image from another host or a command. The engine loads an archive, whose blobs come over the stream
+//! unless another image of this host has them.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{future::pending, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use postroad_actors::ports::{engine::EngineError, links::PeerStream};
-use tokio::{sync::mpsc, time::timeout};
+use postroad_actors::ports::{
+    engine::{EngineError, EngineInfo},
+    links::PeerStream,
+};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 use super::{
     archive::{Archive, CHUNK_BYTES},
-    endpoint::{Demand, Endpoint},
-    manifest::{Blob, Digest},
+    destination::{Destination, StoreKind},
+    load::{Load, padding},
+    manifest::{Blob, Digest, Manifest},
     spool::{Spools, chunk},
-    store::{LocalImage, Store},
-    tags::Arrival,
+    store::{LocalImage, Store, WORK_PAUSE_MAX},
+    tags::{Arrival, Tags},
     transfer::Receiver,
 };
 
 /// The smallest layer for which another image of this host is spooled. A smaller one arrives sooner from the sender.
 const LENT_BYTES_MIN: u64 = 1 << 20;
 
-/// How long the engine may leave a chunk unread before its request counts as given up.
+/// How long the engine may leave a chunk of the archive unread.
 const ENGINE_PAUSE_MAX: Duration = Duration::from_mins(2);
 
-/// The image, and how many bytes of blobs the other host has sent for it.
+/// What even a busy host with a slow disk unpacks. Engines report no progress of that.
+const UNPACKED_BYTES_PER_SECOND: u64 = 2 << 20;
+
+/// The refusal of the one supported engine that lacks zstd, and its remedy.
+pub(super) const NO_ZSTD: &str = "its layers are packed with zstd, which Docker 20.10 cannot unpack";
+pub(super) const NO_ZSTD_REMEDY: &str = "Upgrade Docker on that host, or build the image with compression=gzip";
+
+pub(super) struct Received {
+    pub(super) arrival: Arrival,
+    /// The bytes of blobs that the other side has sent.
+    pub(super) bytes: u64,
+    /// Whether the engine exports the blobs that it has got. Only the containerd store keeps those that are packed.
+    pub(super) is_exportable: bool,
+}
+
 pub(super) async fn receive(
     store: &Store,
     spools: &Spools,
+    tags: &Tags,
     stream: Box<dyn PeerStream>,
     (digest, size): (Digest, u64),
-    is_podman: bool,
-) -> Result<(Arrival, u64), EngineError> {
-    let failed = |error: io::Error| EngineError::unavailable(error.to_string());
-    let no_endpoint = |error| EngineError::unavailable(format!("this node cannot listen on 127.0.0.1: {error}"));
-    let (receiver, manifest) = Receiver::open(stream, digest, size).await.map_err(failed)?;
-    let layers = manifest.layers.iter().map(|layer| layer.digest).collect();
-    let mut feed = Feed { receiver, spools, layers, holders: None, lent: Vec::new() };
-    let (endpoint, demands) = Endpoint::open(manifest).await.map_err(no_endpoint)?;
-    let pull = async {
-        tokio::select! {
-            biased;
-            error = feed.run(demands) => Err(failed(error)),
-            error = endpoint.serve() => Err(no_endpoint(error)),
-            pulled = store.pull_from_loopback(&endpoint.image, is_podman) => pulled,
-        }
+    info: &EngineInfo,
+) -> Result<Received, EngineError> {
+    let destination = Destination::find(&store.client, info).await?;
+    let (mut receiver, manifest) = Receiver::open(stream, digest, size).await.map_err(failed)?;
+    let has_zstd = manifest.has_zstd();
+    if has_zstd && info.version.starts_with("Docker 20.") {
+        return Err(EngineError::refused(NO_ZSTD));
+    }
+    let is_containerd = destination.kind == StoreKind::Containerd;
+    // The other stores know an image by its configuration. The caller can check that its layers are the named ones only
+    // if none of those is packed.
+    let present =
+        if is_containerd || has_zstd { None } else { store.find(&manifest.config.digest.to_string()).await? };
+    let arrival = if let Some(image) = present {
+        Arrival::found(image)
+    } else {
+        Box::pin(load_image(store, spools, tags, &destination, &mut receiver, &manifest)).await?
     };
-    let arrival = Arrival::by(store, &endpoint.image, Box::pin(pull)).await?;
-    let received = feed.receiver.received;
-    tokio::spawn(feed.receiver.close());
-    Ok((arrival, received))
+    let bytes = receiver.received;
+    tokio::spawn(receiver.close());
+    Ok(Received { arrival, bytes, is_exportable: is_containerd || !has_zstd })
 }
 
+async fn load_image(
+    store: &Store,
+    spools: &Spools,
+    tags: &Tags,
+    destination: &Destination,
+    receiver: &mut Receiver,
+    manifest: &Manifest,
+) -> Result<Arrival, EngineError> {
+    let layers: Vec<Digest> = manifest.layers.iter().map(|layer| layer.digest).collect();
+    let holders = spools.holders(&layers).await?;
+    let common_base = |image: &LocalImage| image.layers.iter().zip(&layers).take_while(|(own, new)| own == new).count();
+    let unpacked = holders.iter().map(common_base).max().unwrap_or(0);
+    let stored = tags.stored_blobs().await?;
+    let load = Load::plan(destination.kind, manifest, unpacked, &stored);
+    destination.check_room(load.room)?;
+
+    let name = load.name();
+    let (engine, chunks) = mpsc::channel(1);
+    let feed = Feed { receiver, spools, destination, holders, lent: Vec::new(), engine };
+    let feeding = async {
+        if let Err(error) = feed.write(&load).await {
+            return error;
+        }
+        let patience = WORK_PAUSE_MAX + Duration::from_secs(load.room / UNPACKED_BYTES_PER_SECOND);
+        sleep(patience).await;
+        stalled(patience)
+    };
+    let loading = async {
+        tokio::select! {
+            biased;
+            error = feeding => Err(error),
+            loaded = store.load(&name, chunks) => loaded,
+        }
+    };
+    let mut arrival = Arrival::by(store, &name, Box::pin(loading)).await?;
+    if destination.kind == StoreKind::Containerd {
+        arrival.blobs = layers;
+    }
+    Ok(arrival)
+}
+
+/// Writes the archive that the engine is loading.
 struct Feed<'a> {
-    receiver: Receiver,
+    receiver: &'a mut Receiver,
     spools: &'a Spools,
-    /// Those of the image that is arriving.
-    layers: Vec<Digest>,
-    /// This host's images that have some of these layers and are not spooled yet; nothing until one is needed.
-    holders: Option<Vec<LocalImage>>,
+    destination: &'a Destination,
+    /// This host's images that have some of the layers, and are not spooled yet.
+    holders: Vec<LocalImage>,
     lent: Vec<Arc<Archive>>,
+    engine: mpsc::Sender<Bytes>,
 }
 
 impl Feed<'_> {
-    /// Answers the engine's requests in turn. It returns only after a failure.
-    async fn run(&mut self, mut demands: mpsc::Receiver<Demand>) -> io::Error {
-        while let Some(demand) = demands.recv().await {
-            if let Err(error) = self.answer(demand).await {
-                return error;
+    /// It consumes the feed, because the engine's input ends only when the channel is dropped.
+    async fn write(mut self, load: &Load<'_>) -> Result<(), EngineError> {
+        for blob in load.blobs.iter().copied() {
+            let lender = self.lender(blob).await;
+            pass(&self.engine, load.header(blob).into()).await?;
+            if let Some(archive) = lender {
+                for position in (0..blob.size).step_by(CHUNK_BYTES) {
+                    let bytes = chunk(&archive, blob.digest, position).await.map_err(failed)?;
+                    pass(&self.engine, bytes.into()).await?;
+                }
+            } else {
+                let mut download = self.receiver.download(blob).await.map_err(failed)?;
+                while let Some(bytes) = download.chunk().await.map_err(failed)? {
+                    // Other transfers may be filling the same disk.
+                    self.destination.check_room(0)?;
+                    pass(&self.engine, bytes).await?;
+                }
             }
+            pass(&self.engine, padding(blob.size).into()).await?;
         }
-        io::Error::other("the endpoint has closed")
+        pass(&self.engine, load.ending().into()).await
     }
 
-    async fn answer(&mut self, Demand { blob, bytes }: Demand) -> io::Result<()> {
-        if bytes.is_closed() {
-            return Ok(());
-        }
-        let mut engine = Some(bytes);
-        if let Some(archive) = self.lender(blob).await {
-            for position in (0..blob.size).step_by(CHUNK_BYTES) {
-                pass(&mut engine, chunk(&archive, blob.digest, position).await?.into()).await;
-            }
-            return Ok(());
-        }
-        let mut download = self.receiver.download(blob).await?;
-        // The rest of a blob is read even if the engine has gone, because the next one follows it on the stream.
-        while let Some(chunk) = download.chunk().await? {
-            pass(&mut engine, chunk).await;
-        }
-        Ok(())
-    }
-
-    /// A spool of this host that has the layer. Docker's classic store recognizes only a layer that it has pulled under
-    /// the same digest, and so asks for those that it has built, loaded, or pulled compressed.
+    /// A spool of this host that has the layer.
     async fn lender(&mut self, blob: Blob) -> Option<Arc<Archive>> {
-        let has_it = |archive: &Arc<Archive>| archive.manifest.blob(blob.digest) == Some(blob);
+        let has_blob = |archive: &Arc<Archive>| archive.manifest.blob(blob.digest) == Some(blob);
         if blob.size >= LENT_BYTES_MIN
-            && !self.lent.iter().any(has_it)
-            && let Err(error) = self.spool_holder(blob.digest).await
+            && !self.lent.iter().any(has_blob)
+            && let Some(index) = self.holders.iter().position(|image| image.layers.contains(&blob.digest))
         {
-            tracing::warn!(%error, "a layer that this host has cannot be read, so the other host sends it");
+            let holder = self.holders.remove(index);
+            match self.spools.spool(&holder.id).await {
+                Ok(archive) => self.lent.push(archive),
+                Err(error) => tracing::warn!(%error, "a layer that this host has cannot be read, so it is sent again"),
+            }
         }
-        self.lent.iter().find(|archive| has_it(archive)).cloned()
-    }
-
-    async fn spool_holder(&mut self, layer: Digest) -> Result<(), EngineError> {
-        let mut holders = match self.holders.take() {
-            Some(holders) => holders,
-            None => self.spools.holders(&self.layers).await?,
-        };
-        let holder = holders.iter().position(|image| image.layers.contains(&layer)).map(|index| holders.remove(index));
-        self.holders = Some(holders);
-        if let Some(holder) = holder {
-            self.lent.push(self.spools.spool(&holder.id).await?);
-        }
-        Ok(())
+        self.lent.iter().find(|archive| has_blob(archive)).cloned()
     }
 }
 
-/// Hands a chunk to the engine, and forgets an engine that does not take it.
-async fn pass(engine: &mut Option<mpsc::Sender<Bytes>>, chunk: Bytes) {
-    let Some(sender) = engine.as_ref() else { return };
-    let is_taken = timeout(ENGINE_PAUSE_MAX, sender.send(chunk)).await.is_ok_and(|sent| sent.is_ok());
-    if !is_taken {
-        *engine = None;
+/// Hands the next bytes of the archive to the engine.
+async fn pass(engine: &mpsc::Sender<Bytes>, bytes: Bytes) -> Result<(), EngineError> {
+    let sent = timeout(ENGINE_PAUSE_MAX, engine.send(bytes)).await.map_err(|_| stalled(ENGINE_PAUSE_MAX))?;
+    if sent.is_err() {
+        // The engine has stopped reading. Its answer, which says why, ends the load.
+        pending::<()>().await;
     }
+    Ok(())
+}
+
+fn stalled(time: Duration) -> EngineError {
+    let seconds = time.as_secs();
+    EngineError::unavailable(format!("the container engine has stalled for {seconds} s while it loaded the image"))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
+fn failed(error: io::Error) -> EngineError {
+    EngineError::unavailable(error.to_string())
 }

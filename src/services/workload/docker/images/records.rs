@@ -21,10 +21,13 @@ const UNCLAIMED_TIME: Duration = Duration::from_hours(1);
 pub(super) struct Record {
     /// The engine's id of the image.
     pub(super) id: String,
-    /// Whether the engine lacked the image until this node pulled it. Any other image outlives its tag.
+    /// Whether the engine lacked the image until this node fetched it. Any other image outlives its tag.
     pub(super) is_ours: bool,
     /// Known once the image was pinned or received here, so that a further pin need not read it.
     pub(super) content: Option<Content>,
+    /// The layers that this node has loaded into the containerd store with the image. No call reports a store's blobs.
+    #[serde(default)]
+    pub(super) blobs: Vec<Digest>,
     /// When it was pinned here, until a clean-up has found that a workload names it.
     pub(super) unclaimed_since: Option<SystemTime>,
 }
@@ -107,7 +110,13 @@ mod tests {
         let (file, start) = (directory.path().join("images/tags.json"), SystemTime::now());
         let mut records = Records::open(file.clone());
         for tag in ["claimed", "unclaimed"] {
-            let record = Record { id: tag.to_owned(), is_ours: true, content: None, unclaimed_since: Some(start) };
+            let record = Record {
+                id: tag.to_owned(),
+                is_ours: true,
+                content: None,
+                blobs: Vec::new(),
+                unclaimed_since: Some(start),
+            };
             records.by_tag.insert(tag.to_owned(), record);
         }
         assert_eq!(records.unused(&["claimed".to_owned()].into(), start), []);

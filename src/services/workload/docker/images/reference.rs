@@ -7,6 +7,9 @@ use super::manifest::Digest;
 /// The registry of a name that has none.
 pub(super) const DOCKER_HUB: &str = "docker.io";
 
+/// The registry in this node's tags. No name below `.invalid` resolves, so nothing can be pulled from it.
+pub(super) const OWN_REGISTRY: &str = "postroad.invalid";
+
 /// The longest name that Docker accepts, without its tag and digest.
 const NAME_BYTES_MAX: usize = 255;
 

@@ -1,10 +1,14 @@
 //! The engine's calls about images.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::stream::poll_fn;
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use postroad_core::collect::Collect;
 use serde_json::{Value, json};
+use tokio::sync::mpsc;
 
 use super::{
     super::client::{Client, Request, Stream, escaped},
@@ -17,9 +21,9 @@ const PROGRESS_PAUSE_MAX: Duration = Duration::from_mins(2);
 
 /// How long an engine may be silent where it reports no progress: Docker copies a whole image before it sends the first
 /// byte of its archive, and Podman says nothing during a layer.
-const WORK_PAUSE_MAX: Duration = Duration::from_mins(15);
+pub(super) const WORK_PAUSE_MAX: Duration = Duration::from_mins(15);
 
-/// How long a pull may take in all. That is enough for 10 GB at 4 Mbit/s.
+/// How long a pull or a load may take in all. That is enough for 10 GB at 4 Mbit/s.
 const PULL_TIME_MAX: Duration = Duration::from_hours(6);
 
 /// How long the engine may take to delete an image's files.
@@ -33,9 +37,7 @@ pub(super) struct LocalImage {
     pub(super) tags: Vec<String>,
     /// Its names of the form `NAME@DIGEST`.
     pub(super) digests: Vec<Reference>,
-    /// It may be unknown for an incomplete image. The containerd store does not fetch a layer that it has already
-    /// unpacked from bytes with another compression. It runs such an image and cannot export it, and Docker 28 does not
-    /// describe it either.
+    /// Docker 28 does not report it for an image that a pull has left incomplete.
     pub(super) platform: Option<String>,
     /// The digests of its uncompressed layers.
     pub(super) layers: Vec<Digest>,
@@ -107,7 +109,7 @@ impl Store {
     /// Makes an image without files.
     pub(super) async fn add_empty(&self, name: &str) -> Result<(), EngineError> {
         let import = Request::post(format!("/images/create?fromSrc=-&repo={}", escaped(name)));
-        self.follow(import.header("content-length", "0".to_owned())).await
+        self.read_reports(self.client.stream(import.header("content-length", "0".to_owned()))).await
     }
 
     pub(super) async fn pull(
@@ -117,7 +119,8 @@ impl Store {
         is_podman: bool,
     ) -> Result<(), EngineError> {
         let pause_max = if is_podman { WORK_PAUSE_MAX } else { PROGRESS_PAUSE_MAX };
-        self.follow(with_login(Request::post(pull_path(image)).timeout(pause_max), login)).await
+        let path = format!("/images/create?fromImage={}&tag={}", escaped(&image.name), escaped(&image.version()));
+        self.read_reports(self.client.stream(with_login(Request::post(path).timeout(pause_max), login))).await
     }
 
     /// The platforms for which its registry has an image. Podman lacks this call.
@@ -129,14 +132,18 @@ impl Store {
         Ok(answer["Platforms"].as_array().into_iter().flatten().filter_map(name).collect())
     }
 
-    /// Pulls without TLS. Docker does that by itself on loopback, and Podman only through its own API.
-    pub(super) async fn pull_from_loopback(&self, image: &Reference, is_podman: bool) -> Result<(), EngineError> {
-        let path = if is_podman {
-            format!("/libpod/images/pull?tlsVerify=false&reference={}", escaped(&image.to_string()))
-        } else {
-            pull_path(image)
-        };
-        self.follow(Request::post(path).timeout(WORK_PAUSE_MAX)).await
+    /// Loads an archive that gives its image this name. The caller watches for an engine that stalls.
+    pub(super) async fn load(&self, name: &Reference, mut archive: mpsc::Receiver<Bytes>) -> Result<(), EngineError> {
+        let chunks = poll_fn(move |context| archive.poll_recv(context).map(|next| next.map(Ok::<_, Infallible>)));
+        let upload = self.client.upload("/images/load?quiet=1", Body::from_stream(chunks));
+        let loaded = self.read_reports(upload).await;
+        // The containerd store keeps an image that it could not unpack.
+        if loaded.as_ref().is_err_and(|error| !error.is_transient())
+            && let Err(error) = self.remove(&name.to_string()).await
+        {
+            tracing::warn!(%name, %error, "an image that is of no use cannot be removed");
+        }
+        loaded
     }
 
     /// The image as a tar archive.
@@ -145,17 +152,20 @@ impl Store {
     }
 
     /// Reads an answer of progress reports to its end. A failure after the first one comes with status 200.
-    async fn follow(&self, request: Request) -> Result<(), EngineError> {
+    async fn read_reports(&self, answer: impl Future<Output = Result<Stream, EngineError>>) -> Result<(), EngineError> {
         let reports = async {
-            let mut reports = self.client.stream(request).await?;
+            let mut reports = answer.await?;
             while let Some(report) = reports.line().await? {
-                if let Some(error) = report["errorDetail"]["message"].as_str().or_else(|| report["error"].as_str()) {
+                // The containerd store reports this failure like any progress.
+                let not_unpacked = report["stream"].as_str().filter(|line| line.starts_with("Error unpacking"));
+                let error = report["errorDetail"]["message"].as_str().or(report["error"].as_str()).or(not_unpacked);
+                if let Some(error) = error.map(str::trim) {
                     return Err(EngineError::refused(format!("the container engine answered: {error}")));
                 }
             }
             Ok(())
         };
-        self.client.within(PULL_TIME_MAX, reports).await
+        self.client.within(PULL_TIME_MAX, Box::pin(reports)).await
     }
 }
 
@@ -179,10 +189,6 @@ fn with_login(request: Request, login: Option<String>) -> Request {
         Some(login) => request.header("x-registry-auth", login),
         None => request,
     }
-}
-
-fn pull_path(image: &Reference) -> String {
-    format!("/images/create?fromImage={}&tag={}", escaped(&image.name), escaped(&image.version()))
 }
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {

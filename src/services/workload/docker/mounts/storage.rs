@@ -15,7 +15,7 @@ use std::{
 use data_encoding::BASE64;
 use flate2::read::GzDecoder;
 use postroad_actors::ports::{
-    engine::{EngineError, EngineErrorKind, ReplicaId},
+    engine::{EngineError, ReplicaId},
     original::{StorageTask, Writer},
 };
 use postroad_cluster::{id::Name, workload::container::PinnedImage};
@@ -32,7 +32,7 @@ use super::{
 };
 use crate::workload::docker::{
     client::{Client, Request, escaped},
-    images::{Images, local_name},
+    images::{Images, inspect_image, local_name},
     inspect::{items, text},
     names::{COMPOSE_PROJECT, Names, TRIAL},
 };
@@ -60,7 +60,7 @@ impl Storage<'_> {
             StorageTask::ImageVolumes { images } => {
                 let mut found = BTreeMap::new();
                 for (service, image) in images {
-                    let about = self.image(&image).await?;
+                    let about = inspect_image(self.client, &local_name(&image)).await?;
                     found.extend(about.map(|about| (service, declared(&about).collect::<Vec<_>>())));
                 }
                 Ok(json!(found))
@@ -110,13 +110,6 @@ impl Storage<'_> {
         Ok(found)
     }
 
-    async fn image(&self, image: &PinnedImage) -> Result<Option<Value>, EngineError> {
-        match self.client.get(&format!("/images/{}/json", escaped(&local_name(image)))).await {
-            Err(error) if error.kind == EngineErrorKind::Missing => Ok(None),
-            answer => answer.map(Some),
-        }
-    }
-
     async fn volume(&self, name: &str, creation: Option<Value>) -> Result<bool, EngineError> {
         let is_there = has_volume(self.client, name).await?;
         if let Some(Value::Object(mut request)) = creation
@@ -140,7 +133,7 @@ impl Storage<'_> {
         }
         let mut image = None;
         for candidate in all {
-            if image.is_none() && self.image(candidate).await?.is_some() {
+            if image.is_none() && inspect_image(self.client, &local_name(candidate)).await?.is_some() {
                 image = Some(local_name(candidate));
             }
         }

@@ -1,0 +1,86 @@
+//! Where an arriving image goes: the kind of the engine's store, and the disk on which that lies.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use postroad_actors::ports::engine::{EngineError, EngineInfo};
+use serde_json::Value;
+use tokio::net::UnixStream;
+
+use super::archive::FREE_BYTES_MIN;
+use crate::workload::docker::{
+    client::Client,
+    inspect::{items, text},
+};
+
+/// Where containerd keeps its files unless it is configured otherwise.
+const CONTAINERD_DIRECTORY: &str = "/var/lib/containerd";
+
+/// A file in that directory which containerd always has open.
+const CONTAINERD_DATABASE: &str = "io.containerd.metadata.v1.bolt/meta.db";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StoreKind {
+    Classic,
+    Containerd,
+    Podman,
+}
+
+pub(super) struct Destination {
+    pub(super) kind: StoreKind,
+    directory: PathBuf,
+}
+
+impl Destination {
+    pub(super) async fn find(client: &Client, info: &EngineInfo) -> Result<Self, EngineError> {
+        let about = client.get("/info").await?;
+        let own_directory = PathBuf::from(text(&about["DockerRootDir"]));
+        if info.is_podman {
+            return Ok(Self { kind: StoreKind::Podman, directory: own_directory });
+        }
+        let is_snapshotter = |status: &Value| status[0] == "driver-type" && status[1] == "io.containerd.snapshotter.v1";
+        if !items(&about["DriverStatus"]).iter().any(is_snapshotter) {
+            return Ok(Self { kind: StoreKind::Classic, directory: own_directory });
+        }
+        // Docker names the socket of its containerd from version 27 on.
+        let directory = match containerd_directory(text(&about["Containerd"]["Address"])).await {
+            Some(directory) => directory,
+            None if Path::new(CONTAINERD_DIRECTORY).exists() => PathBuf::from(CONTAINERD_DIRECTORY),
+            None => own_directory,
+        };
+        Ok(Self { kind: StoreKind::Containerd, directory })
+    }
+
+    /// Fails if so many more bytes would nearly fill the disk. A disk that the node cannot measure passes.
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), EngineError> {
+        let Ok(disk) = rustix::fs::statvfs(self.directory.as_path()) else { return Ok(()) };
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let needed = bytes.saturating_add(FREE_BYTES_MIN);
+        // Some file systems report no size at all.
+        if disk.f_blocks == 0 || free >= needed {
+            return Ok(());
+        }
+        Err(EngineError::unavailable(format!(
+            "the engine needs {} MiB in {} to unpack the image, and {} MiB are free",
+            needed.div_ceil(1 << 20),
+            self.directory.display(),
+            free >> 20
+        )))
+    }
+}
+
+/// The directory of the containerd that listens on this socket. No call reports it, and a flag or any of several files
+/// may set it, so it is taken from the open files of the process.
+async fn containerd_directory(socket: &str) -> Option<PathBuf> {
+    if socket.is_empty() {
+        return None;
+    }
+    let connection = UnixStream::connect(socket).await.ok()?;
+    let pid = connection.peer_cred().ok()?.pid()?;
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
+    let mut files = descriptors.flatten().filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+    let database = files.find(|file| file.ends_with(CONTAINERD_DATABASE))?;
+    Some(database.parent()?.parent()?.to_owned())
+}

@@ -1,0 +1,164 @@
+//! The archive from which an engine loads an image. It leaves out what the engine's store can do without.
+
+use std::collections::BTreeSet;
+
+use data_encoding::HEXLOWER;
+use postroad_core::time::Entropy as _;
+use postroad_host::system::entropy::SystemEntropy;
+use serde_json::json;
+use tar::{EntryType, Header};
+
+use super::{
+    destination::StoreKind,
+    manifest::{Blob, Digest, Manifest},
+    reference::{OWN_REGISTRY, Reference},
+};
+
+/// An archive consists of blocks of this size.
+const BLOCK_BYTES: usize = 512;
+
+pub(super) struct Load<'a> {
+    kind: StoreKind,
+    manifest: &'a Manifest,
+    /// It is in the name of every blob's file. containerd knows blobs by their content, but it continues an unfinished
+    /// file of the same name, which may begin with the wrong bytes of a transfer that has failed.
+    random: String,
+    /// The blobs that go into the archive, each once.
+    pub(super) blobs: Vec<Blob>,
+    /// The bytes of those blobs and of the layers that the engine has to unpack.
+    pub(super) room: u64,
+}
+
+impl<'a> Load<'a> {
+    /// The engine has unpacked the image's lowest `unpacked` layers already, and has the blobs in `stored`.
+    pub(super) fn plan(kind: StoreKind, manifest: &'a Manifest, unpacked: usize, stored: &BTreeSet<Digest>) -> Self {
+        let new_layers = manifest.layers.get(unpacked..).unwrap_or_default();
+        let layers: Vec<Blob> = match kind {
+            // This store opens no file for a layer that it has on the same layers below.
+            StoreKind::Classic => new_layers.to_vec(),
+            // This store can run a layer that it has unpacked, but exports it only if it has this very blob.
+            StoreKind::Containerd => {
+                manifest.layers.iter().filter(|layer| !stored.contains(&layer.digest)).copied().collect()
+            }
+            StoreKind::Podman => manifest.layers.clone(),
+        };
+        let mut blobs = vec![manifest.config];
+        for layer in layers {
+            if blobs.iter().all(|blob| blob.digest != layer.digest) {
+                blobs.push(layer);
+            }
+        }
+        let room = blobs.iter().chain(new_layers).map(|blob| blob.size).fold(0, u64::saturating_add);
+        let mut random = [0; 8];
+        SystemEntropy.fill(&mut random);
+        Self { kind, manifest, random: HEXLOWER.encode(&random), blobs, room }
+    }
+
+    /// The name that the image has until the node has accepted it. No pinned image has a name with two slashes.
+    pub(super) fn name(&self) -> Reference {
+        let name = format!("{OWN_REGISTRY}/arriving/image:{}", self.random);
+        Reference::parse(&name).expect("hexadecimal digits make a valid tag")
+    }
+
+    /// What comes before the bytes of a blob. [`padding`] comes after them.
+    pub(super) fn header(&self, blob: Blob) -> Vec<u8> {
+        file_header(&self.path(blob.digest), blob.size)
+    }
+
+    /// What follows the last blob. It describes the image, so an archive that breaks off earlier leaves none.
+    pub(super) fn ending(&self) -> Vec<u8> {
+        let name = self.name().to_string();
+        let mut bytes = Vec::new();
+        if self.kind == StoreKind::Containerd {
+            // In Docker's format this store would write a manifest of its own, and so choose the blobs.
+            let manifest = self.manifest.encode();
+            let digest = self.manifest.digest();
+            let descriptor = json!({
+                "mediaType": self.manifest.media_type(),
+                "digest": digest,
+                "size": manifest.len(),
+                "annotations": { "io.containerd.image.name": name },
+            });
+            let index = json!({ "schemaVersion": 2, "manifests": [descriptor] });
+            append(&mut bytes, &self.path(digest), &manifest);
+            append(&mut bytes, "index.json", index.to_string().as_bytes());
+            append(&mut bytes, "oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#);
+        } else {
+            let config = self.path(self.manifest.config.digest);
+            let layers: Vec<String> = self.manifest.layers.iter().map(|layer| self.path(layer.digest)).collect();
+            let images = json!([{ "Config": config, "RepoTags": [name], "Layers": layers }]);
+            append(&mut bytes, "manifest.json", images.to_string().as_bytes());
+        }
+        bytes.extend_from_slice(&[0; 2 * BLOCK_BYTES]);
+        bytes
+    }
+
+    fn path(&self, digest: Digest) -> String {
+        format!("{}-{}", self.random, digest.hex())
+    }
+}
+
+/// The zeros that fill the last block of a file.
+pub(super) fn padding(size: u64) -> Vec<u8> {
+    let used = (size % BLOCK_BYTES as u64) as usize;
+    vec![0; (BLOCK_BYTES - used) % BLOCK_BYTES]
+}
+
+fn file_header(path: &str, size: u64) -> Vec<u8> {
+    let mut header = Header::new_gnu();
+    header.set_path(path).expect("the names of the files are short and relative");
+    header.set_entry_type(EntryType::Regular);
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(size);
+    header.set_cksum();
+    header.as_bytes().to_vec()
+}
+
+fn append(archive: &mut Vec<u8>, path: &str, content: &[u8]) {
+    archive.extend(file_header(path, content.len() as u64));
+    archive.extend_from_slice(content);
+    archive.extend(padding(content.len() as u64));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{
+            archive::{Archive, tests::config},
+            manifest::tests::blob,
+        },
+        *,
+    };
+
+    #[test]
+    fn each_store_gets_the_blobs_that_it_cannot_do_without() {
+        let [config, base, empty, top] = ["{}", "base", "empty", "top"].map(|content| blob(content.as_bytes()));
+        let manifest = Manifest { config, layers: vec![base, empty, top, empty] };
+        let stored = BTreeSet::from([empty.digest]);
+        for (kind, expected) in [
+            (StoreKind::Classic, vec![config, top, empty]),
+            (StoreKind::Containerd, vec![config, base, top]),
+            (StoreKind::Podman, vec![config, base, empty, top]),
+        ] {
+            assert_eq!(Load::plan(kind, &manifest, 2, &stored).blobs, expected, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_whole_archive_holds_the_image() {
+        let layer = vec![7; BLOCK_BYTES];
+        let config = config(&[&layer]);
+        let manifest = Manifest { config: blob(&config), layers: vec![blob(&layer)] };
+        let load = Load::plan(StoreKind::Classic, &manifest, 0, &BTreeSet::new());
+        let mut tar = Vec::new();
+        for content in [&config, &layer] {
+            tar.extend(load.header(blob(content)));
+            tar.extend_from_slice(content);
+            tar.extend(padding(content.len() as u64));
+        }
+        tar.extend(load.ending());
+        assert_eq!(Archive::read(&tar[..], None).unwrap().unwrap().manifest, manifest);
+    }
+}
