@@ -2,8 +2,9 @@
 
 mod host;
 mod registry;
+mod stores;
 
-use std::{env, fs};
+use std::fs;
 
 use postroad_actors::ports::engine::EngineErrorKind;
 use postroad_services::workload::docker::images::local_name;
@@ -11,6 +12,7 @@ use postroad_test_support::engines::{
     EngineBed,
     engine::{Product, Setup},
     image::Image,
+    newer::{self, ImageStore},
 };
 use serde_json::{Value, json};
 
@@ -22,16 +24,10 @@ const NEW_LAYER_BYTES: usize = 100_000;
 /// What a transfer may cost besides its layers: the manifest, the configuration, and the padding of archives.
 const OVERHEAD_BYTES: usize = 10_000;
 
-/// Two hosts with Docker and one with Podman. `POSTROAD_NEWER_ENGINE`, a directory with the programs of Docker 28 or
-/// later, adds one with the containerd image store.
+/// Two hosts with this machine's Docker, one with Podman, and one with a newer Docker and its containerd image store.
 fn setups() -> Vec<Setup> {
-    let newer = env::var_os("POSTROAD_NEWER_ENGINE").map(|programs| Setup {
-        programs: Some(programs.into()),
-        arguments: vec!["--feature".to_owned(), "containerd-snapshotter=true".to_owned()],
-        ..Setup::default()
-    });
     let podman = Setup { product: Product::Podman, ..Setup::default() };
-    [Setup::default(), Setup::default(), podman].into_iter().chain(newer).collect()
+    [Setup::default(), Setup::default(), podman].into_iter().chain(newer::setup(ImageStore::Containerd)).collect()
 }
 
 // AV-7, with `images_come_from_a_private_registry_by_digest` and
@@ -79,9 +75,9 @@ fn a_version_costs_its_new_layers(hosts: &[Host<'_>]) {
             to.number
         );
         to.engine.api("DELETE", &format!("/containers/{container}"), &Value::Null);
-        assert!(!to.listing().iter().any(|name| name.contains("127.0.0.1")), "{:?}", to.listing());
+        assert!(!to.listing().iter().any(|name| name.contains("/arriving/")), "{:?}", to.listing());
     }
-    // The first host has loaded its layers, so its engine does not recognize them in a pull.
+    // The first host has its layers from the operator.
     let last = hosts.last().unwrap();
     let third = last.build(&next(3, "three"));
     let change = hosts[0].get(&third, last);
@@ -222,4 +218,24 @@ fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload(
         hosts[0].listing().is_empty() && hosts.iter().all(|host| pinned(host) <= 1)
     });
     assert!(!hosts[1].inspect("web:1").is_null() && !hosts[2].inspect("web:2").is_null());
+}
+
+#[test]
+fn a_rollback_to_an_image_that_was_pruned_everywhere_fails_at_once_with_that_reason() {
+    let Some(bed) = EngineBed::fleet() else { return };
+    let hosts = [0, 1, 2].map(|number| Host::new(&bed, number));
+    bed.load(&Image::web("old:1", "one"));
+    bed.load(&Image::web("new:1", "two"));
+    let flags = "--on fra-1 --on par-1 --replicas 2 --port 80 --prove-after 0";
+    bed.hosts.say(0, &format!("workload add web --image old:1 {flags}")).done();
+    bed.hosts.say(0, "workload set web --image new:1").done();
+    // A prune spares the image until the old containers are gone.
+    bed.eventually("no host has the first version", || {
+        bed.each(|engine| drop(engine.run("docker image prune --all --force")));
+        !hosts.iter().flat_map(Host::listing).any(|name| name.contains("old:"))
+    });
+
+    let said = bed.hosts.say(0, "workload rollback web 1 --timeout 25");
+    assert!(said.exit == 1 && said.text.contains("no host and no registry has this version of old:1"), "{}", said.text);
+    assert_eq!(bed.hosts.say(0, "workload exec web --on fra-1 -- cat /www/index.html").done()["stdout"], "two");
 }

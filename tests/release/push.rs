@@ -14,6 +14,7 @@ use postroad_test_support::{
         EngineBed,
         engine::{Engine, Product, Setup, compose_tool},
         image::Image,
+        newer::{self, ImageStore},
     },
     hosts::CommandOutput,
 };
@@ -26,22 +27,25 @@ const OVERHEAD_BYTES: u64 = 20_000;
 const NOWHERE: &str = "127.0.0.1:1";
 
 /// The control node has no engine. The two other hosts have one, and an ingress.
-struct FleetWithLaptop {
-    bed: EngineBed,
+pub(crate) struct FleetWithLaptop {
+    pub(crate) bed: EngineBed,
     laptop: EngineBed,
 }
 
 impl FleetWithLaptop {
     fn new(setup: &Setup) -> Option<Self> {
+        Self::with([setup.clone(), setup.clone()], setup.clone())
+    }
+
+    pub(crate) fn with([first, second]: [Setup; 2], laptop: Setup) -> Option<Self> {
         compose_tool()?;
-        let mut bed =
-            EngineBed::with(&[Setup { product: Product::None, ..Setup::default() }, setup.clone(), setup.clone()])?;
+        let mut bed = EngineBed::with(&[Setup { product: Product::None, ..Setup::default() }, first, second])?;
         bed.hosts.configure(0, "");
         for host in 1..3 {
             bed.configure(host, "[http]\nlisten = \"0.0.0.0:80\"\nlisten_tls = \"0.0.0.0:443\"\n");
         }
         bed.start_fleet();
-        let laptop = EngineBed::with(std::slice::from_ref(setup))?;
+        let laptop = EngineBed::with(&[laptop])?;
         // Real ssh has tests of its own. This one runs the remote command on the control node.
         let ssh = format!(
             "#!/bin/bash\nfor word; do [ \"$word\" != -G ] || exec echo hostname ams-1; done\nexec {} sh -c \"$word\"\n",
@@ -51,7 +55,7 @@ impl FleetWithLaptop {
         Some(Self { bed, laptop })
     }
 
-    fn local(&self) -> &Engine {
+    pub(crate) fn local(&self) -> &Engine {
         self.laptop.engine(0)
     }
 
@@ -75,7 +79,7 @@ impl FleetWithLaptop {
         CommandOutput { exit: output.status.code().unwrap_or(-1), json, text }
     }
 
-    fn say(&self, line: &str) -> CommandOutput {
+    pub(crate) fn say(&self, line: &str) -> CommandOutput {
         self.run(&mut self.command(line))
     }
 
@@ -94,18 +98,7 @@ fn sent(workload: &Value) -> u64 {
 
 #[test]
 fn a_push_sends_only_missing_layers_and_changes_no_name_on_a_host() {
-    let containerd = env::var_os("POSTROAD_NEWER_ENGINE").map(|programs| Setup {
-        programs: Some(programs.into()),
-        arguments: vec!["--feature".to_owned(), "containerd-snapshotter=true".to_owned()],
-        ..Setup::default()
-    });
-    for setup in [Setup::default()].into_iter().chain(containerd) {
-        let Some(fleet) = FleetWithLaptop::new(&setup) else { return };
-        pushes(&fleet);
-    }
-}
-
-fn pushes(fleet: &FleetWithLaptop) {
+    let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
     let first = Image::web("web:1", "one").noise(1, 3_000_000);
     fleet.local().load(&first);
     fleet.bed.load(&Image::web("web:1", "the operator's own"));
@@ -137,7 +130,7 @@ fn pushes(fleet: &FleetWithLaptop) {
     assert!(refusal.contains("need Docker on this machine"), "{refusal}");
     fleet.serves("/", "two");
 
-    // A containerd store has this layer with another compression, so it fetches none and cannot export the image.
+    // A containerd store has this layer with another compression, and must still pass the image on.
     let root = fleet.local().path("root.tar").display().to_string();
     fleet.local().load(&Image::web("web:5", "five"));
     fleet.local().run(&format!(
@@ -148,14 +141,14 @@ fn pushes(fleet: &FleetWithLaptop) {
         fleet.bed.engine(host).run(&format!("docker import {root} base:1"));
     }
     let said = fleet.say("set shop --image web:6 --push --stop-timeout 1");
-    let reached = if said.text.contains("cannot give web:6 to other hosts") { 2 } else { 1 };
-    assert_eq!(said.done()["pushed"].as_array().unwrap().len(), reached);
+    assert_eq!(said.done()["pushed"].as_array().unwrap().len(), 1);
     fleet.serves("/", "five");
 }
 
 #[test]
 fn a_false_manifest_gets_no_say_in_what_an_image_of_the_host_means() {
-    let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
+    // Only in the classic store is an image's id the digest of its configuration.
+    let Some(fleet) = newer::setup(ImageStore::Classic).and_then(|setup| FleetWithLaptop::new(&setup)) else { return };
     let engine = fleet.bed.engine(1);
     engine.load(&Image::web("web:1", "one"));
     let id = engine.run("docker image inspect --format {{.Id}} web:1");

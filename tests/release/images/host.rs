@@ -45,7 +45,7 @@ impl<'a> Host<'a> {
         Self { bed, number, engine, images }
     }
 
-    /// Runs in the host's network, where its engine looks for the endpoint.
+    /// Runs in the host's network, as its node would.
     fn run<T: Send + 'static>(&self, work: impl AsyncFnOnce(Images) -> T + Send + 'static) -> T {
         let images = self.images.clone();
         self.bed.hosts.networks().on(self.number, move || {

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::{host::Host, setups};
 
 /// On host 0.
-const REGISTRY: &str = "10.97.0.1:5000";
+pub(super) const REGISTRY: &str = "10.97.0.1:5000";
 
 /// The password of `ann` is `secret`.
 const USERS: &str = "ann:$2b$04$yUU60613De2DwjB42I6J9eZJcYM4M/7M9oeHs8GYrZt4CV.Gs0YFy\n";
@@ -26,10 +26,10 @@ if [ "$1 $(cat)" = "get 10.97.0.1:5000" ]; then echo '{"Username": "ann", "Secre
 echo "credentials not found in native keychain"; exit 1
 "#;
 
-struct Registry(Child);
+pub(super) struct Registry(Child);
 
 impl Registry {
-    fn start(bed: &EngineBed) -> Self {
+    pub(super) fn start(bed: &EngineBed) -> Self {
         let engine = bed.engine(0);
         let config = json!({
             "version": "0.1",
@@ -55,11 +55,11 @@ impl Drop for Registry {
     }
 }
 
-fn log_in(host: &Host<'_>) {
+pub(super) fn log_in(host: &Host<'_>) {
     host.engine.run(&format!("echo secret | docker login --username ann --password-stdin {REGISTRY}"));
 }
 
-fn push(builder: &Host<'_>, image: &Image) {
+pub(super) fn push(builder: &Host<'_>, image: &Image) {
     builder.engine.load(image);
     builder.engine.run(&format!("docker push --quiet {0}; docker rmi {0}", image.name()));
 }

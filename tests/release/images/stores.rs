@@ -1,0 +1,138 @@
+//! Docker's containerd image store, alone and beside the classic one.
+
+use std::fs;
+
+use postroad_test_support::{
+    engines::{
+        EngineBed,
+        engine::{Engine, Setup, compose_tool},
+        image::Image,
+        newer::{self, ImageStore},
+    },
+    programs,
+};
+use serde_json::json;
+
+use super::{
+    LAYER_BYTES, NEW_LAYER_BYTES, OVERHEAD_BYTES,
+    host::Host,
+    registry::{REGISTRY, Registry, log_in, push},
+};
+use crate::push::FleetWithLaptop;
+
+/// Host 0 has the classic store, which pushes compressed layers to a registry. The others have the containerd store.
+fn bed_for_registry(count: usize) -> Option<EngineBed> {
+    programs::find(&["docker-registry"])?;
+    let mut setups = vec![newer::setup(ImageStore::Containerd)?; count];
+    setups[0] = Setup::default();
+    for setup in &mut setups {
+        setup.arguments.push(format!("--insecure-registry={REGISTRY}"));
+    }
+    EngineBed::with(&setups)
+}
+
+/// Builds a web server whose page is `built`, as `docker build` does with these options.
+fn build(engine: &Engine, options: &str) {
+    let dockerfile = r#"FROM scratch
+COPY busybox /bin/busybox
+COPY page /www/index.html
+CMD ["/bin/busybox", "httpd", "-f", "-h", "/www"]
+"#;
+    fs::create_dir_all(engine.path("shop")).unwrap();
+    fs::write(engine.path("shop/Dockerfile"), dockerfile).unwrap();
+    engine.run(&format!(
+        "ln -sf ../../bin/docker-buildx client/cli-plugins/; cd shop; cp $(command -v busybox) .; echo built >page
+         docker buildx build {options} ."
+    ));
+}
+
+#[test]
+fn a_pulled_image_with_a_volume_runs_beside_an_image_of_the_same_base() {
+    let Some(mut bed) = compose_tool().and_then(|_| bed_for_registry(2)) else { return };
+    bed.start_fleet();
+    let _registry = Registry::start(&bed);
+    let [builder, home] = [0, 1].map(|number| Host::new(&bed, number));
+    log_in(&builder);
+    log_in(&home);
+    let database = format!("{REGISTRY}/db:1");
+    push(&builder, &Image::web(&database, "db").set("Volumes", json!({ "/db": {} })));
+    // Its base arrives uncompressed, as it does in a push.
+    home.engine.load(&Image::web("web:1", "one"));
+
+    let file = home.engine.path("compose.yaml");
+    fs::write(&file, format!("services: {{web: {{image: 'web:1'}}, db: {{image: '{database}'}}}}")).unwrap();
+    let add = format!("workload add shop --compose {} --on fra-1 --prove-after 0 --yes", file.display());
+    let added = bed.hosts.say(0, &add).done();
+    assert_eq!(added["spec"]["containers"]["mounts"][0]["target"], "/db", "{added}");
+    assert_eq!(bed.hosts.say(0, "workload exec shop --service db -- cat /www/index.html").done()["stdout"], "db");
+    assert!(home.engine.inspect("postroad-image-probe").is_null());
+}
+
+#[test]
+fn a_host_passes_on_an_image_whose_base_it_had_pulled() {
+    let Some(bed) = bed_for_registry(3) else { return };
+    let _registry = Registry::start(&bed);
+    let [builder, first, late] = [0, 1, 2].map(|number| Host::new(&bed, number));
+    let base = Image::web(&format!("{REGISTRY}/base:1"), "base").noise(1, LAYER_BYTES);
+    log_in(&builder);
+    push(&builder, &base);
+    for host in [&first, &late] {
+        log_in(host);
+        host.engine.run(&format!("docker pull --quiet {}", base.name()));
+    }
+    // The second version finds the blobs of the first in the store.
+    for version in [2, 3] {
+        let pinned = builder.build(&base.renamed(&format!("web:{version}")).noise(version, NEW_LAYER_BYTES));
+        for sent in [first.get(&pinned, &builder), late.get(&pinned, &first)] {
+            assert!(sent < NEW_LAYER_BYTES + OVERHEAD_BYTES, "{sent} bytes for version {version}");
+        }
+        assert_eq!(late.page(&pinned), "base");
+    }
+}
+
+#[test]
+fn a_project_is_adopted_after_a_build_that_has_changed_only_its_images_id() {
+    let setup = compose_tool().and_then(|_| newer::setup(ImageStore::Containerd));
+    let Some(mut bed) = setup.and_then(|setup| EngineBed::with(&[setup])) else { return };
+    bed.start_fleet();
+    let engine = bed.engine(0);
+    build(engine, "--provenance=true --tag web:1");
+    fs::write(engine.path("shop/compose.yaml"), "services: {web: {image: 'web:1'}}").unwrap();
+    engine.run("cd shop; docker-compose up --detach --pull never");
+    build(engine, "--provenance=true --tag web:1");
+    let original = engine.inspect("shop-web-1");
+    assert_ne!(original["Image"], engine.run("docker image inspect --format {{.Id}} web:1"));
+
+    bed.hosts.say(0, "workload adopt shop --on ams-1 --service web --port 80 --prove-after 1 --yes").done();
+    assert_eq!(engine.inspect("shop-web-1")["State"]["Pid"], original["State"]["Pid"]);
+}
+
+/// The first host has the Docker 20.10 of Debian 12.
+#[test]
+fn an_image_with_zstd_layers_runs_on_a_classic_store_that_can_unpack_it() {
+    let Some(laptop) = newer::setup(ImageStore::Containerd) else { return };
+    let Some(classic) = newer::setup(ImageStore::Classic) else { return };
+    let Some(fleet) = FleetWithLaptop::with([Setup::default(), classic], laptop) else { return };
+    build(fleet.local(), "--output type=image,name=web:1,compression=zstd,force-compression=true");
+    let add = "add shop --image web:1 --port 80 --url http://shop.test --prove-after 0 --push";
+
+    let refusal = fleet.say(&format!("{add} --on fra-1")).failed(1, "PUSH_FAILED");
+    assert!(refusal.contains("zstd") && refusal.contains("Upgrade Docker"), "{refusal}");
+    fleet.say(&format!("{add} --on par-1")).done();
+    let page = fleet.bed.hosts.say(0, "workload exec shop -- /bin/busybox cat /www/index.html").done();
+    assert_eq!(page["stdout"], "built\n");
+}
+
+#[test]
+fn a_push_needs_room_on_the_disk_of_containerd() {
+    let Some(roomy) = newer::setup(ImageStore::Containerd) else { return };
+    let small =
+        Setup { at_boot: Some("mkdir containerd; mount -t tmpfs -o size=100m small containerd"), ..roomy.clone() };
+    let Some(fleet) = FleetWithLaptop::with([small, roomy], Setup::default()) else { return };
+    fleet.local().load(&Image::web("web:1", "one"));
+    let add = "add shop --image web:1 --port 80 --prove-after 0 --push";
+
+    let refusal = fleet.say(&format!("{add} --on fra-1")).failed(1, "PUSH_FAILED");
+    assert!(refusal.contains(&fleet.bed.engine(1).path("containerd").display().to_string()), "{refusal}");
+    fleet.say(&format!("{add} --on par-1")).done();
+}
