@@ -261,6 +261,12 @@ impl Workloads {
         self.replicas.data()
     }
 
+    /// Writes a Compose file with which a project runs on this host without Postroad, and returns its path.
+    #[doc(hidden)]
+    pub fn export_project(&self, workload: &Name) -> Result<EngineFuture<String>, String> {
+        self.replicas.export(workload)
+    }
+
     /// Runs a command in this node's replica: by default in the container that has the workload's port.
     pub fn exec(
         &self,

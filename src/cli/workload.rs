@@ -286,7 +286,7 @@ enum Verb {
     Disable {
         /// The workload's name
         workload: Name,
-        /// The node that keeps the workload [default: a node that runs it, and preferably its original's]
+        /// The node that keeps the workload [default: the one with its data or its original, or else one that runs it]
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
         /// Do not ask for confirmation

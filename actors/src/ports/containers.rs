@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
-    id::Name,
+    id::{Name, Version},
     workload::{container::original::OriginalView, record::ProgramSpec},
 };
 use postroad_transport::network::{Pending, TcpStream};
@@ -39,6 +39,14 @@ pub struct ContainerSetup {
     pub neighbors: Vec<Definition>,
     #[doc(hidden)]
     pub data: DataSetup,
+    /// Whether no node can go back to a release that knows nothing of what outlasts a replica.
+    #[doc(hidden)]
+    pub has_level_4: bool,
+    #[doc(hidden)]
+    pub has_lease: bool,
+    /// The log entry that added the workload.
+    #[doc(hidden)]
+    pub added: Version,
 }
 
 /// The containers of one replica.

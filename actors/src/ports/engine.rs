@@ -230,6 +230,21 @@ pub struct ReplicaId {
     pub epoch: Epoch,
 }
 
+impl ReplicaId {
+    /// Stands for what a project keeps on a host from one replica to the next. No replica has this epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn lasting(workload: Name) -> Self {
+        Self { workload, epoch: Epoch(u64::MAX) }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_lasting(&self) -> bool {
+        self.epoch.0 == u64::MAX
+    }
+}
+
 /// What the containers of a replica are made from, whatever its epoch.
 #[derive(Clone, Debug)]
 pub struct ContainerPlan {
@@ -330,6 +345,20 @@ pub struct Container {
     #[doc(hidden)]
     #[serde(skip)]
     pub needs: Vec<Need>,
+    /// When it was last started, in the engine's words. That tells its runs apart.
+    #[doc(hidden)]
+    pub run: String,
+    /// The cgroup parent of its gate, if it outlasts its replica.
+    #[doc(hidden)]
+    pub lasting_gate: String,
+    /// The name that Compose would give it, if Postroad has created it with Compose's labels.
+    #[doc(hidden)]
+    pub wanted_name: String,
+    /// Its Compose project, and its number among the containers of its service.
+    #[doc(hidden)]
+    pub project: String,
+    #[doc(hidden)]
+    pub number: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -47,6 +47,12 @@ pub trait Fence: Send + Sync + fmt::Debug + 'static {
         self.seal(workload)
     }
 
+    /// Removes the seal of one container of the original, if it has one. A keeper must hold that container's cgroup.
+    #[doc(hidden)]
+    fn unseal_container(&self, _workload: &Name, _container: &str) -> OutcomeFuture {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Removes the seal, if there is one, and forgets the original.
     fn unseal(&self, workload: &Name) -> OutcomeFuture;
 
@@ -100,13 +106,18 @@ pub enum FenceSubject {
 pub struct HeldProject {
     /// Stands for the limits, the tie and the secrets with which the keeper was started.
     pub terms: String,
-    /// The ids of the adopted containers.
+    /// The ids of the adopted containers. The keeper also holds the cgroups of those that have stopped.
     pub originals: Vec<String>,
     /// The digest of each service's settings at the takeover.
     pub adopted: BTreeMap<String, String>,
     /// The ids of the containers whose first processes run.
     pub running: Vec<String>,
     pub is_stopping: bool,
+    /// Not empty if the containers outlast the replica. The keepers with the same text have the same gate and cgroup,
+    /// one after another.
+    pub lasting: String,
+    /// Whether the networks belong to the project, and not to the replica.
+    pub has_project_networks: bool,
 }
 
 /// The place of a container in a planned stop.

@@ -113,6 +113,12 @@ pub trait ContainerDriver: ReplicaRunner {
 
     /// Removes what Postroad has made on this host and no longer needs, and the seals of other originals than these.
     fn clean_up(&self, images: BTreeSet<PinnedImage>, originals: BTreeSet<Name>) -> EngineFuture<()>;
+
+    /// Removes the lasting containers and networks of the projects that have no replica here and are not among these.
+    #[doc(hidden)]
+    fn remove_lasting(&self, _kept: BTreeSet<Name>) -> EngineFuture<()> {
+        Box::pin(ready(Ok(())))
+    }
 }
 
 /// The replicas that were found.

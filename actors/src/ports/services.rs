@@ -1,8 +1,19 @@
 //! The services of a Compose project: what an engine says of them, and what a node asks of a replica that has some.
 
-use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    future::{Future, ready},
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
 
-use postroad_cluster::workload::{lease::Epoch, record::ProgramSpec, report::ServiceReport, restart::RestartBackoff};
+use postroad_cluster::{
+    id::Name,
+    workload::{data::DataRoot, lease::Epoch, record::ProgramSpec, report::ServiceReport, restart::RestartBackoff},
+};
+use serde::{Deserialize, Serialize};
 
 use super::engine::{Container, ContainerPlan, ContainerState, EngineError, EngineFuture, Gate, WakeFuture};
 
@@ -11,17 +22,62 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
     /// The services of a plan. The engine is not asked.
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError>;
 
-    /// Creates containers behind the gate until each service of `part` has its number.
-    fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate, part: Part) -> EngineFuture<()>;
+    /// Provides what the containers that exist already need for a start, such as the files in the gate.
+    fn provide(&self, _plan: Arc<ContainerPlan>, _site: Site) -> EngineFuture<()> {
+        Box::pin(ready(Ok(())))
+    }
 
-    /// Starts a container that was created behind a gate, also if it has run before.
+    /// Creates the containers of `part` behind the gate, under names that nothing else has.
+    fn create(&self, plan: Arc<ContainerPlan>, site: Site, part: Part) -> EngineFuture<()>;
+
+    /// Gives a container its wanted name. A stopped original makes way by taking another name. It is refused if any
+    /// other container has the name.
+    fn rename(&self, plan: Arc<ContainerPlan>, container: Container) -> EngineFuture<()>;
+
+    /// Gives the originals that have made way their names back, as far as those are free.
+    fn restore_names(&self, _workload: Name) -> EngineFuture<()> {
+        Box::pin(ready(Ok(())))
+    }
+
+    /// Starts a container, also if it has run before. The error is `Missing` if its network or a container whose
+    /// namespace it shares is gone.
     fn start(&self, container: String) -> EngineFuture<()>;
 
     /// Sends a container its stop signal, and kills it after this time.
     fn stop(&self, container: String, grace: Duration) -> EngineFuture<()>;
 
+    /// Why a container has exited. The engine remembers that only for a short while.
+    fn exit_cause(&self, container: Container) -> EngineFuture<ExitCause>;
+
     /// Removes a container that this node has created. Its data stays.
     fn remove(&self, container: String) -> EngineFuture<()>;
+
+    /// What was last written for a workload. The notes go with its lasting containers. The engine is not asked.
+    fn read_notes(&self, workload: Name) -> EngineFuture<ProjectNotes>;
+
+    /// A full disk must hold up no restart, so this logs its errors and completes.
+    fn write_notes(&self, workload: Name, notes: ProjectNotes) -> WakeFuture;
+
+    /// The record that a volume or a directory carries. It is copied, restored and deleted with the data.
+    fn read_finished(&self, workload: Name, root: DataRoot) -> EngineFuture<Finished>;
+
+    fn write_finished(&self, workload: Name, root: DataRoot, finished: Finished) -> EngineFuture<()>;
+
+    /// Writes a Compose file that runs the plan on the same data without Postroad, and returns its path.
+    fn export(&self, _plan: Arc<ContainerPlan>) -> EngineFuture<String> {
+        Box::pin(ready(Err(EngineError::refused("this engine writes no Compose files"))))
+    }
+}
+
+/// Where the containers of one replica go.
+#[derive(Clone, Debug, Default)]
+pub struct Site {
+    pub epoch: Epoch,
+    pub gate: Gate,
+    /// Whether they outlast the replica.
+    pub is_lasting: bool,
+    /// Whether their networks belong to the project, and not to the replica.
+    pub has_project_networks: bool,
 }
 
 /// The containers that are to be created.
@@ -29,8 +85,55 @@ pub trait ProjectEngine: Send + Sync + fmt::Debug {
 pub struct Part {
     /// How many each of these services is to have, apart from originals.
     pub counts: BTreeMap<String, usize>,
+    /// The numbers of the containers that those services lack.
+    pub numbers: BTreeMap<String, Vec<u32>>,
     /// The id of a container of each other service that has one, for those that share its namespaces.
     pub others: BTreeMap<String, String>,
+    /// The Compose project of the replica's earlier containers, if it has had any.
+    pub project: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ExitCause {
+    /// Its program has ended or crashed.
+    #[default]
+    Own,
+    /// Somebody has told the engine to stop or to kill it.
+    Hand,
+    /// The engine or the host has shut down.
+    Shutdown,
+}
+
+/// What a host keeps on its disk about the services of a project. Fields are only added, each with a default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProjectNotes {
+    /// The replica that has written them, and the terms of its keeper.
+    pub epoch: Epoch,
+    pub terms: String,
+    /// The cgroup parent of its gate, if its containers outlast it.
+    pub lasting_gate: String,
+    /// Whether the node has told that replica to stop. The next one then starts the stopped services too.
+    pub was_told_to_stop: bool,
+    /// The services that Postroad does not start.
+    pub stopped: BTreeMap<String, Stopped>,
+    /// The runs that have not ended by themselves, by the ids of their containers.
+    pub interrupted: BTreeMap<String, String>,
+    /// The ids of the originals that the keeper holds, and of those among them that must not start again.
+    pub originals: BTreeSet<String>,
+    pub replaced: BTreeSet<String>,
+    /// The settings of the services that still have an original.
+    pub adopted: BTreeMap<String, String>,
+    pub finished: Finished,
+}
+
+/// A service that stays stopped until somebody starts it, or its settings change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stopped {
+    pub settings: String,
+    /// Otherwise a shutdown has stopped it, and its restart policy is `no`.
+    pub is_by_hand: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +141,8 @@ pub struct Service {
     pub name: String,
     /// A digest of all that shapes its containers. They are replaced when it changes.
     pub settings: String,
+    /// The same without what differs between hosts. A service that has finished runs again when this changes.
+    pub work: String,
     /// How many containers it has.
     pub scale: usize,
     pub needs: Vec<Need>,
@@ -56,6 +161,7 @@ pub struct Service {
 pub enum RestartPolicy {
     No,
     Always,
+    UnlessStopped,
     /// At most so often, if there is a limit.
     OnFailure(Option<u32>),
 }
@@ -66,7 +172,8 @@ impl RestartPolicy {
     pub fn parse(text: &str) -> Option<Self> {
         match text.split_once(':').unwrap_or((text, "")) {
             ("no", _) => Some(Self::No),
-            ("always" | "unless-stopped", _) => Some(Self::Always),
+            ("always", _) => Some(Self::Always),
+            ("unless-stopped", _) => Some(Self::UnlessStopped),
             ("on-failure", tries) => Some(Self::OnFailure(tries.parse().ok().filter(|tries| *tries > 0))),
             _ => None,
         }
@@ -135,17 +242,12 @@ pub trait ProjectHandle: Send + Sync {
     fn heal(&self);
 
     fn standing(&self) -> Standing;
-
-    fn finished(&self) -> Finished;
-
-    /// Tells a replica that was found what the node's last worker has known.
-    fn set_finished(&self, finished: Finished);
 }
 
-/// The settings with which each one-off service has finished, the oldest first.
+/// Each [`Service::work`] that a service has finished, the oldest first.
 pub type Finished = BTreeMap<String, Vec<String>>;
 
-/// The waits of a workload that apply to each of its services.
+/// The waits of a workload that apply to each of its services, and what else may change while a replica runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timing {
     pub backoff: RestartBackoff,
@@ -155,6 +257,7 @@ pub struct Timing {
     pub patience: Duration,
     /// Whether the main service waits for the command before the rollout.
     pub awaits_command: bool,
+    pub has_lease: bool,
 }
 
 /// How far the services of a replica are. The *main* service has the workload's port and health check.
@@ -170,6 +273,8 @@ pub struct Standing {
     pub renewal: Option<String>,
     /// Whether every service that this version has started is well, or has finished.
     pub may_prove: bool,
+    /// A service that somebody has stopped. While there is one, no failed check counts.
+    pub stopped_by_hand: Option<String>,
     pub services: Vec<ServiceReport>,
 }
 

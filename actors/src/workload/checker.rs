@@ -11,6 +11,7 @@ use postroad_cluster::{
         lease::Epoch,
         limits::END_BYTES_MAX,
         placement,
+        report::ServiceReport,
     },
 };
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
@@ -44,6 +45,12 @@ fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
     let unanswered =
         |why: String, is_started| Event::Unanswered { epoch, reason: shortened(&why, END_BYTES_MAX), is_started };
     let is_starting = || replica.project().is_some_and(|project| project.standing().is_main_starting);
+    // While somebody has stopped a service, the replica is neither restarted nor moved.
+    if result.is_err()
+        && let Some(service) = replica.project().and_then(|project| project.standing().stopped_by_hand)
+    {
+        return unanswered(format!("its service {service} {}", ServiceReport::WAS_STOPPED), true);
+    }
     match (result, delay) {
         (Ok(()), _) => Event::Checked { epoch, failure: None },
         (Err(_), Some(delay)) => unanswered(format!("its start is delayed: {delay}"), false),

@@ -6,7 +6,8 @@
 //! - `life`: the task that runs a replica. Its stages are `subject`, `room`, `launch` or `project_loop`, and `ending`
 //! - `observer`: inspects containers, and records their output
 //! - `project_loop`: keeps the services of a project running; `services`: its decisions; `project`: what the node asks
-//!   of it; `project_state`: what the two share
+//!   of it; `project_state`: what the two share; `project_notes`: what it keeps on the disk
+//! - `newcomers`: containers that somebody has started in the place of ours
 //! - `one_off`: a container that runs one command
 //! - `original`: what happens to an adopted container or project apart from being a replica
 
@@ -14,11 +15,13 @@ mod ending;
 mod host;
 mod launch;
 mod life;
+mod newcomers;
 mod observer;
 mod one_off;
 mod original;
 mod project;
 mod project_loop;
+mod project_notes;
 mod project_state;
 mod replica;
 mod replica_state;
@@ -154,5 +157,10 @@ impl ContainerDriver for ContainerRunner {
             let kept = host.engine.keep_images(images.into_iter().collect()).await;
             forgotten.and(swept).and(kept)
         })
+    }
+
+    fn remove_lasting(&self, kept: BTreeSet<Name>) -> EngineFuture<()> {
+        let host = Arc::clone(&self.host);
+        Box::pin(async move { host.remove_lasting(&kept).await })
     }
 }

@@ -82,7 +82,12 @@ impl PreparerHandler {
                 let images = view.preparations.values().flat_map(|known| known.images.iter().cloned()).collect_set();
                 // The original of a removed workload is let go only when it has stopped.
                 let originals = view.originals.keys().cloned().chain(self.workloads.replicas.running()).collect_set();
+                // A stopped workload keeps its placement, and a spare has one without running anything.
+                let placed = view.placements.iter().filter(|(_, placement)| placement.spare.is_none());
+                let removing = self.driver.remove_lasting(placed.map(|(name, _)| name.clone()).collect_set());
                 let cleaning = self.driver.clean_up(images, originals);
+                // Containers go before the images that they use.
+                let cleaning = async move { removing.await.and(cleaning.await) };
                 let claims = VolumeClaims::from_view(view);
                 if claims.is_empty() {
                     let releasing = self.driver.engine().keep_volumes(claims);

@@ -177,6 +177,11 @@ impl ApiState {
                 Box::pin(async move { working.await.map_err(failed) })
             }
             Task::ListBackups { workload } => Box::pin(list_backups(Arc::clone(workloads), workload)),
+            Task::ExportProject { workload } => {
+                let exporting =
+                    workloads.export_project(&workload).map_err(|why| storage_failed(EngineError::refused(why)))?;
+                Box::pin(async move { exporting.await.map(|path| json!(path)).map_err(storage_failed) })
+            }
             Task::Pin { reference, id } => {
                 let pinning = engine?.pin(reference, id);
                 Box::pin(async move { pinning.await.map(|image| json!(image)).map_err(not_pinned) })

@@ -1,17 +1,21 @@
 //! `postroad workload disable`: ends a workload's failover, or gives an adopted original back (AV-63, AV-65).
 
-use postroad_api::{Failure, Output, status::workload::OriginalStatus, types::Workload};
+use postroad_api::{
+    Failure, Output,
+    status::workload::OriginalStatus,
+    types::{Task, Workload},
+};
 use postroad_client::{
     options::workload::undo,
     plan::{
         data,
         failover::{self, Survivor},
         goal::{Goal, serves_elsewhere},
-        present,
+        jobs, present,
         rollout::Subject,
     },
 };
-use postroad_cluster::id::Name;
+use postroad_cluster::{id::Name, printable::printable, workload::container::ContainerKind};
 use postroad_host::output::progress::ProgressOutput;
 
 use super::{
@@ -44,7 +48,32 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
     let changed = set_draft(context, &before, draft, &Following::default(), Subject::change, Undo::Printed)?;
     let output = await_move(context, &before, survivor, changed)?;
     let human = format!("failover is off: workload {name} may run only on {survivor}, {mode}\n{}", output.human);
-    Ok(Output { human, ..output }.warn(left))
+    let mut output = Output { human, ..output }.warn(left);
+    let is_project =
+        before.spec.containers.as_ref().is_some_and(|containers| containers.kind == ContainerKind::Compose);
+    if is_project && output.exit.is_none() {
+        match export(context, name, survivor) {
+            Ok(steps) => output.human = format!("{}\n{steps}", output.human),
+            Err(failure) => {
+                let why = printable(&failure.message);
+                let warning = format!(
+                    "{survivor} has written no Compose file of {name}: {why}. To try again, repeat this command"
+                );
+                output = output.warn(Some(warning));
+            }
+        }
+    }
+    Ok(output)
+}
+
+/// Has a node write the project as an ordinary one, and returns the steps by which the operator can leave.
+fn export(context: &Context, name: &Name, node: &str) -> Result<String, Failure> {
+    let path: String = jobs::run(&context.client()?, node, Task::ExportProject { workload: name.clone() })?;
+    Ok(format!(
+        "{node} has an ordinary Compose project with the same data. To go on without Postroad:\n  postroad workload \
+         stop {name}\n  postroad workload remove {name}\n  docker compose --file {} up --detach    # on {node}",
+        printable(&path)
+    ))
 }
 
 /// Waits until only the survivor serves. Containers keep serving on their old node until the new node is prepared.

@@ -18,7 +18,8 @@ pub enum Survivor<'a> {
     Replica(&'a str),
 }
 
-/// Chooses what survives. Without `on`, the original's node comes first, and then the preferred node that serves.
+/// Chooses what survives. Without `on`, the owner of the data comes first, then the original's node, and then the
+/// preferred node that serves.
 ///
 /// # Errors
 /// When no node is named and none serves, or the node cannot run the workload.
@@ -30,7 +31,7 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
     // Giving back an original that is lost would leave nothing running, so its node keeps a clone as any other would.
     let original = adopted.filter(|original| !original.is_lost() || original.state.is_ending());
     if let Some(owner) = data::status(workload).map(|data| data.owner.as_str()) {
-        let node = on.or(original.map(|original| original.node.as_str())).unwrap_or(owner);
+        let node = on.unwrap_or(owner);
         if node != owner {
             return Err(Failure::refused(
                 code::DATA_IN_THE_WAY.as_str(),

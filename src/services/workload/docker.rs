@@ -4,8 +4,10 @@
 //! - [`engine`]: the port through which the node's actors reach the engine
 //! - [`client`]: calls to the engine's API; [`names`]: how a node marks what it creates
 //! - `inspect`, `events`, `exec`, `output`: the states of containers, their changes, commands in them, what they write
+//! - `early_checks`: the health checks of containers that have just started
 //! - `commands`, `attach`: commands that have input or a terminal, and their streams
 //! - [`definition`], [`compose`]: what containers are made from; `obstacles`: what keeps them from being a workload
+//! - `project`: the names, networks and records of a Compose project; `template`: copies of a container
 //! - [`images`]: pinned images, and how they get to this host
 //! - [`mounts`]: volumes and bind mounts
 //! - [`network`]: sockets inside containers
@@ -16,6 +18,7 @@ pub mod client;
 mod commands;
 pub mod compose;
 pub mod definition;
+mod early_checks;
 pub mod engine;
 mod events;
 mod exec;
@@ -29,3 +32,5 @@ pub mod network;
 mod obstacles;
 mod one_off;
 mod output;
+mod project;
+mod template;

@@ -1,14 +1,19 @@
 //! What surrounds the containers of a replica, so that they can be stopped without their engine: their cgroups, and the
 //! gate. The gate is a directory that each container mounts, so no container starts once it is gone.
+//!
+//! Containers that outlast their replica name the same gate and cgroup under each keeper. Their gate is then a link,
+//! which each keeper points at a directory of its own. So no keeper can close or remove the gate of the next one.
 
 use std::{
     fs::{self, DirBuilder},
     io,
     os::unix::fs::{DirBuilderExt as _, symlink},
     path::{Path, PathBuf},
+    thread::sleep,
     time::Duration,
 };
 
+use data_encoding::HEXLOWER;
 use postroad_actors::ports::{
     engine::{CgroupDriver, Gate, ReplicaId},
     replica::HostUsage,
@@ -25,30 +30,57 @@ const GATES: &str = "/run/postroad-gates";
 pub(super) const PARENT: &str = "postroad";
 pub(super) const PARENT_SLICE: &str = "postroad.slice";
 
+/// How often, and at which interval, a keeper kills what is left in a lasting cgroup before it gives up.
+const CLEAR_TRIES: u32 = 200;
+const CLEAR_INTERVAL: Duration = Duration::from_millis(10);
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Enclosure {
     /// A single container that was adopted has none.
     pub(super) gate: Option<Gate>,
     /// One around all containers behind the gate, if there is a gate, and then one for each container of an original.
     pub(super) groups: Vec<PathBuf>,
+    /// This keeper's own directory, if it shares the path of its gate with earlier and later keepers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lasting_home: Option<PathBuf>,
+}
+
+/// A dash would nest slices.
+fn slice_safe(replica: &ReplicaId) -> String {
+    replica.workload.as_str().replace('-', "_")
+}
+
+/// The keeper's pid tells the replicas of several nodes apart.
+fn own_name(replica: &ReplicaId) -> String {
+    format!("{}_{}_{}", slice_safe(replica), replica.epoch.0, std::process::id())
 }
 
 impl Enclosure {
     /// Names a gate and a cgroup below `root` for this keeper, and makes nothing yet.
     pub(super) fn gated(replica: &ReplicaId, driver: CgroupDriver, root: &Path) -> Self {
-        // A dash would nest slices. The keeper's pid tells the replicas of several nodes apart.
-        let workload = replica.workload.as_str().replace('-', "_");
-        let name = format!("{workload}_{}_{}", replica.epoch.0, std::process::id());
+        let name = own_name(replica);
+        Self::named(&name, format!("{GATES}/{name}/gate"), driver, root)
+    }
+
+    /// The same for containers that outlast their replica. Keepers with the same `identity` get the same paths.
+    pub(super) fn lasting(replica: &ReplicaId, identity: &str, driver: CgroupDriver, root: &Path) -> Self {
+        let digest = postroad_trust::sha256(&[identity.as_bytes()]);
+        // With the letter, the cgroup never counts as left over. Its removal could hit the next keeper's containers.
+        let name = format!("{}_p{}", slice_safe(replica), HEXLOWER.encode(&digest[..8]));
+        let lasting_home = Some(Path::new(GATES).join(own_name(replica)));
+        Self { lasting_home, ..Self::named(&name, format!("{GATES}/{name}"), driver, root) }
+    }
+
+    fn named(name: &str, directory: String, driver: CgroupDriver, root: &Path) -> Self {
         let (cgroup_parent, group) = match driver {
-            CgroupDriver::Cgroupfs => (format!("/{PARENT}/{name}"), root.join(PARENT).join(&name)),
+            CgroupDriver::Cgroupfs => (format!("/{PARENT}/{name}"), root.join(PARENT).join(name)),
             CgroupDriver::Systemd => {
                 let slice = format!("{PARENT}-{name}.slice");
                 (slice.clone(), root.join(PARENT_SLICE).join(slice))
             }
         };
-        let directory = format!("{GATES}/{name}/gate");
         let cgroup = group.display().to_string();
-        Self { gate: Some(Gate { directory, cgroup_parent, cgroup }), groups: vec![group] }
+        Self { gate: Some(Gate { directory, cgroup_parent, cgroup }), groups: vec![group], lasting_home: None }
     }
 
     pub(super) fn originals(&self) -> &[PathBuf] {
@@ -64,7 +96,15 @@ impl Enclosure {
 
     /// The directory that has the gate's files.
     fn home(&self) -> Option<&Path> {
-        Path::new(&self.gate.as_ref()?.directory).parent()
+        self.lasting_home.as_deref().or_else(|| Path::new(&self.gate.as_ref()?.directory).parent())
+    }
+
+    /// Whether a lasting gate leads to the directory of another keeper. That keeper has found this one's gate closed
+    /// and the cgroup empty, or was there first. Either way, what runs in the cgroups is its own.
+    fn belongs_to_another(&self) -> bool {
+        let Some(gate) = &self.gate else { return false };
+        let Some(own) = self.lasting_home.as_deref().and_then(Path::file_name) else { return false };
+        fs::read_link(&gate.directory).is_ok_and(|target| target.parent().and_then(Path::file_name) != Some(own))
     }
 
     /// The name of the slice, if systemd makes the cgroup.
@@ -79,6 +119,9 @@ impl Enclosure {
         DirBuilder::new().recursive(true).mode(0o700).create(home)?;
         let open = home.join("open");
         fill(&open)?;
+        if self.lasting_home.is_some() {
+            clear(gate)?;
+        }
         // The link's target leads through this process's directory in /proc. So the gate also closes when the keeper
         // dies, even if no node is left to close it.
         symlink(format!("/proc/{}/../..{}", std::process::id(), open.display()), &gate.directory)?;
@@ -102,6 +145,9 @@ impl Enclosure {
     /// killed or finds no gate.
     pub(super) fn kill(&self) -> bool {
         let is_closed = self.close();
+        if self.belongs_to_another() {
+            return is_closed;
+        }
         for group in self.cgroups() {
             group.kill();
         }
@@ -110,6 +156,12 @@ impl Enclosure {
 
     /// Removes the gate's files, after the proof. They would go at the next boot anyway.
     pub(super) fn remove_gate(&self) {
+        if let Some(gate) = &self.gate
+            && self.lasting_home.is_some()
+            && !self.belongs_to_another()
+        {
+            let _ = fs::remove_file(&gate.directory);
+        }
         if let Some(home) = self.home() {
             let _ = fs::remove_dir_all(home);
         }
@@ -126,6 +178,28 @@ impl Enclosure {
             cpu: used.iter().filter_map(|usage| usage.cpu).reduce(Duration::saturating_add),
         }
     }
+}
+
+/// Proves that nothing of an earlier keeper is left behind a lasting gate, and frees the gate's path.
+fn clear(gate: &Gate) -> io::Result<()> {
+    // This follows the link, which leads nowhere once its keeper has closed the gate or died.
+    if Path::new(&gate.directory).exists() {
+        return Err(io::Error::other("another keeper has it open"));
+    }
+    let group = Cgroup::at(gate.cgroup.clone().into());
+    for _ in 0..CLEAR_TRIES {
+        if group.is_empty() {
+            // A keeper may have died during a freeze. The cgroup may also not exist yet.
+            let _ = group.freeze(false);
+            return match fs::remove_file(&gate.directory) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed,
+            };
+        }
+        group.kill();
+        sleep(CLEAR_INTERVAL);
+    }
+    Err(io::Error::other("processes of an earlier replica are left"))
 }
 
 /// Whether a keeper has given this name to a cgroup or a slice, and its replica has ended.
@@ -163,11 +237,51 @@ mod tests {
     }
 
     #[test]
+    fn the_keepers_of_lasting_containers_have_the_same_paths_which_are_never_cleaned_up() {
+        let gate = |epoch: u64, identity: &str| {
+            let replica = ReplicaId { workload: "shop-1".parse().unwrap(), epoch: Epoch(epoch) };
+            Enclosure::lasting(&replica, identity, CgroupDriver::Systemd, Path::new("/groups")).gate.unwrap()
+        };
+        assert_eq!(gate(7, "one"), gate(8, "one"));
+        assert_ne!(gate(7, "one").cgroup_parent, gate(7, "two").cgroup_parent);
+        assert!(!is_left_over(&gate(7, "one").cgroup_parent));
+    }
+
+    #[test]
+    fn one_keeper_at_a_time_has_a_lasting_gate_and_an_earlier_one_leaves_the_next_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let text = |name: &str| path(name).display().to_string();
+        let gate = Gate { directory: text("gate"), cgroup_parent: "a.slice".to_owned(), cgroup: text("group") };
+        let keeper = |home: &str| Enclosure {
+            gate: Some(gate.clone()),
+            groups: vec![path("group")],
+            lasting_home: Some(path(home)),
+        };
+        let open = |enclosure: &Enclosure| enclosure.open(|gate| fs::create_dir_all(gate), Limits::default());
+        let first = keeper("first");
+        let second = keeper("second");
+        open(&first).unwrap();
+        assert!(open(&second).unwrap_err().to_string().contains("another keeper"));
+        second.remove_gate();
+        assert!(path("gate").exists());
+
+        assert!(first.kill() && !path("gate").exists());
+        open(&second).unwrap();
+        fs::create_dir(path("group")).unwrap();
+        fs::write(path("group/cgroup.events"), "populated 1\n").unwrap();
+        assert!(first.kill());
+        first.remove_gate();
+        assert!(path("gate").exists() && !path("group/cgroup.kill").exists());
+        assert!(!second.kill() && path("group/cgroup.kill").exists());
+    }
+
+    #[test]
     fn an_empty_cgroup_proves_nothing_while_the_gate_cannot_be_closed() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let gate = Gate { directory: path("gate").display().to_string(), ..Gate::default() };
-        let enclosure = Enclosure { gate: Some(gate), groups: vec![path("group")] };
+        let enclosure = Enclosure { gate: Some(gate), groups: vec![path("group")], lasting_home: None };
         for name in ["open", "closed/in-the-way", "group"] {
             fs::create_dir_all(path(name)).unwrap();
         }

@@ -1,4 +1,4 @@
-//! The end of a replica: finds the reason, reports the end to the node, and then removes the containers.
+//! The end of a replica: finds the reason, reports the end to the node, and removes the containers that do not last.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use super::{
     host::Host,
     launch::{Refusal, exit_reason},
     observer::Observer,
+    original, project_notes,
     replica::Replica,
     services::may_run,
 };
@@ -56,8 +57,10 @@ pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up:
     let replica = observer.replica;
     if matches!(given_up, Some(Refusal::Unfenced(_))) {
         // The keeper's proof does not cover that container, so the replica lasts until the engine has removed it.
-        host.insist(|| host.engine.remove(replica.id.clone())).await;
+        host.insist(|| host.engine.remove(replica.id_on_engine())).await;
     }
+    original::prevent_late_starts(host, replica).await;
+    project_notes::note_end(host, replica).await;
     // A reason of the keeper's own, such as the end of the lease, goes before a refusal.
     let has_own_reason = end.cause != Cause::Exited && end.failure.is_some();
     let end = match given_up {
@@ -129,7 +132,7 @@ pub(super) fn report_end(host: &Host, replica: &Replica, end: ReplicaEnd) {
     replica.change(|state| state.end(end));
 }
 
-/// Records the last output, and removes the containers that the node has created.
+/// Records the last output, and removes the containers that the node has created for this replica alone.
 async fn tidy(mut observer: Observer<'_>) {
     let host = observer.host;
     let replica = observer.replica;
@@ -140,9 +143,22 @@ async fn tidy(mut observer: Observer<'_>) {
     };
     // A detached original runs on, so its output has no end.
     if !is_detached {
-        host.within(TIDY_MAX, observer.all_output_recorded()).await;
+        tokio::select! {
+            biased;
+            _ = host.within(TIDY_MAX, observer.all_output_recorded()) => {}
+            // The next replica records the same containers, and both would copy each line.
+            () = next_replica(host, replica), if replica.is_lasting() => {}
+        }
     }
     if may_have_clones {
         host.within(TIDY_MAX, host.insist(|| host.engine.remove(replica.id.clone()))).await;
+    }
+}
+
+/// Completes when the workload of a replica that has ended has another one on this host.
+async fn next_replica(host: &Host, ended: &Replica) {
+    let mut pauses = host.pauses();
+    while host.replicas_of(&ended.id.workload).is_empty() {
+        pauses.pause().await;
     }
 }

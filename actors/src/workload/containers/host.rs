@@ -31,7 +31,7 @@ pub(super) struct Host {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) fence: Arc<dyn Fence>,
     pub(super) clock: Arc<dyn Clock>,
-    /// The replicas that have not ended. Everything else with this node's labels may be removed.
+    /// The replicas that have not ended. Everything else with this node's labels may be removed, unless it lasts.
     live: Mutex<BTreeMap<ReplicaId, Arc<Replica>>>,
     /// The same for one-offs.
     pub(super) one_offs: Mutex<BTreeSet<ReplicaId>>,
@@ -120,11 +120,25 @@ impl Host {
         for replica in self.engine.replicas().await? {
             // A replica is live before it has any container, so none that was listed can become live later.
             let is_live = lock(&self.live).contains_key(&replica) || lock(&self.one_offs).contains(&replica);
-            if !is_live && only.is_none_or(|workload| *workload == replica.workload) {
+            if !is_live && !replica.is_lasting() && only.is_none_or(|workload| *workload == replica.workload) {
                 match self.engine.remove(replica).await {
                     Err(error) if error.is_transient() => return Err(error),
                     removed => outcome = outcome.and(removed),
                 }
+            }
+        }
+        outcome
+    }
+
+    /// Removes what outlasts replicas, of the projects that have no replica here and are not among `kept`.
+    pub(super) async fn remove_lasting(&self, kept: &BTreeSet<Name>) -> Result<(), EngineError> {
+        let mut outcome = Ok(());
+        for replica in self.engine.replicas().await? {
+            if replica.is_lasting()
+                && !kept.contains(&replica.workload)
+                && self.replicas_of(&replica.workload).is_empty()
+            {
+                outcome = outcome.and(self.engine.remove(replica).await);
             }
         }
         outcome

@@ -9,8 +9,8 @@
 //! | an original | [`take_over`] | The containers run already, and nothing is started. |
 //! | new containers | [`run_containers`] | It waits for [`Room`], and then `launch` creates and starts them once. |
 //!
-//! Each way leads to `ending`, which reports the end and removes the containers. Whatever is waiting for the engine is
-//! dropped when the keeper ends, so an engine that hangs cannot hold up that report for long.
+//! Each way leads to `ending`, which reports the end and removes the containers unless they last. Whatever is waiting
+//! for the engine is dropped when the keeper ends, so an engine that hangs cannot hold up that report for long.
 
 use std::{convert::Infallible, future::pending, sync::Arc};
 
@@ -78,15 +78,15 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
     replica.change(|state| state.set_keeper(&keeper));
 
     let original = start.setup.original.as_ref().map(|view| &view.original);
-    let replaced = if is_alone && taken.is_empty() { original } else { None };
+    let is_original = replica.state().is_original;
+    let replaced = if is_alone && !is_original { original } else { None };
     let room = Room::needed(replaced, spec.anchor().is_some(), plan.has_original || has_services);
-    if let Some(held) = keeper.project()
+    if let Some(mut project) = Project::held_by(&*keeper)
         && let Some(services) = services
     {
         if !taken.is_empty() {
             note_original_held(host, replica);
         }
-        let mut project = Project::new(held);
         project.begin(host.clock.now(), plan, services);
         replica.change(|state| state.start_project(project));
         return run_project(host, replica, &*keeper, room).await;
@@ -129,7 +129,7 @@ async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, r
     if !originals.is_empty() {
         selections.push(Selection::Ids(originals));
     }
-    selections.push(Selection::Replica(replica.id.clone()));
+    selections.push(Selection::Replica(replica.id_on_engine()));
     let mut observer = Observer::new(host, replica, selections);
     let mut given_up = None;
     let running = async {

@@ -1,5 +1,5 @@
 //! An adopted container or project, apart from being a replica: before its takeover, after its stop, and when it is
-//! given back. Nothing here removes or recreates a container.
+//! given back. Nothing here removes or recreates an original.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,11 +12,13 @@ use postroad_runtime::locks::lock;
 
 use super::{
     host::{Host, KnownOriginal},
+    newcomers,
+    replica::Replica,
     services::may_run,
 };
 use crate::ports::{
     driver::ContainerHandle as _,
-    engine::{Container, ContainerState, EngineError, EngineErrorKind, Selection},
+    engine::{Container, ContainerState, EngineError, EngineErrorKind, ReplicaId, Selection},
     replica::ReplicaHandle as _,
     services::{Condition, Need},
 };
@@ -98,16 +100,19 @@ async fn keep(
     workload: &Name,
     original: &Original,
 ) -> Result<(OriginalState, Option<String>), EngineError> {
-    let is_replica = || host.replicas_of(workload).iter().any(|replica| replica.is_original());
     // This is read before the inspection. If the replica ends during the inspection, the next call sees that.
-    let was_replica = is_replica();
+    let was_replica = is_replica(host, workload);
     let containers = inspect(host, original).await?;
     turn_off_restarts(host, &containers).await?;
     let conflict = stop_newcomers(host, workload, original).await?;
-    if was_replica || is_replica() {
+    if was_replica || is_replica(host, workload) {
         return Ok((OriginalState::Running, conflict));
     }
     for container in containers.iter().filter(|container| may_run(container)) {
+        // A replica that has just begun may start this container again.
+        if is_replica(host, workload) {
+            return Ok((OriginalState::Running, conflict));
+        }
         host.engine.stop(container.id.clone()).await?;
         if !host.known(workload, |known| known.is_winding_down) {
             tracing::warn!(%workload, container = container.name, "stopped the original, which was started again");
@@ -130,11 +135,43 @@ async fn keep(
     Ok((state_at_rest(original, &containers), conflict.or(restarted).or(unsealed)))
 }
 
+/// Whether a replica of the workload runs the original, or may start it.
+fn is_replica(host: &Host, workload: &Name) -> bool {
+    host.replicas_of(workload).iter().any(|replica| replica.is_original())
+}
+
 async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
-    match host.within(SEAL_WITHIN, host.insist(|| host.fence.seal(workload))).await {
+    let attempt = || async {
+        // A seal would make the starts of a new replica fail.
+        if is_replica(host, workload) { Ok(()) } else { host.fence.seal(workload).await }
+    };
+    match host.within(SEAL_WITHIN, host.insist(attempt)).await {
         Some(()) => Ok(()),
-        None => host.fence.seal(workload).await.map_err(|why| format!("the original could be started again: {why}")),
+        None => attempt().await.map_err(|why| format!("the original could be started again: {why}")),
     }
+}
+
+/// Seals the originals of a replica whose keeper has ended, if the engine may still carry out a start of one. Only then
+/// is it proved that nothing of the replica can run.
+pub(super) async fn prevent_late_starts(host: &Host, replica: &Replica) {
+    let is_detached = replica.state().is_detached;
+    if is_detached || replica.with_project(|project| project.unanswered_original_starts) == 0 {
+        return;
+    }
+    let held = replica.keeper().and_then(|keeper| keeper.project()).unwrap_or_default();
+    let mut pauses = host.pauses();
+    while host.fence.seal(&replica.id.workload).await.is_err() {
+        for container in &held.originals {
+            // The next seal shows whether this has worked.
+            let _ = host.engine.stop(container.clone()).await;
+        }
+        pauses.pause().await;
+    }
+}
+
+async fn restore_names(host: &Host, workload: &Name) -> Result<(), EngineError> {
+    let Some(engine) = host.engine.projects() else { return Ok(()) };
+    engine.restore_names(workload.clone()).await
 }
 
 /// Stops the containers that have come in the original's place, and reports them for as long as they exist.
@@ -149,9 +186,8 @@ async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Re
             && (!is_project || original.containers.iter().any(|recorded| recorded.service == container.service))
     };
     for container in running.iter().filter(is_newcomer) {
-        tracing::warn!(%workload, container = container.name, "stopping a container that has replaced the original");
         host.known(workload, |known| known.newcomers.insert(container.id.clone()));
-        host.engine.stop(container.id.clone()).await?;
+        newcomers::stop(host, workload, container).await?;
     }
     let known = host.known(workload, |known| known.newcomers.iter().cloned().collect());
     let left = host.engine.inspect(Selection::Ids(known)).await?;
@@ -196,8 +232,10 @@ async fn give_back(
         let ended = host.within(DETACH_WITHIN, replica.ended()).await;
         ended.ok_or_else(|| EngineError::unavailable("the original's keeper has not exited yet"))?;
     }
-    // A clone may still have the original's published ports.
+    // A clone may still have the original's name and published ports.
     host.sweep(Some(workload)).await?;
+    host.engine.remove(ReplicaId::lasting(workload.clone())).await?;
+    restore_names(host, workload).await?;
     let containers = inspect(host, &view.original).await?;
     if host.known(workload, |known| known.is_winding_down) {
         // The keeper has ended these containers, even if the engine still lists them as running. The engine must list
@@ -261,6 +299,9 @@ pub(super) async fn forget_others(host: &Host, kept: &BTreeSet<Name>) -> Result<
     let mut all: BTreeSet<Name> = lock(&host.originals).keys().cloned().collect_set();
     all.extend(host.fence.originals());
     for workload in all.difference(kept) {
+        // The names are not free before the clones have gone. The caller's own sweep reports one that stays.
+        let _ = host.sweep(Some(workload)).await;
+        restore_names(host, workload).await?;
         host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;
         if let Some(original) = host.known(workload, |known| known.unprotected.clone()) {
             restore_policies(host, &original).await?;

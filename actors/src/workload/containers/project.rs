@@ -9,7 +9,7 @@ use super::{
 };
 use crate::ports::{
     engine::{ContainerPlan, EngineError, WakeFuture},
-    services::{Finished, ProjectHandle, Service, Standing},
+    services::{ProjectHandle, Service, Standing},
 };
 
 impl Replica {
@@ -37,6 +37,11 @@ impl Replica {
     fn planned_services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
         let engine = self.engine.projects().ok_or_else(|| EngineError::refused("the engine runs no projects"))?;
         engine.services(plan)
+    }
+
+    /// Lets a service start again that has been stopped by hand.
+    pub(super) fn lift_stop(&self, service: &str) {
+        self.request(|project| project.services.lift_stop(service));
     }
 
     /// Asks the project's loop to stop and remove the clones. Returns whether any clone is left, or is being created.
@@ -72,14 +77,6 @@ impl ProjectHandle for Replica {
 
     fn heal(&self) {
         self.request(|project| project.services.heal());
-    }
-
-    fn finished(&self) -> Finished {
-        self.with_project(|project| project.services.finished.clone())
-    }
-
-    fn set_finished(&self, finished: Finished) {
-        self.with_project(|project| project.services.finished = finished);
     }
 
     fn standing(&self) -> Standing {

@@ -1,7 +1,7 @@
 //! The loop that keeps the services of a Compose project running, from its keeper's start to the replica's end.
 //!
-//! Each *turn* inspects the containers, has the keeper hold those that run, and carries out the one step that
-//! `services` chooses. A turn ends in one of three ways:
+//! Each *turn* inspects the containers, has the keeper hold those that run, writes down what has changed, and carries
+//! out the one step that `services` chooses. A turn ends in one of three ways:
 //!
 //! | outcome | when | what follows |
 //! |---|---|---|
@@ -21,16 +21,18 @@ use tokio::task::JoinSet;
 use super::{
     host::Host,
     launch::{Refusal, UNHELD_MAX, first_process, is_worth_retrying},
+    newcomers,
     observer::Observer,
     original::SEAL_WITHIN,
+    project_notes::Stored,
     replica::Replica,
     replica_state::State,
     services::Step,
 };
 use crate::ports::{
-    engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture, Gate},
+    engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture},
     fence::{FenceHandle, FirstProcess, StopRule},
-    services::{News, Part, ProjectEngine, Standing},
+    services::{ExitCause, News, Part, ProjectEngine, Site, Standing},
     sleep,
 };
 
@@ -50,7 +52,10 @@ pub(super) struct ProjectLoop<'a, 'b> {
     observer: &'b mut Observer<'a>,
     keeper: &'b dyn FenceHandle,
     engine: Arc<dyn ProjectEngine>,
-    gate: Gate,
+    site: Site,
+    stored: Stored,
+    /// Whether the containers that exist already may lack something for their start.
+    must_provide: bool,
     /// What the keeper was last told of each running container, by the container's id.
     held: BTreeMap<String, Held>,
     hold: Hold,
@@ -96,13 +101,22 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         keeper: &'b dyn FenceHandle,
         engine: Arc<dyn ProjectEngine>,
     ) -> Self {
+        let project = keeper.project().unwrap_or_default();
+        let site = Site {
+            epoch: observer.replica.id.epoch,
+            gate: keeper.gate().unwrap_or_default(),
+            is_lasting: !project.lasting.is_empty(),
+            has_project_networks: project.has_project_networks,
+        };
         Self {
             host: observer.host,
             replica: observer.replica,
             observer,
             keeper,
+            stored: Stored::new(Arc::clone(&engine)),
             engine,
-            gate: keeper.gate().unwrap_or_default(),
+            must_provide: site.has_project_networks,
+            site,
             held: BTreeMap::new(),
             hold: Hold::Complete,
             was_engine_down: false,
@@ -201,18 +215,37 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             }
         }
 
-        let Some((step, plan)) = self.choose_step(containers.clone()) else {
+        self.stored.read(self.replica, &containers).await?;
+        let causes = self.ask_exit_causes(&containers).await?;
+        let Some((step, plan)) = self.choose_step(containers.clone(), &causes) else {
             return Ok(Turn::RestUntil(MonotonicTime::NEVER));
         };
+        self.stored.write(self.replica, &plan).await?;
+        self.unseal_idle_originals().await;
+        if self.must_provide {
+            let provided = self.engine.provide(Arc::clone(&plan), self.site.clone()).await;
+            self.must_provide = provided.as_ref().is_err_and(is_worth_retrying);
+            if let Err(error) = provided {
+                return self.end_turn(vec![LaunchError { service: None, error }], MonotonicTime::ZERO);
+            }
+        }
+
         let is_repeated = self.last_step.as_ref() == Some(&step);
         self.last_step = Some(step.clone());
         let mut errors = Vec::new();
         match step {
-            Step::Rest(until) => return Ok(Turn::RestUntil(until)),
+            Step::Rest(until) => {
+                // On the original's host, the preparer does this, also while no replica runs.
+                if plan.original.is_none() {
+                    newcomers::stop_in_project(host, self.replica).await?;
+                }
+                return Ok(Turn::RestUntil(until));
+            }
             Step::Stop(stops) => self.stop(stops).await?,
             Step::Seal(id) => self.seal(&id).await?,
             Step::Remove(ids) => self.remove(ids).await?,
             Step::Create(part) => errors = self.create(plan, part).await,
+            Step::Rename(due) => self.rename(&plan, due).await?,
             Step::Start(ids) => errors = self.start(ids, &containers).await,
         }
         let next_turn = if is_repeated { host.clock.now().saturating_add(REPEAT_PAUSE) } else { MonotonicTime::ZERO };
@@ -251,14 +284,41 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         Ok(containers)
     }
 
+    /// Asks the engine why containers have exited, by their ids.
+    async fn ask_exit_causes(&self, containers: &[Container]) -> Result<BTreeMap<String, ExitCause>, EngineError> {
+        let mut causes = BTreeMap::new();
+        for container in self.replica.with_project(|project| project.services.new_exits(containers)) {
+            let id = container.id.clone();
+            let cause = match self.engine.exit_cause(container).await? {
+                // Not every engine can tell that it has shut down.
+                ExitCause::Own if self.was_engine_down => ExitCause::Shutdown,
+                cause => cause,
+            };
+            causes.insert(id, cause);
+        }
+        Ok(causes)
+    }
+
+    /// Lets the node and `docker start` start the originals that a reboot or the last replica's end has sealed.
+    async fn unseal_idle_originals(&self) {
+        for id in self.replica.with_project(|project| project.services.idle_originals()) {
+            // A seal that stays makes the start fail, and that is reported.
+            let _ = self.host.fence.unseal_container(&self.replica.id.workload, &id).await;
+        }
+    }
+
     /// Tells the services of their containers, and the node of what has changed. Returns the next step with the plan,
     /// or nothing if there is no plan yet.
-    fn choose_step(&mut self, containers: Vec<Container>) -> Option<(Step, Arc<ContainerPlan>)> {
+    fn choose_step(
+        &mut self,
+        containers: Vec<Container>,
+        causes: &BTreeMap<String, ExitCause>,
+    ) -> Option<(Step, Arc<ContainerPlan>)> {
         let replica = self.replica;
         let now = self.host.clock.now();
-        let was_engine_down = take(&mut self.was_engine_down);
-        let (next, present, runs_original) = replica.with_project(|project| {
-            project.services.observe(now, containers, was_engine_down);
+        self.was_engine_down = false;
+        let (next, present, has_original) = replica.with_project(|project| {
+            project.services.observe(now, containers, causes);
             let news = take(&mut project.services.news);
             let standing = project.services.standing(now);
             if news != News::default() || standing != self.last_standing {
@@ -266,11 +326,11 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             }
             self.last_standing = standing;
             let next = project.begin_step(now);
-            (next, project.services.present(), project.services.runs_original())
+            (next, project.services.present(), project.services.has_original())
         });
         replica.change(|state| {
             state.containers = present;
-            if !runs_original {
+            if !has_original {
                 state.is_original = false;
             }
         });
@@ -310,19 +370,37 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     /// Creates containers in one call, so an error counts for each of their services.
     async fn create(&self, plan: Arc<ContainerPlan>, part: Part) -> Vec<LaunchError> {
         let services: Vec<String> = part.counts.keys().cloned().collect();
-        let created = self.engine.create(plan, self.replica.id.epoch, self.gate.clone(), part).await;
+        let created = self.engine.create(plan, self.site.clone(), part).await;
         let Err(error) = created else { return Vec::new() };
         services.into_iter().map(|service| LaunchError { service: Some(service), error: error.clone() }).collect()
+    }
+
+    async fn rename(&self, plan: &Arc<ContainerPlan>, due: Vec<Container>) -> Result<(), EngineError> {
+        for container in due {
+            let id = container.id.clone();
+            match self.engine.rename(Arc::clone(plan), container).await {
+                Ok(()) => {}
+                Err(error) if error.is_transient() => return Err(error),
+                Err(_) => {
+                    self.replica.with_project(|project| project.services.note_name_taken(self.host.clock.now(), &id))
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Starts the containers with these ids, which are among `all`.
     async fn start(&mut self, ids: Vec<String>, all: &[Container]) -> Vec<LaunchError> {
         let host = self.host;
         let replica = self.replica;
-        replica.network.expect(&self.gate);
+        replica.network.expect(&self.site.gate);
+        let originals = replica.with_project(|project| project.services.idle_originals());
         let mut starts = JoinSet::new();
         for id in ids {
             self.observer.forget(&id);
+            if originals.contains(&id) {
+                replica.with_project(|project| project.unanswered_original_starts += 1);
+            }
             let starting = self.engine.start(id.clone());
             starts.spawn(async move { (id, starting.await) });
         }
@@ -333,13 +411,21 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         };
         let mut errors = Vec::new();
         for (id, outcome) in outcomes {
-            match outcome {
-                Ok(()) => replica.with_project(|project| project.services.note_started(host.clock.now(), &id)),
-                Err(error) => {
-                    let container = all.iter().find(|container| container.id == id);
-                    errors.push(LaunchError { service: container.map(|container| container.service.clone()), error });
-                }
+            let is_unanswered = outcome.as_ref().is_err_and(|error| error.kind == EngineErrorKind::Unanswered);
+            if originals.contains(&id) && !is_unanswered {
+                replica.with_project(|project| project.unanswered_original_starts -= 1);
             }
+            let Err(error) = outcome else {
+                replica.with_project(|project| project.services.note_started(host.clock.now(), &id));
+                continue;
+            };
+            let container = all.iter().find(|container| container.id == id);
+            if let Some(container) = container
+                && error.kind == EngineErrorKind::Missing
+            {
+                replica.with_project(|project| project.services.note_broken(host.clock.now(), container));
+            }
+            errors.push(LaunchError { service: container.map(|container| container.service.clone()), error });
         }
         errors
     }

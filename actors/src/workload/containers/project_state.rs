@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use postroad_cluster::workload::record::ProgramSpec;
+use postroad_cluster::workload::{container::mount::MountKind, record::ProgramSpec};
 use postroad_core::time::MonotonicTime;
 use serde_json::json;
 
 use super::services::{Services, Step};
 use crate::ports::{
     engine::{ContainerPlan, WakeFuture},
-    fence::HeldProject,
+    fence::{FenceHandle, HeldProject},
+    replica::ReplicaStart,
     services::{News, Service},
 };
 
@@ -28,6 +29,16 @@ pub(super) struct Project {
     pub(super) news: Option<News>,
     /// Whether the loop's present step creates or starts containers.
     pub(super) is_launching: bool,
+    /// How many starts of originals the engine has not answered. It may still carry them out, and no gate stops them.
+    pub(super) unanswered_original_starts: usize,
+}
+
+/// Whether the containers of a new replica are to outlast it. Under a lease they must not, because their epoch is a
+/// fencing token. Nor can a container outlast its scratch volume.
+pub(super) fn is_to_last(start: &ReplicaStart) -> bool {
+    let mut mounts = start.program.containers.iter().flat_map(|containers| &containers.mounts);
+    let has_scratch = mounts.any(|mount| mount.kind == MountKind::Scratch);
+    start.program.workload_kind().has_services() && start.setup.has_level_4 && !start.setup.has_lease && !has_scratch
 }
 
 /// The settings that a keeper is started with. A version with other terms needs another keeper, and so another replica.
@@ -42,9 +53,25 @@ fn named_main(plan: &ContainerPlan) -> &str {
 }
 
 impl Project {
-    pub(super) fn new(HeldProject { terms, originals, adopted, .. }: HeldProject) -> Self {
-        let services = Services::new(&originals, adopted);
-        Self { services, plan: None, terms, quiet: None, requests: 0, news: None, is_launching: false }
+    /// `lasting_gate` is the cgroup parent of the gate, if the containers outlast the replica.
+    pub(super) fn new(held: &HeldProject, lasting_gate: String) -> Self {
+        Self {
+            services: Services::new(held, lasting_gate),
+            plan: None,
+            terms: held.terms.clone(),
+            quiet: None,
+            requests: 0,
+            news: None,
+            is_launching: false,
+            unanswered_original_starts: 0,
+        }
+    }
+
+    /// The project that a keeper holds, if it holds one.
+    pub(super) fn held_by(keeper: &dyn FenceHandle) -> Option<Self> {
+        let held = keeper.project()?;
+        let lasting_gate = if held.lasting.is_empty() { String::new() } else { keeper.gate()?.cgroup_parent };
+        Some(Self::new(&held, lasting_gate))
     }
 
     /// Gives a new replica its plan.
@@ -91,6 +118,7 @@ impl Project {
     /// Chooses the loop's next step, and returns it with the plan. Without a plan there is no step.
     pub(super) fn begin_step(&mut self, now: MonotonicTime) -> Option<(Step, Arc<ContainerPlan>)> {
         let step = self.services.next_step(now);
+        self.services.note_step(&step);
         self.is_launching = matches!(step, Step::Create(_) | Step::Start(_));
         Some((step, self.plan.clone()?))
     }
@@ -111,7 +139,7 @@ mod tests {
             (failure("first"), failure("second"), failure("second")),
             (main_ended, renewed, News { failure: None, has_main_ended: true, is_renewed: true }),
         ] {
-            let mut project = Project::new(HeldProject::default());
+            let mut project = Project::new(&HeldProject::default(), String::new());
             project.add_news(first);
             project.add_news(second);
             assert_eq!(project.news, Some(expected));

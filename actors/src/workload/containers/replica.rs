@@ -3,6 +3,7 @@
 use std::{
     fmt,
     future::ready,
+    mem::take,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -15,7 +16,7 @@ use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
 use tokio::sync::Notify;
 
-use super::replica_state::State;
+use super::{project_state::is_to_last, replica_state::State};
 use crate::ports::{
     command::{CommandFuture, CommandRequest, StartedCommand},
     driver::ContainerHandle,
@@ -81,7 +82,8 @@ impl Replica {
         others: &[Arc<Self>],
     ) -> Arc<Self> {
         let takes_over = start.setup.original.as_ref().is_some_and(|view| view.order == OriginalOrder::TakeOver);
-        let is_original = takes_over && !others.iter().any(|other| other.is_original());
+        let may_restart_original = start.setup.original.is_some() && is_to_last(start);
+        let is_original = (takes_over || may_restart_original) && !others.iter().any(|other| other.is_original());
         let replica = Self::new(id, engine, clock, State::new(start.deadline, is_original));
         replica.set_program(&start.program);
         replica.set_links(start.setup.links.clone());
@@ -125,6 +127,16 @@ impl Replica {
     /// Its keeper, if it has one yet. The state is unlocked again before the caller uses the keeper.
     pub(super) fn keeper(&self) -> Option<Arc<dyn FenceHandle>> {
         self.state().keeper().cloned()
+    }
+
+    /// Whether its containers outlast it. A keeper of an earlier release says no.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.keeper().and_then(|keeper| keeper.project()).is_some_and(|held| !held.lasting.is_empty())
+    }
+
+    /// What the engine knows its containers by.
+    pub(super) fn id_on_engine(&self) -> ReplicaId {
+        if self.is_lasting() { ReplicaId::lasting(self.id.workload.clone()) } else { self.id.clone() }
     }
 
     fn running_container(&self, service: Option<&str>) -> Result<String, EngineError> {
@@ -174,12 +186,28 @@ impl ReplicaHandle for Replica {
 
     fn freeze(&self, at_most: Duration) -> OutcomeFuture {
         let keeper = self.keeper();
+        let held = keeper.as_ref().and_then(|keeper| keeper.project()).unwrap_or_default();
+        let mut unfrozen = self.state().containers.clone();
+        unfrozen.retain(|container| held.originals.contains(&container.id) && !held.running.contains(&container.id));
+        self.state().unfrozen = unfrozen;
         Box::pin(async move { keeper.ok_or("the replica is just starting")?.freeze(at_most).await })
     }
 
+    /// A freeze does not reach an original that has stopped, so it is broken if that has been started meanwhile.
     fn thaw(&self) -> crate::ports::data::Pending<Result<Duration, String>> {
         let keeper = self.keeper();
-        Box::pin(async move { keeper.ok_or("the replica was not frozen")?.thaw().await })
+        let unfrozen = take(&mut self.state().unfrozen);
+        let engine = Arc::clone(&self.engine);
+        Box::pin(async move {
+            let frozen_for = keeper.ok_or("the replica was not frozen")?.thaw().await?;
+            for before in unfrozen {
+                let inspected = engine.inspect(Selection::Ids(vec![before.id])).await.map_err(|error| error.message)?;
+                if inspected.iter().any(|after| after.run != before.run) {
+                    return Err(format!("the container {} was started during the pause", before.name));
+                }
+            }
+            Ok(frozen_for)
+        })
     }
 
     fn containers(&self) -> Option<&dyn ContainerHandle> {

@@ -29,7 +29,7 @@ pub(super) struct State {
     /// Nothing if the replica was found, or goes on without a deadline.
     pub(super) deadline: Option<Deadline>,
     pub(super) is_told_to_stop: bool,
-    /// Whether it is the workload's original, or may turn out to be. A project is while one of its originals runs.
+    /// Whether it is the workload's original, or may turn out to be. A project is while an original may run.
     pub(super) is_original: bool,
     /// Whether its keeper was told to exit and to leave the original running.
     pub(super) is_detached: bool,
@@ -42,6 +42,8 @@ pub(super) struct State {
     /// The services of a project, once that has a keeper.
     pub(super) project: Option<Project>,
     pub(super) timing: Timing,
+    /// The originals that were stopped when the latest freeze began.
+    pub(super) unfrozen: Vec<Container>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -81,7 +83,7 @@ impl State {
             phase: if found.is_started { Phase::Started } else { Phase::Preparing },
             keeper: Keeper::Started(Arc::clone(&found.handle)),
             is_original: !found.original.is_empty(),
-            project: found.handle.project().map(Project::new),
+            project: Project::held_by(&*found.handle),
             ..Self::default()
         }
     }
@@ -247,7 +249,7 @@ mod tests {
                 match transition {
                     "launch" => state.launch(),
                     "start" => state.start(Vec::new()),
-                    "project" => state.start_project(Project::new(HeldProject::default())),
+                    "project" => state.start_project(Project::new(&HeldProject::default(), String::new())),
                     "service" => state.project.as_mut().unwrap().is_launching = true,
                     _ => state.end(stopped.clone()),
                 }

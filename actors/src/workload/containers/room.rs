@@ -6,7 +6,7 @@ use std::time::Duration;
 use postroad_cluster::workload::container::original::Original;
 
 use super::{host::Host, original, replica::Replica, services::may_run};
-use crate::ports::engine::EngineError;
+use crate::ports::engine::{EngineError, ReplicaId, Selection};
 
 /// How long a start waits until the engine has freed the ports and subnets of the replica before it.
 const MAKE_ROOM_MAX: Duration = Duration::from_secs(5);
@@ -56,6 +56,14 @@ async fn make_room(host: &Host, replica: &Replica, replaced: Option<&Original>) 
 
 async fn try_to_make_room(host: &Host, replica: &Replica, replaced: Option<&Original>) -> Result<(), EngineError> {
     host.sweep(Some(&replica.id.workload)).await?;
+    let has_services = replica.state().project.is_some();
+    if has_services && !replica.is_lasting() {
+        // The containers from a time without a lease have the names that this replica wants.
+        let lasting = ReplicaId::lasting(replica.id.workload.clone());
+        if !host.engine.inspect(Selection::Replica(lasting.clone())).await?.is_empty() {
+            host.engine.remove(lasting).await?;
+        }
+    }
     let Some(replaced) = replaced else { return Ok(()) };
     if original::inspect(host, replaced).await?.iter().any(may_run) {
         return Err(EngineError::unavailable("the original has not stopped yet"));

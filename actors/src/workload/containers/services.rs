@@ -16,14 +16,18 @@
 //! - `records`: the states of each container and each service
 //! - `observe`: takes in the engine's list of containers, and finds those that must go
 //! - `exits`: what an exit, a refusal or the verdict of a health check means for a service
+//! - `stops`: the runs that have not ended by themselves, and the services that stay stopped
+//! - `notes`: what outlasts the node's process and the replica
 //! - `steps`: the next step
 //! - `standing`: what a service waits for, and how far the project is
 
 mod exits;
+mod notes;
 mod observe;
 mod records;
 mod standing;
 mod steps;
+mod stops;
 #[cfg(test)]
 mod tests;
 
@@ -34,11 +38,12 @@ use std::{
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
+pub(super) use self::notes::data_directories;
 use self::records::{ContainerRecord, Fate, Life, Progress, ServiceRecord};
 use crate::ports::{
     engine::{Container, ContainerState},
-    fence::StopRule,
-    services::{Finished, News, Part, Service, Timing},
+    fence::{HeldProject, StopRule},
+    services::{Finished, News, Part, Service, Stopped, Timing},
 };
 
 /// How long the engine gives a container to stop, if its service names no time.
@@ -57,13 +62,25 @@ pub(super) struct Services {
     originals: BTreeSet<String>,
     /// The settings of each service at the takeover. A clone has its settings in a label, and an original has not.
     adopted: BTreeMap<String, String>,
-    /// The containers as the engine last described them.
+    /// The originals that earlier replicas, or earlier processes of the node, have replaced.
+    replaced: BTreeSet<String>,
+    /// The cgroup parent of the gate, if the containers outlast the replica.
+    lasting_gate: String,
+    /// The Compose project of its clones.
+    project_name: Option<String>,
+    /// The containers as the engine last described them, except that an interrupted one counts as never started.
     containers: Vec<Container>,
     /// By the id of the container.
     container_records: BTreeMap<String, ContainerRecord>,
     /// By the name of the service.
     service_records: BTreeMap<String, ServiceRecord>,
-    pub(super) finished: Finished,
+    /// The runs that have not ended by themselves, by the ids of their containers.
+    interrupted: BTreeMap<String, String>,
+    stopped: BTreeMap<String, Stopped>,
+    finished: Finished,
+    recall: notes::Recall,
+    /// Whether any container has run in this replica.
+    has_run: bool,
     /// When the replica or its latest update began.
     began: MonotonicTime,
     /// What has happened since the project's loop last took this.
@@ -94,6 +111,8 @@ pub(super) enum Step {
     Seal(String),
     Remove(Vec<String>),
     Create(Part),
+    /// Gives clones the names that Compose would give them.
+    Rename(Vec<Container>),
     Start(Vec<String>),
     /// Nothing is due before this time, unless something happens.
     Rest(MonotonicTime),
@@ -122,8 +141,15 @@ fn settings_in<'a>(all: &'a [Service], name: &str) -> Option<&'a str> {
 }
 
 impl Services {
-    pub(super) fn new(originals: &[String], adopted: BTreeMap<String, String>) -> Self {
-        Self { originals: originals.iter().cloned().collect_set(), adopted, ..Self::default() }
+    /// `lasting_gate` is the cgroup parent of the keeper's gate, if the containers outlast the replica.
+    pub(super) fn new(held: &HeldProject, lasting_gate: String) -> Self {
+        Self {
+            originals: held.originals.iter().cloned().collect_set(),
+            adopted: held.adopted.clone(),
+            lasting_gate,
+            has_run: !held.running.is_empty(),
+            ..Self::default()
+        }
     }
 
     /// The command before the rollout has a time limit of its own, so the services' time begins when it has ended.
@@ -138,7 +164,8 @@ impl Services {
     pub(super) fn begin(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) {
         self.set_plan(now, all, main);
         for record in self.service_records.values_mut() {
-            record.is_on_trial = self.adopted.is_empty();
+            record.is_on_trial = !self.has_run;
+            record.may_get_idle_container = self.originals.is_empty();
         }
     }
 
@@ -180,27 +207,36 @@ impl Services {
 
     fn set_plan(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) {
         self.main = main_service(&all, main);
-        for service in &all {
-            let progress = if self.rewind_finished(service) { Progress::DoneEarlier } else { Progress::Unstarted };
-            let new = ServiceRecord { progress, ..ServiceRecord::default() };
-            self.service_records.entry(service.name.clone()).or_insert(new);
-        }
         self.finished.retain(|name, _| all.iter().any(|service| service.name == *name));
         self.all = all;
         self.began = now;
+        self.skip_finished();
     }
 
-    /// Returns whether a one-off service has finished with these settings before, and if so forgets its later runs.
+    /// Gives each service a record, and keeps those from starting that have finished before.
+    fn skip_finished(&mut self) {
+        for service in self.all.clone() {
+            let has_finished = self.rewind_finished(&service);
+            let record = self.service_records.entry(service.name).or_default();
+            if has_finished && record.progress == Progress::Unstarted {
+                record.progress = Progress::DoneEarlier;
+            }
+        }
+    }
+
+    /// Returns whether a service has finished this work before, and if so forgets its later runs.
     ///
     /// A rollback must not run an earlier migration again, because that may not know what a later one has made.
     fn rewind_finished(&mut self, service: &Service) -> bool {
         // A service that was one-off at the adoption had finished by then.
-        let at_adoption: Vec<String> = self.adopted.get(&service.name).cloned().into_iter().collect();
-        let history = self.finished.entry(service.name.clone()).or_insert(at_adoption);
-        if !service.is_one_off {
+        if service.is_one_off && self.adopted.get(&service.name) == Some(&service.settings) {
+            self.finished.entry(service.name.clone()).or_insert_with(|| vec![service.work.clone()]);
+        }
+        if !self.may_finish(service) {
             return false;
         }
-        let Some(place) = history.iter().position(|settings| *settings == service.settings) else { return false };
+        let Some(history) = self.finished.get_mut(&service.name) else { return false };
+        let Some(place) = history.iter().position(|work| *work == service.work) else { return false };
         history.truncate(place + 1);
         true
     }
@@ -209,12 +245,33 @@ impl Services {
         self.containers.iter().any(|container| !self.is_original(container))
     }
 
-    pub(super) fn has_never_run(&self) -> bool {
-        self.originals.is_empty() && self.container_records.values().all(|record| record.life == Life::Unseen)
+    pub(super) const fn has_never_run(&self) -> bool {
+        !self.has_run
     }
 
-    pub(super) fn runs_original(&self) -> bool {
-        self.containers.iter().any(|container| self.is_original(container) && may_run(container))
+    /// Whether an original runs, or may run again.
+    pub(super) fn has_original(&self) -> bool {
+        let is_in_use = |container: &Container| may_run(container) || self.is_wanted(container);
+        self.containers.iter().any(|container| self.is_original(container) && is_in_use(container))
+    }
+
+    /// The ids of the originals that have stopped and may run again.
+    pub(super) fn idle_originals(&self) -> Vec<String> {
+        let mut idle = Vec::new();
+        for container in &self.containers {
+            if self.is_original(container) && self.is_wanted(container) && !may_run(container) {
+                idle.push(container.id.clone());
+            }
+        }
+        idle
+    }
+
+    pub(super) fn project_name(&self) -> Option<String> {
+        self.project_name.clone()
+    }
+
+    pub(super) fn has_service(&self, name: &str) -> bool {
+        self.service(name).is_some()
     }
 
     /// The containers that make up the replica: those that are to stay, and those that have not stopped yet.
@@ -236,6 +293,15 @@ impl Services {
 
     const fn has_plan(&self) -> bool {
         !self.all.is_empty()
+    }
+
+    const fn is_lasting(&self) -> bool {
+        !self.lasting_gate.is_empty()
+    }
+
+    /// An original has no gate, so a late start could outlive a lease. Under a lease, a clone takes its place.
+    const fn may_start_originals(&self) -> bool {
+        self.is_lasting() && !self.timing.has_lease
     }
 
     /// Whether an update is under way.

@@ -1,14 +1,22 @@
 //! Chooses what the keeper of a new replica is to hold: a running original, new containers, or a project that may have
 //! both.
 
+use postroad_cluster::workload::container::original::OriginalOrder;
 use postroad_core::collect::Collect;
+use serde_json::json;
 
-use super::{host::Host, launch::first_process, original, project_state::terms, replica::Replica};
+use super::{
+    host::Host,
+    launch::first_process,
+    original,
+    project_state::{is_to_last, terms},
+    replica::Replica,
+};
 use crate::ports::{
     engine::{Container, EngineError},
     fence::{FenceSubject, FirstProcess, HeldProject},
     replica::ReplicaStart,
-    services::Service,
+    services::{ProjectNotes, Service},
 };
 
 pub(super) struct Choice {
@@ -39,14 +47,27 @@ async fn try_to_choose(
 ) -> Result<Choice, EngineError> {
     let is_original = replica.state().is_original;
     let mut taken = Vec::new();
+    let mut earlier = None;
     if is_original && let Some(view) = &start.setup.original {
-        taken = original::disarm(host, &start.workload, &view.original).await?;
+        if view.order == OriginalOrder::TakeOver {
+            taken = original::disarm(host, &start.workload, &view.original).await?;
+        } else if let Some(engine) = host.engine.projects() {
+            let notes = engine.read_notes(start.workload.clone()).await?;
+            let is_recorded = |id: &String| view.original.containers.iter().any(|container| container.id == *id);
+            // An original has neither the limits nor the secrets' files of other terms.
+            if !notes.adopted.is_empty()
+                && notes.terms == terms(&start.program)
+                && notes.originals.iter().all(is_recorded)
+            {
+                earlier = Some(notes);
+            }
+        }
     }
     let originals: Vec<FirstProcess> = taken.iter().filter_map(first_process).collect();
     if originals.is_empty() {
-        // No original runs, so the replica gets new containers.
+        // No original runs. The replica gets new containers, unless it starts those of the last one again.
         taken.clear();
-        replica.change(|state| state.is_original = false);
+        replica.change(|state| state.is_original = earlier.is_some());
     } else if services.is_none() {
         return Ok(Choice { subject: FenceSubject::Original(originals), taken });
     }
@@ -57,8 +78,18 @@ async fn try_to_choose(
     let Some(services) = services else {
         return Ok(Choice { subject: FenceSubject::Gated { cgroup_driver, limits, secrets }, taken });
     };
-    let mut held = HeldProject { terms: terms(&start.program), ..HeldProject::default() };
-    if !originals.is_empty() {
+    let mut held = HeldProject {
+        terms: terms(&start.program),
+        has_project_networks: start.setup.has_level_4,
+        ..HeldProject::default()
+    };
+    if is_to_last(start) {
+        held.lasting = json!([start.setup.added, held.terms]).to_string();
+    }
+    if let Some(ProjectNotes { originals, adopted, .. }) = earlier {
+        held.originals = originals.into_iter().collect();
+        held.adopted = adopted;
+    } else if !originals.is_empty() {
         held.originals = originals.iter().map(|process| process.container.clone()).collect();
         held.adopted = services.iter().map(|service| (service.name.clone(), service.settings.clone())).collect_map();
     }

@@ -17,10 +17,11 @@ use postroad_cluster::{
         view::{ReplicaView, WorkloadView},
     },
 };
+use postroad_core::level::Level;
 use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
 
-use super::Replicas;
+use super::{Replicas, project};
 use crate::{
     ports::{
         driver::{ContainerDriver, ContainerSetup, Preparation},
@@ -98,7 +99,13 @@ impl Replicas {
         if setup.original.as_ref().is_some_and(|original| matches!(original.order, OriginalOrder::GiveBack { .. })) {
             return Err("the workload is being disabled".to_owned());
         }
-        Ok(ContainerSetup { links: self.peers.links(workload, replica), ..setup })
+        Ok(ContainerSetup {
+            links: self.peers.links(workload, replica),
+            has_level_4: accepted.content.level >= Level(4),
+            has_lease: project::has_lease(&accepted.content.workloads, workload),
+            added: replica.added,
+            ..setup
+        })
     }
 
     /// Gives running containers other links, without a restart (AV-17).

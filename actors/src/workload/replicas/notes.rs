@@ -19,11 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{Replicas, RunningReplica};
 use crate::{
     addresses,
-    ports::{
-        driver::ContainerHandle,
-        engine::Container,
-        services::{Finished, ProjectHandle},
-    },
+    ports::{driver::ContainerHandle, engine::Container},
 };
 
 /// The notes on one workload.
@@ -50,12 +46,10 @@ struct ReplicaNotes {
     reloaded: Version,
     progress: Option<Progress>,
     containers: Vec<Container>,
-    finished: Finished,
 }
 
 impl ReplicaNotes {
     fn of(replica: RunningReplica, checked: Option<&Progress>) -> Self {
-        let finished = replica.project().map(ProjectHandle::finished).unwrap_or_default();
         let progress = replica.progress.or_else(|| checked.filter(|checked| checked.epoch == replica.epoch).cloned());
         Self {
             epoch: replica.epoch,
@@ -68,7 +62,6 @@ impl ReplicaNotes {
             remedy: replica.remedy,
             reloaded: replica.reloaded,
             progress,
-            finished,
             containers: replica.handle.containers().map(ContainerHandle::last_seen).unwrap_or_default(),
         }
     }
@@ -78,7 +71,6 @@ impl ReplicaNotes {
             containers.set_program(&self.program);
             containers.set_last_seen(self.containers);
         }
-        replica.project().inspect(|project| project.set_finished(self.finished));
         replica.program = self.program.into();
         replica.check = self.check;
         replica.port = self.port;

@@ -12,11 +12,11 @@ use postroad_cluster::{
 };
 use postroad_runtime::locks::lock;
 
-use super::{Asked, Replicas, RunningReplica};
+use super::{Asked, Replicas, RunningReplica, running};
 use crate::{
     ports::{
         driver::ContainerSetup,
-        engine::ContainerPlan,
+        engine::{ContainerPlan, EngineFuture},
         services::{ProjectHandle, Timing},
         sleep,
     },
@@ -55,13 +55,19 @@ impl RunningReplica {
     }
 }
 
-pub(super) fn timing(wanted: &ReplicaView) -> Timing {
+/// Whether the node's replica of a workload is under a lease, or is about to get one.
+pub(super) fn has_lease(view: &WorkloadView, workload: &Name) -> bool {
+    view.workloads.get(workload).is_some_and(|item| item.replica.is_some()) || !view.placements.contains_key(workload)
+}
+
+pub(super) fn timing(wanted: &ReplicaView, has_lease: bool) -> Timing {
     let check = wanted.check.as_ref();
     Timing {
         backoff: wanted.restart,
         start_period: check.and_then(|check| check.start_period),
         patience: check.map(|check| check.interval * check.threshold).unwrap_or_default(),
         awaits_command: wanted.awaits_command,
+        has_lease,
     }
 }
 
@@ -73,11 +79,21 @@ impl Replicas {
         Ok(ContainerPlan { secrets: secrets::open(&self.node, &wanted.program)?, ..plan })
     }
 
+    /// Has the engine write a Compose file for what this node is to run, and returns its path.
+    pub(in crate::workload) fn export(&self, workload: &Name) -> Result<EngineFuture<String>, String> {
+        let accepted = self.node.snapshot().ok_or("this node has no snapshot yet")?;
+        let view = &accepted.content.workloads;
+        let wanted = running::wanted(view, workload).ok_or("this node does not run the workload")?;
+        let engine = self.driver().and_then(|driver| driver.engine().projects());
+        let engine = engine.ok_or("this host has no container engine")?;
+        Ok(engine.export(Arc::new(self.plan(view, workload, wanted)?)))
+    }
+
     /// Tells a project what it is to run. Returns whether that is another version, which it has taken.
     pub(super) fn renew(&self, view: &WorkloadView, workload: &Name, wanted: &ReplicaView, is_prepared: bool) -> bool {
         let Some(replica) = self.get(workload).filter(|replica| !replica.is_ending) else { return false };
         let Some(containers) = replica.handle.containers() else { return false };
-        containers.set_timing(timing(wanted));
+        containers.set_timing(timing(wanted, has_lease(view, workload)));
         let Some(project) = containers.project() else { return false };
         let epoch = replica.epoch;
         let placed = view.placements.get(workload);

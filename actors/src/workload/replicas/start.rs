@@ -104,7 +104,8 @@ impl Replicas {
         // The pass lasts until this function returns, and so until the replica is listed.
         let Ok(_pass) = self.pass(workload) else { return false };
         let stop_timeout = replica.stop_timeout();
-        let timing = project::timing(&replica);
+        let has_lease = self.node.snapshot().is_none_or(|known| project::has_lease(&known.content.workloads, workload));
+        let timing = project::timing(&replica, has_lease);
 
         tracing::info!(%workload, epoch = epoch.0, "starting a replica of the workload");
         let handle = match (secrets::open(&self.node, &replica.program), self.start_setup(workload, &replica)) {

@@ -1,6 +1,6 @@
 //! What a control node says about the stored definition of a project. It names services and keys, and never a value.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,10 @@ pub struct Origin {
     pub services: BTreeSet<String>,
     /// The services that had ended well when the project was adopted, and that stay one-off.
     pub finished: BTreeSet<String>,
+    /// The `container_name` of each service that has one. A definition of release 0.3.0 has them only as aliases.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_names: Option<BTreeMap<String, String>>,
 }
 
 /// How a definition differs from a workload's.

@@ -47,6 +47,9 @@ pub enum Task {
     /// The result has a `ListedBackup` for each backup of a workload whose data is on the host. It needs format level 4.
     #[doc(hidden)]
     ListBackups { workload: Name },
+    /// The result is the path of a Compose file with which a project runs on the host without Postroad.
+    #[doc(hidden)]
+    ExportProject { workload: Name },
 }
 
 impl Task {
@@ -57,7 +60,7 @@ impl Task {
     #[must_use]
     pub fn time_limit(&self) -> Duration {
         match self {
-            Self::Describe(_) | Self::FindImage { .. } => Duration::from_mins(2),
+            Self::Describe(_) | Self::FindImage { .. } | Self::ExportProject { .. } => Duration::from_mins(2),
             // Somebody who has lost data waits for this, and may get on with a copy instead.
             Self::ListBackups { .. } => Duration::from_mins(1),
             Self::Pin { .. } | Self::Storage(_) => Duration::from_mins(30),

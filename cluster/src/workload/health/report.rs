@@ -85,12 +85,22 @@ impl ServiceReport {
     pub const RUNS: &'static str = "runs";
     #[doc(hidden)]
     pub const CANNOT_START: &'static str = "cannot start";
+    #[doc(hidden)]
+    pub const WAS_STOPPED: &'static str = "was stopped by hand";
+    /// This may follow any state.
+    #[doc(hidden)]
+    pub const NAME_IS_TAKEN: &'static str = ", and another container has its name ";
+
+    /// Whether somebody has stopped the service through its engine.
+    pub(crate) fn was_stopped_by_hand(&self) -> bool {
+        self.state.starts_with(Self::WAS_STOPPED)
+    }
 
     /// Whether the service is still starting, and so holds up its project's start period.
     #[doc(hidden)]
     #[must_use]
     pub fn is_coming_up(&self) -> bool {
-        match self.state.as_str() {
+        match self.state.split(Self::NAME_IS_TAKEN).next().unwrap_or_default() {
             Self::IS_HEALTHY | Self::HAS_FINISHED | Self::IS_RESTARTED => false,
             Self::RUNS => self.is_one_off,
             state => !self.has_trouble && !state.contains(Self::CANNOT_START),
@@ -176,6 +186,7 @@ mod tests {
             ("has finished", false),
             ("is being restarted", false),
             ("runs", false),
+            ("runs, and another container has its name shop-db", false),
             ("the service db is unhealthy, so web cannot start", false),
             ("waits for db", true),
         ] {

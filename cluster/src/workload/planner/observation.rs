@@ -15,6 +15,7 @@ use super::{
 use crate::{
     id::{Name, NodeId, Version},
     workload::{
+        health::report::ServiceReport,
         lease::Wanted,
         limits::{FAILED_FOR, FAILING_AFTER, UNSTARTABLE_AFTER},
         record::WorkloadRecord,
@@ -88,6 +89,12 @@ fn observe_removed_nodes(planner: &Planner, now: MonotonicTime) -> BTreeMap<Node
     removed
 }
 
+fn has_stopped_service(facts: Facts<'_>, node: NodeId) -> bool {
+    let condition = facts.planner.current_report(facts.now, node).and_then(|report| report.conditions.get(facts.name));
+    let health = condition.and_then(|condition| condition.running.as_ref());
+    health.is_some_and(|health| health.services.iter().any(ServiceReport::was_stopped_by_hand))
+}
+
 /// Which replicas do not serve although they should, and on which nodes the program has failed to come up.
 fn observe_replicas(facts: Facts<'_>) -> Option<SeenReplicas> {
     let Facts { planner, now, name, record } = facts;
@@ -98,7 +105,9 @@ fn observe_replicas(facts: Facts<'_>) -> Option<SeenReplicas> {
     let mut idle = BTreeMap::new();
     for node in record.placements.keys() {
         if !facts.serves(*node) && !record.starts_after_command() {
-            idle.insert(*node, before.idle.get(node).copied().unwrap_or(now));
+            // A replica has not failed while somebody keeps one of its services stopped.
+            let since = if has_stopped_service(facts, *node) { None } else { before.idle.get(node).copied() };
+            idle.insert(*node, since.unwrap_or(now));
         }
     }
 

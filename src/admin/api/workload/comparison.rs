@@ -15,6 +15,8 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     let mut comparison = Comparison { is_same: stored == wanted, ..Comparison::default() };
     let Some(mut old) = project(stored) else { return comparison };
     comparison.origin = old.remove("origin").and_then(|origin| serde_json::from_value(origin).ok()).unwrap_or_default();
+    // The command reads these from the files anew.
+    comparison.origin.container_names = None;
     if let Some(mut new) = project(wanted) {
         new.remove("origin");
         comparison.is_same = old == new;

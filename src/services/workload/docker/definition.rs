@@ -17,7 +17,7 @@ pub(super) mod ports;
 pub(super) mod provided;
 mod request;
 pub(super) mod setup;
-mod subnets;
+pub(super) mod subnets;
 #[cfg(test)]
 pub(super) mod tests;
 

@@ -12,6 +12,7 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
+use futures_util::future::select;
 use hyper::StatusCode;
 use postroad_actors::ports::{
     command::{CommandRequest, StartedCommand},
@@ -42,6 +43,7 @@ use super::{
         original::describe,
         ports, provided,
     },
+    early_checks::EarlyChecks,
     events::Events,
     exec,
     images::{Credentials, Images},
@@ -54,6 +56,7 @@ use super::{
     names::{Names, TRIAL},
     network::ContainerNetwork,
     output::Outputs,
+    project::notes::NoteFiles,
 };
 use crate::workload::output_log;
 
@@ -83,6 +86,8 @@ struct Shared {
     tool: Tool,
     images: Images,
     events: Events,
+    early_checks: Arc<EarlyChecks>,
+    notes: NoteFiles,
     outputs: Outputs,
     commands: Commands,
     /// The last answer. Asking takes the engine longer than creating a container.
@@ -98,6 +103,8 @@ struct Shared {
     trial_gate: String,
     /// Where the relative bind mounts of projects are kept.
     mounts: PathBuf,
+    /// Where projects are written for those who leave.
+    exports: PathBuf,
 }
 
 impl fmt::Debug for SystemEngine {
@@ -144,6 +151,7 @@ impl SystemEngine {
             Failure::failed("COPIES", message).hint("Check its owner and the disk")
         })?;
         let client = Client::new(socket);
+        let absolute = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let usual = Credentials::of_this_user();
         let credentials = Credentials { directory: config.docker_config.clone().unwrap_or(usual.directory), ..usual };
         Ok(Self(Arc::new(Shared {
@@ -151,6 +159,8 @@ impl SystemEngine {
             tool: Tool::new(config.compose.clone()),
             images: Images::open(client.clone(), directory.join("images"), credentials),
             events: Events::new(client.clone()),
+            early_checks: EarlyChecks::new(client.clone()),
+            notes: NoteFiles::new(directory.join("projects")),
             outputs: Outputs::new(client.clone(), data, positions),
             commands: Commands::new(client.clone(), &directory),
             client,
@@ -160,7 +170,8 @@ impl SystemEngine {
             claims: StoredClaims::open(directory.join("volumes.json")),
             has_claims: tokio::sync::Mutex::default(),
             trial_gate: gate.display().to_string(),
-            mounts: std::path::absolute(data).unwrap_or_else(|_| data.to_owned()).join(storage::DIRECTORY),
+            mounts: absolute.join(storage::DIRECTORY),
+            exports: absolute.join("exported"),
         })))
     }
 
@@ -188,11 +199,16 @@ impl Shared {
     ) -> Result<(BTreeMap<String, String>, EngineInfo), EngineError> {
         let spec = plan.program.containers.as_ref().ok_or_else(|| EngineError::refused("the workload is a process"))?;
         let images = self.images.ensure(&spec.images, peers).await?;
+        Ok((images, self.known_info().await?))
+    }
+
+    /// The engine's last answer, if it has given one.
+    async fn known_info(&self) -> Result<EngineInfo, EngineError> {
         let known = lock(&self.info).clone();
-        Ok(match known {
-            Some(info) => (images, info),
-            None => (images, self.ask_info().await?),
-        })
+        match known {
+            Some(info) => Ok(info),
+            None => self.ask_info().await,
+        }
     }
 
     fn setup<'a>(
@@ -279,7 +295,14 @@ impl Shared {
             self.delete(format!("/volumes/{}", escaped(&volume))).await?;
         }
         for id in inspect::of_replica(&self.client, &self.names, NETWORKS, replica).await? {
-            self.delete(format!("/networks/{}", escaped(&id))).await?;
+            match self.delete(format!("/networks/{}", escaped(&id))).await {
+                // The operator may have put a container of their own into a project's network.
+                Err(error) if replica.is_lasting() && !error.is_transient() => {}
+                removed => removed?,
+            }
+        }
+        if replica.is_lasting() {
+            self.notes.remove_notes(&replica.workload);
         }
         Ok(())
     }
@@ -366,11 +389,16 @@ impl Engine for SystemEngine {
     }
 
     fn inspect(&self, selection: Selection) -> EngineFuture<Vec<Container>> {
-        self.with(|shared| async move { inspect::containers(&shared.client, &shared.names, selection).await })
+        self.with(|shared| async move {
+            let mut containers = inspect::containers(&shared.client, &shared.names, selection).await?;
+            shared.early_checks.apply(&mut containers);
+            Ok(containers)
+        })
     }
 
     fn changed(&self) -> WakeFuture {
-        self.0.events.changed()
+        let either = select(self.0.events.changed(), self.0.early_checks.passed());
+        Box::pin(async move { drop(either.await) })
     }
 
     fn replicas(&self) -> EngineFuture<Vec<ReplicaId>> {
@@ -378,7 +406,8 @@ impl Engine for SystemEngine {
             let mut owned = inspect::owned(&shared.client, &shared.names, CONTAINERS).await?;
             owned.extend(inspect::owned(&shared.client, &shared.names, NETWORKS).await?);
             owned.extend(scratch(&shared.client, &shared.names).await?);
-            let replicas: BTreeSet<ReplicaId> = owned.into_iter().map(|(replica, _)| replica).collect_set();
+            let mut replicas: BTreeSet<ReplicaId> = owned.into_iter().map(|(replica, _)| replica).collect_set();
+            replicas.extend(shared.notes.workloads().into_iter().map(ReplicaId::lasting));
             Ok(replicas.into_iter().collect())
         })
     }

@@ -37,6 +37,7 @@ use postroad_cluster::{
 use postroad_host::output::errors::Failure;
 use rustix::process::geteuid;
 
+pub(super) use self::held::signal_number;
 use self::{
     keeper::{Action, FenceSpec},
     seal::Originals,
@@ -150,6 +151,13 @@ impl Fence for SystemFence {
         let workload = workload.clone();
         let container = container.to_owned();
         Box::pin(async move { originals.seal_container(&workload, &container) })
+    }
+
+    fn unseal_container(&self, workload: &Name, container: &str) -> OutcomeFuture {
+        let originals = self.originals.clone();
+        let workload = workload.clone();
+        let container = container.to_owned();
+        Box::pin(async move { originals.unseal_container(&workload, &container) })
     }
 
     fn unseal(&self, workload: &Name) -> OutcomeFuture {

@@ -12,11 +12,14 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     client::{Client, escaped, filters},
-    names::{COMPOSE_PROJECT, COMPOSE_RUN, COMPOSE_SERVICE, Names, ONE_OFF, OWNER, SETTINGS},
+    names::{
+        COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_RUN, COMPOSE_SERVICE, NAME, Names,
+        ONE_OFF, OWNER, SETTINGS, lasting_gate,
+    },
 };
 
 /// The interval and the timeout of a health check that names none.
-const HEALTH_DEFAULT: Duration = Duration::from_secs(30);
+pub(super) const HEALTH_DEFAULT: Duration = Duration::from_secs(30);
 
 /// How late a health check may be on a busy host, beyond one that was missed altogether.
 const HEALTH_LATE_MAX: Duration = Duration::from_secs(10);
@@ -33,22 +36,27 @@ pub(super) async fn containers(
             let is_named = |names: &Value| items(names).iter().any(|other| text(other).trim_start_matches('/') == name);
             running(client, |listed| is_named(&listed["Names"])).await?
         }
-        Selection::Project(project) => {
-            let is_part = |labels: &Value| labels[COMPOSE_PROJECT] == project.as_str() && labels[COMPOSE_RUN] != "True";
-            running(client, |listed| is_part(&listed["Labels"])).await?
-        }
+        Selection::Project(project) => running(client, |listed| is_in_project(&listed["Labels"], &project)).await?,
     };
+    let is_draft = |inspected: &Value| names.is_draft(text(&inspected["Name"]), &inspected["Config"]["Labels"]);
     let mut found = Vec::with_capacity(ids.len());
     for id in ids {
         match client.get(&format!("/containers/{}/json", escaped(&id))).await {
             // The engine also takes a name for an id, and anybody can choose a name.
-            Ok(inspected) if inspected["Id"] == id.as_str() => found.push(read(&inspected, OffsetDateTime::now_utc())),
+            Ok(inspected) if inspected["Id"] == id.as_str() && !is_draft(&inspected) => {
+                found.push(read(&inspected, OffsetDateTime::now_utc()));
+            }
             Err(error) if error.kind != EngineErrorKind::Missing => return Err(error),
             Ok(_) | Err(_) => {}
         }
     }
     found.stable_sort_by(|one, other| one.name.cmp(&other.name));
     Ok(found)
+}
+
+/// Whether a container with these labels runs a service of a Compose project.
+pub(super) fn is_in_project(labels: &Value, project: &str) -> bool {
+    labels[COMPOSE_PROJECT] == project && labels[COMPOSE_HASH].is_string() && labels[COMPOSE_RUN] != "True"
 }
 
 /// The beginnings of the two lists that hold what a node creates for replicas.
@@ -100,6 +108,7 @@ pub(super) fn restart_policy(inspected: &Value) -> String {
 
 fn read(inspected: &Value, now: OffsetDateTime) -> Container {
     let config = &inspected["Config"];
+    let is_clone = config["Labels"][OWNER].is_string();
     Container {
         id: text(&inspected["Id"]).to_owned(),
         name: text(&inspected["Name"]).trim_start_matches('/').to_owned(),
@@ -111,7 +120,12 @@ fn read(inspected: &Value, now: OffsetDateTime) -> Container {
         health: health(inspected, now),
         hosts_path: text(&inspected["HostsPath"]).to_owned(),
         settings: text(&config["Labels"][SETTINGS]).to_owned(),
-        needs: text(&config["Labels"]["com.docker.compose.depends_on"]).split(',').filter_map(need).collect(),
+        needs: text(&config["Labels"][COMPOSE_NEEDS]).split(',').filter_map(need).collect(),
+        run: text(&inspected["State"]["StartedAt"]).to_owned(),
+        lasting_gate: lasting_gate(&config["Labels"]).unwrap_or_default().to_owned(),
+        wanted_name: if is_clone { text(&config["Labels"][NAME]).to_owned() } else { String::new() },
+        project: text(&config["Labels"][COMPOSE_PROJECT]).to_owned(),
+        number: text(&config["Labels"][COMPOSE_NUMBER]).parse().unwrap_or_default(),
     }
 }
 

@@ -24,12 +24,10 @@ use super::{
         create::{Setup, create},
     },
     inspect::{items, text},
-    names::{COMPOSE_PROJECT, COMPOSE_RUN},
+    names::{COMPOSE_NETWORK, COMPOSE_PROJECT, COMPOSE_RUN},
+    template,
 };
 use crate::workload::message::EPOCH_VARIABLE;
-
-/// The label that has a network's key in its project's files.
-const COMPOSE_NETWORK: &str = "com.docker.compose.network";
 
 /// The settings by which a service shares a namespace with another, as Compose and as the engine name them.
 const SHARED: [(&str, &str); 3] = [("network_mode", "NetworkMode"), ("ipc", "IpcMode"), ("pid", "PidMode")];
@@ -83,12 +81,10 @@ pub(super) async fn start(
     }
 
     let body = request(&template, &ties, networks.first().map(String::as_str), wanted);
-    let created = client.post(&format!("/containers/create?name={}-run", escaped(&setup.name)), &body).await?;
-    let id = text(&created["Id"]).to_owned();
-    for network in networks.iter().skip(1) {
-        let body = json!({ "Container": id, "EndpointConfig": { "Links": ties.links } });
-        client.post(&format!("/networks/{}/connect", escaped(network)), &body).await?;
-    }
+    let endpoint = json!({ "Links": ties.links });
+    let further: Vec<(String, Value)> =
+        networks.into_iter().skip(1).map(|network| (network, endpoint.clone())).collect();
+    let id = template::create(client, &format!("{}-run", setup.name), &body, &further).await?;
     let started = run(client, &id, &wanted.request).await?;
     Ok((id, started))
 }
@@ -172,25 +168,17 @@ async fn running_networks(
 
 /// The networks of a container that has more than one, that of its mode first.
 fn further_networks(template: &Value) -> Vec<String> {
-    let mode = Some(text(&template["HostConfig"]["NetworkMode"])).filter(|mode| *mode != "default").unwrap_or("bridge");
-    let others = members(&template["NetworkSettings"]["Networks"]).map(|(name, _)| name).filter(|name| *name != mode);
-    let all: Vec<String> = [mode.to_owned()].into_iter().chain(others.cloned()).collect();
+    let all = template::networks(template);
     if all.len() > 1 { all } else { Vec::new() }
 }
 
 /// The body of `POST /containers/create`. API 1.41 takes only the first network there.
 fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOffContainer) -> Value {
-    let object = |key: &str| template[key].as_object().cloned().unwrap_or_default();
-    let mut config = object("Config");
-    let mut host = object("HostConfig");
+    let (mut config, mut host) = template::settings(template);
     let CommandRequest { words, has_input, terminal, .. } = &wanted.request;
     // The engine's DNS would answer for a host name too.
     for key in ["ExposedPorts", "Hostname", "MacAddress"] {
         config.remove(key);
-    }
-    if items(member(&config, "Entrypoint")).is_empty() {
-        // Otherwise the image's entry point would return.
-        config.insert("Entrypoint".to_owned(), json!([""]));
     }
     config.extend(["AttachStdin", "OpenStdin", "StdinOnce"].map(|key| (key.to_owned(), json!(has_input))));
     config.insert("Tty".to_owned(), json!(terminal.is_some()));

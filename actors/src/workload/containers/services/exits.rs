@@ -8,12 +8,12 @@ use std::time::Duration;
 use postroad_core::time::MonotonicTime;
 
 use super::{
-    Services,
+    Services, may_run,
     records::{Life, Progress, ServiceRecord, Uptime},
 };
 use crate::ports::{
     engine::{Container, ContainerState},
-    services::{Holdup, RestartPolicy, Service},
+    services::{Condition, Holdup, RestartPolicy, Service},
 };
 
 /// How long a service may keep exiting while it waits for another one that has started with it. A bad version of such
@@ -23,12 +23,12 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 /// The shortest pause after the engine has refused something. A refusal costs the engine more than an exit.
 const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// How many versions of a one-off service are remembered: as many as a workload keeps revisions.
+/// How many versions of a finished service are remembered: as many as a workload keeps revisions.
 const FINISHED_MAX: usize = 10;
 
 impl Services {
     /// Moves a container to the [`Life`] that its state on the engine implies.
-    pub(super) fn note_state(&mut self, now: MonotonicTime, container: &Container, was_engine_down: bool) {
+    pub(super) fn note_state(&mut self, now: MonotonicTime, container: &Container) {
         let Some(service) = self.service(&container.service).cloned() else { return };
         if !self.is_wanted(container) {
             if container.pid().is_some() {
@@ -36,8 +36,10 @@ impl Services {
             }
             return;
         }
+        self.service_record(&service.name).may_get_idle_container = false;
         let before = self.life(container);
         let life = match (&container.state, before) {
+            (ContainerState::Created, _) => Life::Unseen,
             (ContainerState::Running { .. }, Life::Unseen | Life::Ended { .. }) => {
                 self.note_running(now, &service, container, Uptime::new(now))
             }
@@ -48,9 +50,8 @@ impl Services {
             (ContainerState::Exited { status, is_out_of_memory }, Life::Unseen | Life::Running(_)) => {
                 let was_steady = matches!(before, Life::Running(uptime) if now >= uptime.steady_from());
                 let restarts = self.note_exit(now, &service, *status, was_steady);
-                if let Some(fault) = exit_fault(&service, *status, *is_out_of_memory) {
-                    let is_tolerated = was_engine_down || (restarts && self.may_have_started_early(now, &service));
-                    if is_tolerated {
+                if let Some(fault) = self.exit_fault(&service, *status, *is_out_of_memory) {
+                    if restarts && self.may_have_started_early(now, &service) {
                         self.service_record(&service.name).fault = Some(fault);
                     } else {
                         self.note_fault(&service.name, fault);
@@ -60,18 +61,25 @@ impl Services {
             }
             _ => before,
         };
-        let is_original = self.is_original(container);
+        // An original that was stopped by hand waits for `docker start`, also under a lease.
+        let needs_clone = self.is_original(container)
+            && !may_run(container)
+            && !self.may_start_originals()
+            && !self.stopped.contains_key(&service.name);
         let record = self.container_records.entry(container.id.clone()).or_default();
         record.life = life;
-        // An original never restarts: it has no gate, so a late start could outlive the replica. A clone takes its
-        // place.
-        if is_original && matches!(life, Life::Ended { .. }) {
+        if needs_clone {
             record.fate.discard();
         }
     }
 
     fn note_running(&mut self, now: MonotonicTime, service: &Service, container: &Container, uptime: Uptime) -> Life {
         let is_healthy = container.health.as_ref().and_then(|health| health.is_healthy);
+        self.has_run = true;
+        // Somebody may have started it again. Its work is then unfinished until it exits.
+        if let Some(history) = self.finished.get_mut(&service.name) {
+            history.retain(|work| *work != service.work);
+        }
         let record = self.service_record(&service.name);
         record.progress = Progress::Started;
         match is_healthy {
@@ -101,9 +109,11 @@ impl Services {
         if is_fault && uptime.unhealthy_since.is_none() {
             self.note_fault(&service.name, format!("its service {} is unhealthy", service.name));
         }
-        let unhealthy_since = uptime.unhealthy_since.unwrap_or(now);
+        // It may well need the service that was stopped, so its time begins when that runs again.
+        let unhealthy_since =
+            if self.stopped_by_hand().is_some() { now } else { uptime.unhealthy_since.unwrap_or(now) };
         let may_restart = !service.is_one_off && service.restart != Some(RestartPolicy::No);
-        let may_heal = uptime.was_healthy && !is_main && may_restart;
+        let may_heal = uptime.was_healthy && !is_main && may_restart && self.stopped_by_hand().is_none();
         if may_heal && now.duration_since(unhealthy_since) >= self.timing.patience {
             return Life::Healing;
         }
@@ -116,11 +126,13 @@ impl Services {
         if was_last && self.is_main(&service.name) {
             self.news.has_main_ended = true;
         }
-        let has_finished = service.is_one_off && status == 0;
-        let history = self.finished.entry(service.name.clone()).or_default();
-        if has_finished && !history.contains(&service.settings) {
+        self.has_run = true;
+        let has_finished = status == 0 && self.may_finish(service);
+        if has_finished && was_last {
+            let history = self.finished.entry(service.name.clone()).or_default();
+            history.retain(|work| *work != service.work);
             history.drain(..history.len().saturating_sub(FINISHED_MAX - 1));
-            history.push(service.settings.clone());
+            history.push(service.work.clone());
         }
 
         let backoff = self.timing.backoff;
@@ -136,6 +148,25 @@ impl Services {
         record.not_before = now.saturating_add(backoff.wait(record.failures));
         record.fault = None;
         restarts
+    }
+
+    /// Whether an exit with 0 means that a service has done its work for good. One whose health another service waits
+    /// for is a server, and the project could not start again without it.
+    pub(super) fn may_finish(&self, service: &Service) -> bool {
+        let always_restarts = matches!(service.restart, Some(RestartPolicy::Always | RestartPolicy::UnlessStopped));
+        let mut needs = self.all.iter().flat_map(|other| &other.needs);
+        let is_server = needs.any(|need| need.service == service.name && need.condition == Condition::Healthy);
+        service.is_one_off || !(always_restarts || is_server || self.is_main(&service.name))
+    }
+
+    /// What is wrong with an exit, if anything is.
+    fn exit_fault(&self, service: &Service, status: i32, is_out_of_memory: bool) -> Option<String> {
+        let name = &service.name;
+        match status {
+            0 if self.may_finish(service) || service.restart.is_some() => None,
+            _ if is_out_of_memory => Some(format!("its service {name} ran out of memory, and the kernel killed it")),
+            _ => Some(format!("its service {name} stopped with exit status {status}")),
+        }
     }
 
     /// Whether a service may have exited only because another one, which has started with it, is not ready yet. Many
@@ -167,7 +198,7 @@ impl Services {
         for service in self.all.clone() {
             let record = self.service_records.get(&service.name);
             let is_waiting = record.is_some_and(|record| record.progress == Progress::Unstarted);
-            if !is_waiting || self.has_fault(&service.name) {
+            if !is_waiting || self.has_fault(&service.name) || self.stopped.contains_key(&service.name) {
                 continue;
             }
             // The fault of a dependency has been reported already, or is being tolerated.
@@ -190,6 +221,7 @@ impl Services {
 
     /// The engine has started this container, so the next exit that it reports is a new one.
     pub(in super::super) fn note_started(&mut self, now: MonotonicTime, container: &str) {
+        self.has_run = true;
         if let Some(record) = self.container_records.get_mut(container) {
             record.life = Life::Running(Uptime::new(now));
         }
@@ -197,15 +229,28 @@ impl Services {
 
     /// The engine has refused to create or to start the containers of a service.
     pub(in super::super) fn note_refusal(&mut self, now: MonotonicTime, service: &str, why: &str) {
+        self.pause_after_refusal(now, service);
+        self.note_fault(service, format!("its service {service} could not be started: {why}"));
+    }
+
+    /// The engine lacks something without which this container can never start, so another one replaces it.
+    pub(in super::super) fn note_broken(&mut self, now: MonotonicTime, container: &Container) {
+        self.container_records.entry(container.id.clone()).or_default().fate.discard();
+        self.pause_after_refusal(now, &container.service);
+    }
+
+    fn pause_after_refusal(&mut self, now: MonotonicTime, service: &str) {
         let backoff = self.timing.backoff;
         let record = self.service_record(service);
         record.failures = record.failures.saturating_add(1);
         record.not_before = now.saturating_add(backoff.wait(record.failures).max(REFUSED_PAUSE_MIN));
-        self.note_fault(service, format!("its service {service} could not be started: {why}"));
     }
 
     /// Has the running containers of the main service stop and start again.
     pub(in super::super) fn heal(&mut self) {
+        if self.stopped_by_hand().is_some() {
+            return;
+        }
         for container in &self.containers {
             if self.is_main(&container.service) && container.pid().is_some() {
                 self.container_records.entry(container.id.clone()).or_default().life = Life::Healing;
@@ -217,21 +262,8 @@ impl Services {
 /// Whether a policy restarts a container after an exit. Without a policy, it always restarts.
 fn policy_restarts(policy: Option<RestartPolicy>, status: i32, restarts_so_far: u32) -> bool {
     match policy {
-        None | Some(RestartPolicy::Always) => true,
+        None | Some(RestartPolicy::Always | RestartPolicy::UnlessStopped) => true,
         Some(RestartPolicy::No) => false,
         Some(RestartPolicy::OnFailure(most)) => status != 0 && most.is_none_or(|most| restarts_so_far < most),
-    }
-}
-
-/// What is wrong with an exit, if anything is.
-fn exit_fault(service: &Service, status: i32, is_out_of_memory: bool) -> Option<String> {
-    let name = &service.name;
-    match status {
-        0 if service.is_one_off || service.restart.is_some() => None,
-        0 => Some(format!(
-            "its service {name} stopped with exit status 0. If it is meant to, give it the label postroad.one-off=true"
-        )),
-        _ if is_out_of_memory => Some(format!("its service {name} ran out of memory, and the kernel killed it")),
-        _ => Some(format!("its service {name} stopped with exit status {status}")),
     }
 }

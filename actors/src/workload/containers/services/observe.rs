@@ -1,20 +1,33 @@
 //! Takes in what the engine says about a project's containers, and finds the containers that must go.
 
+use std::{collections::BTreeMap, time::Duration};
+
 use postroad_core::time::MonotonicTime;
 
 use super::{
-    Phase, Services, may_run,
-    records::{ContainerRecord, Fate},
+    Phase, Services,
+    records::{ContainerRecord, Fate, Life},
 };
-use crate::ports::engine::{Container, ContainerState};
+use crate::ports::{
+    engine::{Container, ContainerState},
+    services::ExitCause,
+};
+
+/// How soon a container asks again for a name that was taken.
+const RENAME_PAUSE: Duration = Duration::from_secs(10);
 
 impl Services {
-    /// Takes in the engine's list of containers. `was_engine_down` says whether the engine has been down since the last
-    /// list. An exit is then no failure, because an engine stops its containers when it shuts down.
-    pub(in super::super) fn observe(&mut self, now: MonotonicTime, containers: Vec<Container>, was_engine_down: bool) {
-        self.update_container_records(&containers);
+    /// Takes in the engine's list of containers. `causes` has the answers about [`Self::new_exits`], by their ids.
+    pub(in super::super) fn observe(
+        &mut self,
+        now: MonotonicTime,
+        containers: Vec<Container>,
+        causes: &BTreeMap<String, ExitCause>,
+    ) {
         self.containers = containers;
-        if !self.has_plan() {
+        self.hide_interrupted_runs();
+        self.update_container_records();
+        if !self.may_decide() {
             return;
         }
         if self.phase == Phase::Resuming {
@@ -22,8 +35,10 @@ impl Services {
         }
         // First, so that the exit of an outdated container is no failure.
         self.mark_unwanted();
+        self.note_exit_causes(causes);
+        self.lift_ended_stops();
         for container in self.containers.clone() {
-            self.note_state(now, &container, was_engine_down);
+            self.note_state(now, &container);
         }
         // Again, because other containers may have to go with an original that has just ended.
         self.mark_unwanted();
@@ -41,16 +56,32 @@ impl Services {
         if let Some(record) = self.container_records.get_mut(container) {
             record.fate.seal();
         }
+        self.interrupted.remove(container);
+    }
+
+    /// Another container has the wanted name of this one.
+    pub(in super::super) fn note_name_taken(&mut self, now: MonotonicTime, container: &str) {
+        if let Some(record) = self.container_records.get_mut(container) {
+            record.rename_at = Some(now.saturating_add(RENAME_PAUSE));
+        }
     }
 
     /// Forgets the containers that are gone, and gives each new one a record.
-    fn update_container_records(&mut self, containers: &[Container]) {
+    fn update_container_records(&mut self) {
+        let containers = self.containers.clone();
         self.container_records.retain(|id, _| containers.iter().any(|container| container.id == *id));
-        for container in containers {
+        for container in &containers {
             let grace = self.service(&container.service).and_then(|service| service.grace);
-            let new = self.first_record(container, containers);
+            let new = self.first_record(container, &containers);
             let record = self.container_records.entry(container.id.clone()).or_insert(new);
             record.grace = record.grace.or(grace);
+            if matches!(record.life, Life::Ended { .. }) && record.run != container.run {
+                record.life = Life::Unseen;
+            }
+            record.run.clone_from(&container.run);
+            if !container.wanted_name.is_empty() {
+                self.project_name = Some(container.project.clone());
+            }
         }
     }
 
@@ -59,9 +90,10 @@ impl Services {
             return ContainerRecord { settings: container.settings.clone(), ..ContainerRecord::default() };
         }
         let settings = self.adopted.get(&container.service).unwrap_or(&container.settings).clone();
-        let had_ended = !may_run(container);
+        let had_ended = matches!(container.state, ContainerState::Exited { .. });
         let has_clone = all.iter().any(|other| other.service == container.service && !self.is_original(other));
-        let fate = if had_ended && has_clone { Fate::Unwanted } else { Fate::Wanted };
+        let is_replaced = self.replaced.contains(&container.id) || (had_ended && has_clone);
+        let fate = if is_replaced { Fate::Unwanted } else { Fate::Wanted };
         ContainerRecord { settings, fate, had_ended, ..ContainerRecord::default() }
     }
 
@@ -71,13 +103,18 @@ impl Services {
         self.phase = Phase::Steady;
         for container in &self.containers {
             let Some(service) = self.all.iter().find(|service| service.name == container.service) else { continue };
+            // One that waits for its start may be left from a replica of another version.
+            if self.is_lasting() && container.state == ContainerState::Created {
+                continue;
+            }
             if let Some(record) = self.container_records.get_mut(&container.id) {
                 record.settings.clone_from(&service.settings);
             }
         }
-        // All containers are created before any starts. So once one has started, a one-off service without a container
-        // has finished earlier.
-        if self.containers.iter().all(|container| container.state == ContainerState::Created) {
+        // A replica of an earlier release has no notes. It creates all containers before it starts any. So once one has
+        // started, a one-off service without a container has finished earlier.
+        let has_started = self.containers.iter().any(|container| container.state != ContainerState::Created);
+        if !has_started || !self.lacked_notes() {
             return;
         }
         for service in &self.all {
@@ -86,10 +123,7 @@ impl Services {
                 continue;
             }
             self.service_records.entry(service.name.clone()).or_default().progress.assume_done();
-            let history = self.finished.entry(service.name.clone()).or_default();
-            if !history.contains(&service.settings) {
-                *history = vec![service.settings.clone()];
-            }
+            self.finished.insert(service.name.clone(), vec![service.work.clone()]);
         }
     }
 
@@ -129,7 +163,8 @@ impl Services {
         let record = self.container_records.get(&container.id);
         let is_outdated = record.is_none_or(|record| record.settings != service.settings);
         let is_surplus = self.wanted(&service.name).skip(service.scale).any(|other| other.id == container.id);
-        if is_outdated || is_surplus {
+        let has_other_gate = !self.is_original(container) && container.lasting_gate != self.lasting_gate;
+        if is_outdated || is_surplus || has_other_gate {
             return true;
         }
         if self.phase == Phase::Leaving {

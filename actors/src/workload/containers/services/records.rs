@@ -8,12 +8,14 @@
 //! | `Unseen`, `Running` | it is seen to have exited | `Ended`, which restarts if its policy says so |
 //! | `Running` | it stays unhealthy, or the workload's check fails | `Healing` |
 //! | `Healing` | it is seen to have exited | `Ended`, which restarts |
+//! | `Ended` | somebody has started it, and it has exited unseen | `Unseen` |
+//! | any | it has not ended by itself, and so counts as never started (`stops`) | `Unseen` |
 //!
 //! Its [`Fate`] is what is to become of it. No container becomes wanted again:
 //!
 //! | from | transition | to |
 //! |---|---|---|
-//! | `Wanted` | `discard`: it is outdated or too many, or is an original that has ended | `Unwanted` |
+//! | `Wanted` | `discard`: it is outdated or too many, or is an original that must not restart | `Unwanted` |
 //! | `Unwanted` | `seal`: the fence has sealed this original, while a clone is removed instead | `Sealed` |
 //! | `Sealed` | `break_seal`: it is seen running again | `Unwanted` |
 //!
@@ -23,7 +25,7 @@
 //! |---|---|---|
 //! | any | a container is seen running, or exits and is to restart | `Started` |
 //! | any | a container exits, and is not to restart | `Done` |
-//! | `Unstarted` | a one-off service turns out to have finished before | `DoneEarlier` |
+//! | `Unstarted` | the service turns out to have finished before | `DoneEarlier` |
 
 use std::time::Duration;
 
@@ -45,6 +47,10 @@ pub(super) struct ContainerRecord {
     pub(super) had_ended: bool,
     /// How long it has to stop. It is kept here because an update may remove its service from the plan.
     pub(super) grace: Option<Duration>,
+    /// Its run at the latest inspection.
+    pub(super) run: String,
+    /// When it next asks for its wanted name, which another container had at the last try.
+    pub(super) rename_at: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -118,6 +124,9 @@ pub(super) struct ServiceRecord {
     pub(super) is_on_trial: bool,
     /// Whether it was already unwell before the version that has started it.
     pub(super) is_excused: bool,
+    /// Whether it gets a container even if it has finished, so that `docker start` can run it again. That holds once
+    /// in a new replica, whose images are known to be there.
+    pub(super) may_get_idle_container: bool,
     /// How many starts in a row were refused, or were soon followed by an exit.
     pub(super) failures: u32,
     pub(super) restarts: u32,
@@ -143,7 +152,7 @@ pub(super) enum Progress {
     Started,
     /// It has exited, and is not to restart.
     Done,
-    /// It is a one-off service that had finished before this record was made.
+    /// It had finished before this record was made.
     DoneEarlier,
 }
 

@@ -26,7 +26,11 @@ impl Services {
     fn is_met(&self, need: &Need) -> Result<bool, String> {
         let Some(other) = self.service(&need.service) else { return Ok(true) };
         let Some(record) = self.service_records.get(&need.service) else { return Ok(true) };
-        if self.wanted(&other.name).next().is_none() {
+        if self.stopped.contains_key(&other.name) {
+            // Docker would start the others after a reboot too. Only unfinished work is worth waiting for.
+            return Ok(need.condition != Condition::Completed);
+        }
+        if record.progress == Progress::DoneEarlier || self.wanted(&other.name).next().is_none() {
             return is_met_without_container(need.condition, other, record);
         }
         let mut is_met = true;
@@ -46,11 +50,27 @@ impl Services {
         Ok(is_met)
     }
 
+    /// The needs of a service, and those of its dependencies that are skipped for having finished earlier. An
+    /// application may wait only for its migration, and count on that to wait for the database.
+    fn needs_at_start<'a>(&'a self, service: &'a Service) -> Vec<&'a Need> {
+        let mut needs: Vec<&Need> = service.needs.iter().collect();
+        for name in self.dependencies(&service.name) {
+            let is_skipped =
+                self.service_records.get(&name).is_some_and(|record| record.progress == Progress::DoneEarlier);
+            if let Some(skipped) = self.service(&name)
+                && is_skipped
+            {
+                needs.extend(&skipped.needs);
+            }
+        }
+        needs
+    }
+
     /// What keeps a service from its first start.
     pub(super) fn holdup(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
         let name = &service.name;
         let mut awaited: Option<&String> = None;
-        for need in &service.needs {
+        for need in self.needs_at_start(service) {
             match self.is_met(need) {
                 Ok(false) => awaited = awaited.or(Some(&need.service)),
                 Err(why) if need.is_required => {
@@ -80,6 +100,10 @@ impl Services {
     fn delay(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
         let name = &service.name;
         let record = self.service_records.get(name)?;
+        if let Some(why) = self.why_stopped(name) {
+            // A project without a main service is checked by the others meanwhile.
+            return self.is_main(name).then_some(Holdup::Waiting(why));
+        }
         if self.wanted(name).any(|container| self.life(container) == Life::Healing) {
             return Some(Holdup::Waiting(format!("the service {name} {}", ServiceReport::IS_RESTARTED)));
         }
@@ -119,7 +143,8 @@ impl Services {
     fn why_unsettled(&self, now: MonotonicTime, service: &Service) -> Option<String> {
         let name = &service.name;
         let record = self.service_records.get(name)?;
-        if !record.is_on_trial || record.progress.is_done() || record.fault.is_some() {
+        let is_at_rest = record.progress.is_done() || self.stopped.contains_key(name);
+        if !record.is_on_trial || is_at_rest || record.fault.is_some() {
             return None;
         }
         let awaits_verdict = self.health_checks(name).any(|health| health.is_healthy.is_none());
@@ -142,7 +167,7 @@ impl Services {
     /// What is wrong with a service now.
     pub(super) fn trouble(&self, service: &Service) -> Option<String> {
         let fault = self.service_records.get(&service.name).and_then(|record| record.fault.clone());
-        fault.or_else(|| self.wanted(&service.name).find_map(container_trouble))
+        self.why_stopped(&service.name).or(fault).or_else(|| self.wanted(&service.name).find_map(container_trouble))
     }
 
     /// How long each service may have to wait for the health checks of others, in the order of `all`.
@@ -179,13 +204,16 @@ impl Services {
         let trouble = self.trouble(service);
         let has_trouble = trouble.is_some();
         let running = self.wanted(name).find(|container| container.pid().is_some());
-        let state = if let Some(why) = trouble {
+        let mut state = if let Some(why) = trouble {
             why
         } else if let Some(holdup) = self.delay(now, service) {
             holdup.into_reason()
         } else {
             untroubled_state(service, record, running).to_owned()
         };
+        if let Some(container) = self.wanted(name).find(|container| self.rename_at(container).is_some()) {
+            state = format!("{state}{}{}", ServiceReport::NAME_IS_TAKEN, container.wanted_name);
+        }
         // The report has the name in a field of its own.
         let subjects = [format!("its service {name} "), format!("the service {name} ")];
         let state = subjects.iter().find_map(|subject| state.strip_prefix(subject)).unwrap_or(&state);
@@ -213,7 +241,11 @@ impl Services {
     pub(in super::super) fn standing(&self, now: MonotonicTime) -> Standing {
         // The containers of a replica that was found may be running well, although nothing is known of them yet.
         if self.phase == Phase::Resuming || !self.has_plan() {
-            return Standing { main: self.main.clone(), ..Standing::default() };
+            return Standing {
+                main: self.main.clone(),
+                stopped_by_hand: self.stopped_by_hand(),
+                ..Standing::default()
+            };
         }
         // Without a main service, the workload's check waits for all of them.
         let mut checked = self.all.iter().filter(|service| self.main.is_none() || self.is_main(&service.name));
@@ -229,13 +261,14 @@ impl Services {
             is_main_starting: self.is_main_starting(),
             renewal: self.is_renewing().then_some(renewal),
             may_prove,
+            stopped_by_hand: self.stopped_by_hand(),
             services: with_bounds.filter_map(|(service, bound)| self.report(now, service, bound)).collect(),
         }
     }
 }
 
-/// Whether a service that has no container meets a condition. Its container may be yet to come, or may have been
-/// pruned.
+/// Whether a service meets a condition although no container shows that. Its container may be yet to come, may have
+/// been pruned, or may have run in an earlier replica.
 fn is_met_without_container(condition: Condition, service: &Service, record: &ServiceRecord) -> Result<bool, String> {
     if service.scale == 0 || (condition == Condition::Started && record.progress.has_started()) {
         return Ok(true);

@@ -3,8 +3,9 @@
 //! 1. Stop the containers that are unwanted or healing.
 //! 2. Remove the unwanted clones, and then seal each unwanted original.
 //! 3. Create the containers that are lacking.
-//! 4. Start the containers whose turn has come.
-//! 5. Rest until a pause or a time limit ends.
+//! 4. Give the clones their names.
+//! 5. Start the containers whose turn has come.
+//! 6. Rest until a pause or a time limit ends.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::ports::{
 
 impl Services {
     pub(in super::super) fn next_step(&self, now: MonotonicTime) -> Step {
-        if !self.has_plan() || self.phase == Phase::Resuming {
+        if !self.may_decide() || self.phase == Phase::Resuming {
             return Step::Rest(MonotonicTime::NEVER);
         }
         if let Some(step) = self.due_stop() {
@@ -31,6 +32,9 @@ impl Services {
             return Step::Rest(MonotonicTime::NEVER);
         }
         if let Some(step) = self.due_creation(now) {
+            return step;
+        }
+        if let Some(step) = self.due_rename(now) {
             return step;
         }
         if let Some(step) = self.due_start(now) {
@@ -76,19 +80,42 @@ impl Services {
     }
 
     pub(super) fn due_creation(&self, now: MonotonicTime) -> Option<Step> {
-        let mut part = Part::default();
+        let mut part = Part { project: self.project_name.clone(), ..Part::default() };
         for service in &self.all {
             let name = &service.name;
-            let record = self.service_records.get(name);
-            let is_due = record.is_some_and(|record| !record.progress.is_done() && now >= record.not_before);
-            if is_due && self.wanted(name).count() < service.scale {
+            let is_due = self.service_records.get(name).is_some_and(|record| {
+                (!record.progress.is_done() || record.may_get_idle_container) && now >= record.not_before
+            });
+            let lacking = service.scale.saturating_sub(self.wanted(name).count());
+            if is_due && lacking > 0 {
                 let originals = self.wanted(name).filter(|container| self.is_original(container)).count();
                 part.counts.insert(name.clone(), service.scale - originals);
+                let is_free = |number: &u32| self.wanted(name).all(|container| container.number != *number);
+                part.numbers.insert(name.clone(), (1..=u32::MAX).filter(is_free).take(lacking).collect());
             } else if let Some(container) = self.wanted(name).next() {
                 part.others.insert(name.clone(), container.id.clone());
             }
         }
         if part.counts.is_empty() { None } else { Some(Step::Create(part)) }
+    }
+
+    fn due_rename(&self, now: MonotonicTime) -> Option<Step> {
+        let mut due = Vec::new();
+        for container in &self.containers {
+            let lacks_name = !container.wanted_name.is_empty() && container.name != container.wanted_name;
+            if lacks_name && self.is_wanted(container) && self.rename_at(container).is_none_or(|at| now >= at) {
+                due.push(container.clone());
+            }
+        }
+        if due.is_empty() { None } else { Some(Step::Rename(due)) }
+    }
+
+    /// When a container asks again for its wanted name, if that was taken.
+    pub(super) fn rename_at(&self, container: &Container) -> Option<MonotonicTime> {
+        if container.name == container.wanted_name {
+            return None;
+        }
+        self.container_records.get(&container.id)?.rename_at
     }
 
     fn due_start(&self, now: MonotonicTime) -> Option<Step> {
@@ -104,6 +131,7 @@ impl Services {
             return false;
         }
         match container.state {
+            ContainerState::Created if record.progress.is_done() || self.stopped.contains_key(&service.name) => false,
             ContainerState::Created => record.progress.has_started() || self.holdup(now, service).is_none(),
             ContainerState::Exited { .. } => self.life(container) == Life::Ended { restarts: true },
             ContainerState::Running { .. } | ContainerState::Other(_) => false,
@@ -114,7 +142,8 @@ impl Services {
     pub(super) fn wake_at(&self, now: MonotonicTime) -> MonotonicTime {
         let limits = self.containers.iter().filter_map(|container| self.time_limit(container));
         let pauses = self.service_records.values().map(|record| record.not_before);
-        limits.chain(pauses).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER)
+        let renames = self.containers.iter().filter_map(|container| self.rename_at(container));
+        limits.chain(pauses).chain(renames).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER)
     }
 
     /// When the present state of a container has lasted long enough to mean something.

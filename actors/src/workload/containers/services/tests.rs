@@ -1,12 +1,14 @@
 //! The decisions about services, on an engine that carries out each step at once.
 
+mod life;
+
 use postroad_cluster::workload::restart::RestartBackoff;
 
 use super::records::Uptime;
 use super::*;
 use crate::ports::{
     engine::ContainerHealth,
-    services::{Condition, Holdup, Need, RestartPolicy},
+    services::{Condition, ExitCause, Holdup, Need, RestartPolicy},
 };
 
 /// A container's id is its service and a number.
@@ -16,6 +18,10 @@ struct Bench {
     containers: Vec<Container>,
     seconds: u64,
     made: u32,
+    /// Why containers have exited, by their ids, until the services have been told.
+    causes: BTreeMap<String, ExitCause>,
+    /// The name of a container that is none of the project's.
+    taken_name: String,
 }
 
 fn service(name: &str, needs: &[(&str, Condition)]) -> Service {
@@ -25,7 +31,16 @@ fn service(name: &str, needs: &[(&str, Condition)]) -> Service {
         is_required: true,
     };
     let (needs, is_one_off) = (needs.iter().map(need).collect(), name == "migrate");
-    Service { name: name.to_owned(), settings: "1".to_owned(), scale: 1, needs, is_one_off, ..Service::default() }
+    let settings = "1".to_owned();
+    Service {
+        name: name.to_owned(),
+        work: settings.clone(),
+        settings,
+        scale: 1,
+        needs,
+        is_one_off,
+        ..Service::default()
+    }
 }
 
 /// `web` waits for a migration, which waits for a database with a health check.
@@ -39,7 +54,12 @@ fn shop() -> Vec<Service> {
 }
 
 fn changed(mut all: Vec<Service>, names: &[&str]) -> Vec<Service> {
-    all.iter_mut().filter(|it| names.contains(&&*it.name)).for_each(|it| it.settings.push('+'));
+    for service in &mut all {
+        if names.contains(&service.name.as_str()) {
+            service.settings.push('+');
+            service.work.push('+');
+        }
+    }
     all
 }
 
@@ -70,7 +90,9 @@ impl Bench {
         bench.containers.retain(|it| it.pid().is_some());
         bench.containers.iter_mut().for_each(|it| it.settings.clear());
         let ids: Vec<String> = bench.containers.iter().map(|it| it.id.clone()).collect();
-        bench.services = Services::new(&ids, shop().into_iter().map(|it| (it.name, it.settings)).collect_map());
+        let adopted = shop().into_iter().map(|service| (service.name, service.settings)).collect_map();
+        let held = HeldProject { originals: ids.clone(), running: ids, adopted, ..HeldProject::default() };
+        bench.services = Services::new(&held, String::new());
         bench.services.timing.patience = Duration::from_mins(1);
         bench.services.begin(bench.now(), shop(), "web");
         bench
@@ -115,6 +137,9 @@ impl Bench {
         let own = self.containers.iter_mut().filter(|it| ids.contains(&it.id));
         let set = |container: &mut Container| {
             container.state = state.clone();
+            if container.pid().is_some() {
+                container.run.push('+');
+            }
             container.health = (container.service == "db").then(|| health(None));
             container.service.clone()
         };
@@ -126,8 +151,11 @@ impl Bench {
         let (mut taken, now) = (Vec::new(), self.now());
         let stopped = ContainerState::Exited { status: 143, is_out_of_memory: false };
         while taken.len() < 20 {
-            self.services.observe(now, self.containers.clone(), false);
-            taken.push(match self.services.next_step(now) {
+            self.services.observe(now, self.containers.clone(), &self.causes);
+            self.causes.clear();
+            let step = self.services.next_step(now);
+            self.services.note_step(&step);
+            taken.push(match step {
                 Step::Rest(_) => break,
                 Step::Stop(all) => {
                     format!("stop {}", self.set(&all.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), &stopped))
@@ -146,9 +174,19 @@ impl Bench {
                         self.made += 1;
                         let settings = self.services.service(&service).unwrap().settings.clone();
                         let id = format!("{service}{}", self.made);
-                        self.containers.push(Container { id, service, settings, ..Container::default() });
+                        let lasting_gate = self.services.lasting_gate.clone();
+                        self.containers.push(Container { id, service, settings, lasting_gate, ..Container::default() });
                     }
                     format!("create {}", counts.into_keys().collect::<Vec<_>>().join("+"))
+                }
+                Step::Rename(due) => {
+                    let Container { id, service, wanted_name, .. } = &due[0];
+                    if *wanted_name == self.taken_name {
+                        self.services.note_name_taken(now, id);
+                    } else {
+                        self.newest(service).name.clone_from(wanted_name);
+                    }
+                    format!("rename {service}")
                 }
                 Step::Start(ids) => {
                     for id in &ids {
@@ -191,10 +229,11 @@ fn a_service_that_waits_in_vain_is_a_failure() {
 
 #[test]
 fn a_service_restarts_alone_by_its_policy() {
-    use RestartPolicy::{Always, No, OnFailure};
+    use RestartPolicy::{Always, No, OnFailure, UnlessStopped};
     for (restart, status, restarts, failure) in [
         (None, 1, 3, "exit status 1"),
-        (None, 0, 3, "postroad.one-off=true"),
+        (None, 0, 0, ""),
+        (Some(UnlessStopped), 0, 3, ""),
         (Some(Always), 0, 3, ""),
         (Some(No), 0, 0, ""),
         (Some(No), 2, 0, "exit status 2"),
@@ -277,12 +316,12 @@ fn an_original_runs_until_it_ends_or_changes_and_is_sealed_before_its_clone_star
     let mut bench = Bench::adopted();
     assert_eq!(bench.check("worker", false).wait(3_600).steps(), "", "it was adopted in that state");
     assert_eq!((bench.wait(3_600).steps(), bench.failure()), (String::new(), String::new()));
-    assert_eq!(bench.exit("worker", 0).steps(), "seal worker, create worker, start worker");
+    assert_eq!(bench.exit("worker", 1).steps(), "seal worker, create worker, start worker");
     bench.renew(changed(shop(), &["web"]));
     assert_eq!(bench.steps(), "stop web, seal web, create web, start web");
     bench.services.leave();
     assert_eq!(bench.steps(), "stop worker+web, remove worker+web");
-    assert!(bench.services.runs_original() && !bench.services.has_clones());
+    assert!(bench.services.has_original() && !bench.services.has_clones());
 }
 
 #[test]
@@ -332,8 +371,9 @@ fn a_reload_restarts_nothing_for_an_original_that_was_replaced_and_runs_no_migra
     bench.steps();
     bench.exit("migrate", 0).steps();
     bench.containers.retain(|it| it.service != "migrate");
-    let (ids, adopted) = (bench.services.originals.iter().cloned().collect::<Vec<_>>(), bench.services.adopted.clone());
-    bench.services = Services::new(&ids, adopted);
+    let originals = bench.services.originals.iter().cloned().collect();
+    let held = HeldProject { originals, adopted: bench.services.adopted.clone(), ..HeldProject::default() };
+    bench.services = Services::new(&held, String::new());
     bench.services.resume(bench.now(), all(&["migrate", "web"]), "web");
     assert_eq!(bench.steps(), "seal web, seal worker");
 }
@@ -420,7 +460,7 @@ fn the_life_of_a_container_follows_its_state_on_the_engine() {
         bench.steps();
         let container = Container { state: state.clone(), ..bench.newest("web").clone() };
         bench.services.container_records.get_mut(&container.id).unwrap().life = before;
-        bench.services.observe(now, vec![container.clone()], false);
+        bench.services.observe(now, vec![container.clone()], &BTreeMap::new());
         assert_eq!(bench.services.life(&container), expected, "{before:?} and {state:?}");
     }
 }

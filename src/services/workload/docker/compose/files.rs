@@ -51,7 +51,9 @@ impl Tool {
         let found = match source.project(&mut found, &model, &lines).await {
             Some(project) => {
                 let first = if before.project.is_empty() { &found.name } else { &before.project };
-                let mut project = Project { origin: Origin { project: first.clone(), ..origin }, ..project };
+                let container_names = project.origin.container_names.clone();
+                let origin = Origin { project: first.clone(), container_names, ..origin };
+                let mut project = Project { origin, ..project };
                 origin::keep_network_names(&mut project, &found.name);
                 found.define(&Contents::Project(project))
             }

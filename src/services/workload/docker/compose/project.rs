@@ -10,6 +10,7 @@ use std::{
 use data_encoding::BASE64;
 use postroad_actors::ports::original::{Description, UsedImage};
 use postroad_cluster::workload::{container::is_engine_name, limits::SERVICES_MAX};
+use postroad_core::collect::Collect;
 use postroad_host::input::read_bytes;
 use serde_json::{Value, json};
 
@@ -19,7 +20,7 @@ use crate::workload::docker::{
     },
     inspect::{items, text},
     mounts::described,
-    names::ONE_OFF,
+    names::{ONE_OFF, RESTART},
     obstacles::{
         COMPOSE_INVALID, COMPOSE_UNSUPPORTED, Findings as _, NETWORK, STOP_SECONDS_DEFAULT, TOO_LARGE,
         keys::{self, is_among, is_plain},
@@ -31,9 +32,6 @@ use crate::workload::docker::{
 /// The condition of `depends_on` that waits for a service to exit.
 pub(super) const COMPLETED: &str = "service_completed_successfully";
 
-/// The label that holds a service's restart policy, as `docker update --restart` names it.
-pub(super) const RESTART: &str = "postroad.restart";
-
 /// The mode that Compose gives a secret or a config that comes from no file.
 const MODE_DEFAULT: u32 = 0o444;
 
@@ -41,6 +39,9 @@ const MODE_DEFAULT: u32 = 0o444;
 pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variables: &Value) -> Project {
     let mut project = Project::default();
     keys::judge(found, model);
+    let container_name =
+        |(name, service): (&String, &Value)| Some((name.clone(), service["container_name"].as_str()?.to_owned()));
+    project.origin.container_names = Some(members(&model["services"]).filter_map(container_name).collect_map());
     for (name, service) in members(&model["services"]) {
         let Some(settings) = service.as_object() else { continue };
         if !is_engine_name(name) {
@@ -179,7 +180,7 @@ fn kept(service: &Object, is_one_off: bool) -> Object {
         for key in networks.keys().cloned().collect::<Vec<_>>() {
             let endpoint = object_at(networks, &key);
             endpoint.remove("mac_address");
-            // The containers of each epoch have new names, and their neighbors know them by this one.
+            // Its neighbors know it by this name, also while another container has that.
             if let Some(name) = service.get("container_name") {
                 list_at(endpoint, "aliases").push(name.clone());
             }

@@ -23,14 +23,13 @@ use crate::workload::docker::{
     definition::contents::{Contents, Project, members},
     inspect::text,
     mounts::described::{cleaned_path, present},
-    names::{COMPOSE_SERVICE, ONE_OFF},
+    names::{COMPOSE_HASH, COMPOSE_SERVICE, ONE_OFF, OWNER},
     obstacles::{
         COMPOSE_DRIFTED, COMPOSE_INVALID, COMPOSE_WARNING, Findings as _, NOT_RUNNING, container, lines::Lines,
     },
 };
 
-/// Only a container that Compose has created has this label. Others inherit the project's from an image.
-pub(crate) const HASH_LABEL: &str = "com.docker.compose.config-hash";
+pub(crate) const HASH_LABEL: &str = COMPOSE_HASH;
 
 /// The services of a project, each with a hash that Compose would give its containers.
 type Hashes = BTreeSet<(String, String)>;
@@ -69,6 +68,11 @@ impl Member {
 
 pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman: bool) -> Description {
     let mut found = Description { name: name.to_owned(), is_project: true, ..Description::default() };
+    // A replica has Compose's labels too, and no files.
+    if let Some(clone) = all.iter().find(|member| !member.label(OWNER).is_empty()) {
+        container::managed(&mut found, &clone.container);
+        return found;
+    }
     // The latest `up` has used the files that count.
     let Some(newest) = all.iter().max_by_key(|member| text(&member.container["Created"])) else { return found };
     let label = |key: &str| newest.label(&format!("com.docker.compose.project.{key}")).to_owned();
@@ -121,6 +125,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
             container::state(&mut found, &member.container, is_podman);
         }
     }
+    let origin = Origin { container_names: project.origin.container_names.clone(), ..origin };
     found.define(&Contents::Project(Project { origin, ..project }))
 }
 

@@ -10,17 +10,14 @@ use postroad_actors::ports::{
 use postroad_core::collect::Collect;
 use serde_json::{Value, json};
 
-use super::{
-    project::{RESTART, scale},
-    replica,
-};
+use super::{project::scale, replica};
 use crate::workload::docker::{
     definition::{
         contents::{Contents, Object, list_at, members, object_at},
         setup::Setup,
     },
     inspect::{items, text},
-    names::{ONE_OFF, SETTINGS, TRIAL},
+    names::{ONE_OFF, RESTART, SETTINGS, TRIAL},
     obstacles::service::duration,
 };
 
@@ -32,6 +29,9 @@ const INTERVAL_DEFAULT: Duration = Duration::from_secs(30);
 const RETRIES_DEFAULT: u32 = 3;
 
 /// The services of a plan. A digest of settings is the same for each epoch, and whichever links the workload has.
+///
+/// The digests outlast an upgrade. A release that computed others would replace lasting containers at their next start,
+/// and run finished services again.
 pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
     let plan = ContainerPlan { hosts: Vec::new(), aliases: Vec::new(), ..plan.clone() };
     let pinned = plan.program.containers.iter().flat_map(|containers| &containers.images);
@@ -51,12 +51,15 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
         let networks: Value = members(&service["networks"]).map(|(key, _)| model["networks"][key].clone()).collect();
         let files: Vec<_> = project.files.iter().filter(|file| file.service == *name).collect();
         let settings = postroad_trust::sha256(&[json!([shape, networks, files]).to_string().as_bytes()]);
-        read(name, service, HEXLOWER.encode(&settings[..16]))
+        // These depend on whether the original is on this host.
+        shape.retain(|key, _| key != "hostname" && key != "ports");
+        let work = postroad_trust::sha256(&[json!([shape, files]).to_string().as_bytes()]);
+        read(name, service, HEXLOWER.encode(&settings[..16]), HEXLOWER.encode(&work[..8]))
     };
     Ok(members(&model["services"]).map(service).collect())
 }
 
-fn read(name: &str, service: &Value, settings: String) -> Service {
+fn read(name: &str, service: &Value, settings: String, work: String) -> Service {
     let need = |(other, need): (&String, &Value)| Need {
         service: other.clone(),
         condition: Condition::parse(text(&need["condition"])),
@@ -71,6 +74,7 @@ fn read(name: &str, service: &Value, settings: String) -> Service {
     Service {
         name: name.to_owned(),
         settings,
+        work,
         scale: scale(service),
         needs: members(&service["depends_on"]).map(need).collect(),
         follows: restarted.map(|(other, _)| other.as_str()).chain(shared).map(str::to_owned).collect(),
@@ -94,6 +98,13 @@ pub(crate) fn narrow(model: &mut Value, part: &Part, all: &[Service]) {
         object_at(service, "labels").insert(SETTINGS.to_owned(), json!(settings));
         name_containers(service, part);
     }
+}
+
+/// The services whose containers a service of a model names in its own.
+pub(crate) fn named_services(service: &Value) -> Vec<&str> {
+    let shared = NAMESPACES.iter().filter_map(|key| text(&service[key]).strip_prefix("service:"));
+    let linked = items(&service["links"]).iter().filter_map(|link| text(link).split(':').next());
+    shared.chain(linked).collect()
 }
 
 fn name_containers(service: &mut Object, part: &Part) {
@@ -132,6 +143,7 @@ mod tests {
         let part = Part {
             counts: [("web".to_owned(), 2), ("app".to_owned(), 1)].into(),
             others: [("db".to_owned(), "d1".to_owned()), ("vpn".to_owned(), "v1".to_owned())].into(),
+            ..Part::default()
         };
         narrow(&mut model, &part, &[Service { name: "web".into(), settings: "abc".into(), ..Service::default() }]);
         let expected = json!({

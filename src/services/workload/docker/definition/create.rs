@@ -4,10 +4,7 @@
 use std::path::Path;
 
 use hyper::StatusCode;
-use postroad_actors::ports::{
-    engine::{EngineError, EngineErrorKind},
-    services::Part,
-};
+use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use postroad_cluster::{printable::some, workload::container::ONLY_SERVICE};
 use serde_json::{Value, json};
 
@@ -18,7 +15,7 @@ use super::{
 };
 use crate::workload::docker::{
     client::{Client, Request, escaped},
-    compose::{Tool, replica, services},
+    compose::{Tool, replica},
     inspect::{items, text},
     mounts::request as mounts,
     names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT},
@@ -33,26 +30,14 @@ pub async fn create(client: &Client, tool: &Tool, setup: &Setup<'_>) -> Result<(
     reserve_subnets(client, setup).await?;
     match setup.contents()? {
         Contents::Container(cloned) => container(client, &cloned, setup).await,
-        Contents::Project(contents) => project(client, tool, &contents, setup, None).await,
+        Contents::Project(contents) => {
+            let model = replica::model(&contents, setup)?;
+            project(client, tool, &contents, &model, &setup.name, setup).await.map(drop)
+        }
     }
 }
 
-/// The same for some services of a project.
-pub(crate) async fn create_part(
-    client: &Client,
-    tool: &Tool,
-    setup: &Setup<'_>,
-    part: &Part,
-) -> Result<(), EngineError> {
-    let Contents::Project(contents) = setup.contents()? else {
-        return Err(EngineError::refused("the workload is no Compose project"));
-    };
-    reserve_subnets(client, setup).await?;
-    setup.gate.inspect(|gate| replica::clear_gate(&contents.files, gate));
-    project(client, tool, &contents, setup, Some(part)).await
-}
-
-async fn reserve_subnets(client: &Client, setup: &Setup<'_>) -> Result<(), EngineError> {
+pub(crate) async fn reserve_subnets(client: &Client, setup: &Setup<'_>) -> Result<(), EngineError> {
     for network in subnets::fixed(setup.plan) {
         // A network that the engine refuses is reported for its own workload.
         match add_networks(client, &network, setup).await {
@@ -64,7 +49,7 @@ async fn reserve_subnets(client: &Client, setup: &Setup<'_>) -> Result<(), Engin
 }
 
 /// What the engine says about something, or nothing if it does not have it.
-pub(super) async fn find(client: &Client, path: &str) -> Result<Option<Value>, EngineError> {
+pub(crate) async fn find(client: &Client, path: &str) -> Result<Option<Value>, EngineError> {
     match client.get(path).await {
         Err(error) if error.kind == EngineErrorKind::Missing => Ok(None),
         answer => answer.map(Some),
@@ -122,19 +107,18 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     Ok(())
 }
 
-async fn project(
+/// Has the Compose tool create the services of a model under a project's name that is the replica's alone. Returns the
+/// inspected containers of that project.
+pub(crate) async fn project(
     client: &Client,
     tool: &Tool,
     project: &Project,
+    model: &Value,
+    name: &str,
     setup: &Setup<'_>,
-    part: Option<&Part>,
-) -> Result<(), EngineError> {
-    let mut model = replica::model(project, setup)?;
-    if let Some(part) = part {
-        services::narrow(&mut model, part, &services::services(setup.plan)?);
-    }
+) -> Result<Vec<Value>, EngineError> {
     // Compose would take any container with the project's label for its own.
-    listed_project(client, setup).await?;
+    listed_project(client, name, setup).await?;
     for (name, service) in members(&model["services"]) {
         let asked = items(&service["volumes"]).iter().map(|volume| text(&volume["target"]));
         let memory = service["tmpfs"].as_str().into_iter().chain(items(&service["tmpfs"]).iter().map(text));
@@ -142,27 +126,34 @@ async fn project(
         mounts::prepare(client, setup, name, &project.mounted_files).await?;
     }
     add_networks(client, &project.networks, setup).await?;
-    if let Some(gate) = setup.gate {
-        replica::fill_gate(replica::files(project, setup), gate).map_err(|error| {
-            EngineError::refused(format!("could not write the project's files to {}: {error}", gate.directory))
-        })?;
+    fill_gate(project, setup)?;
+    tool.create(client, name, model).await?;
+    let mut created = Vec::new();
+    for id in listed_project(client, name, setup).await? {
+        let inspected = client.get(&format!("/containers/{}/json", escaped(&id))).await?;
+        check(&inspected, setup)?;
+        created.push(inspected);
     }
-    tool.create(client, &setup.name, &model).await?;
-    for id in listed_project(client, setup).await? {
-        check(&client.get(&format!("/containers/{}/json", escaped(&id))).await?, setup)?;
-    }
-    Ok(())
+    Ok(created)
+}
+
+/// Writes the project's own secrets and configs into the gate.
+pub(crate) fn fill_gate(project: &Project, setup: &Setup<'_>) -> Result<(), EngineError> {
+    let Some(gate) = setup.gate else { return Ok(()) };
+    replica::fill_gate(replica::files(project, setup), gate).map_err(|error| {
+        EngineError::refused(format!("could not write the project's files to {}: {error}", gate.directory))
+    })
 }
 
 /// The ids of the containers that have the project's label, or a name that Compose would give.
-async fn listed_project(client: &Client, setup: &Setup<'_>) -> Result<Vec<String>, EngineError> {
+async fn listed_project(client: &Client, project: &str, setup: &Setup<'_>) -> Result<Vec<String>, EngineError> {
     let listed = client.get("/containers/json?all=1").await?;
-    let start = format!("{}-", setup.name);
+    let start = format!("{project}-");
     let mut ids = Vec::new();
     for container in items(&listed) {
         let name = text(&container["Names"][0]).trim_start_matches('/');
         let labels = &container["Labels"];
-        if labels[COMPOSE_PROJECT] == setup.name.as_str() || name.starts_with(&start) {
+        if labels[COMPOSE_PROJECT] == project || name.starts_with(&start) {
             if !setup.owns(labels) {
                 return Err(stranger(name));
             }
@@ -197,12 +188,12 @@ async fn add_networks(client: &Client, networks: &Networks, setup: &Setup<'_>) -
 }
 
 /// A lookup by name would also match the beginning of an id.
-pub(super) async fn has_network(client: &Client, name: &str) -> Result<bool, EngineError> {
+pub(crate) async fn has_network(client: &Client, name: &str) -> Result<bool, EngineError> {
     Ok(items(&client.get("/networks").await?).iter().any(|network| network["Name"] == name))
 }
 
 /// Whether a created container has only the volumes of its record (AV-3), and can be fenced.
-pub(super) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineError> {
+pub(crate) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineError> {
     let host = &created["HostConfig"];
     let service = text(&created["Config"]["Labels"][COMPOSE_SERVICE]);
     mounts::check_created(created, setup, service)?;

@@ -7,7 +7,7 @@ use crate::workload::docker::obstacles::stored;
 
 /// The networks with a fixed subnet in the definitions that the host prepares, each by itself. They are created before
 /// any other network: the engine then avoids them, and still chooses from its own pools and around the host's routes.
-pub(super) fn fixed(plan: &ContainerPlan) -> Vec<Networks> {
+pub(crate) fn fixed(plan: &ContainerPlan) -> Vec<Networks> {
     let mut all = Networks::new();
     let decoded = plan.neighbors.iter().filter_map(|definition| Contents::decode(definition).ok());
     for contents in decoded.filter(|contents| stored::judge(contents).is_ok()) {

@@ -1,39 +1,119 @@
 //! The engine's calls for single services of a project.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
-    engine::{ContainerPlan, EngineError, EngineFuture, Gate},
-    services::{Part, ProjectEngine, Service},
+    engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture, EngineInfo, WakeFuture},
+    services::{ExitCause, Finished, Part, ProjectEngine, ProjectNotes, Service, Site},
 };
-use postroad_cluster::workload::{lease::Epoch, limits::STOP_TIMEOUT_SECONDS_MAX};
+use postroad_cluster::{
+    id::Name,
+    workload::{data::DataRoot, limits::STOP_TIMEOUT_SECONDS_MAX},
+};
 use serde_json::Value;
+use tokio::{task::spawn_blocking, time::timeout};
 
-use super::SystemEngine;
+use super::{Shared, SystemEngine};
 use crate::workload::docker::{
     client::{Request, escaped},
     compose::services::services,
-    definition::create::create_part,
+    definition::setup::Setup,
+    mounts::volume::Volume,
+    names::lasting_label,
+    project::{creation::Creation, exits, export::export, naming},
 };
 
 /// How long the engine may take to kill a container whose time to stop is over, and to answer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long the services wait for a write to the disk, which then goes on without them.
+const WRITE_WAIT: Duration = Duration::from_secs(5);
+
+impl Shared {
+    fn setup_at<'a>(
+        &self,
+        plan: &'a ContainerPlan,
+        site: &'a Site,
+        ingredients: &'a (BTreeMap<String, String>, EngineInfo),
+    ) -> Setup<'a> {
+        let mut setup = self.setup(plan, site.epoch, Some(&site.gate), ingredients);
+        if site.is_lasting {
+            setup.labels.extend([lasting_label(site.epoch, &site.gate)]);
+        }
+        setup
+    }
+
+    fn creation<'a>(&'a self, setup: &'a Setup<'a>, site: &'a Site) -> Creation<'a> {
+        Creation { client: &self.client, tool: &self.tool, names: &self.names, setup, site }
+    }
+}
+
+impl SystemEngine {
+    /// Where this host has a root, unless the engine mounts it only for a container.
+    async fn directory(&self, root: &DataRoot) -> Result<Option<PathBuf>, EngineError> {
+        Ok(match root {
+            DataRoot::Path(path) => Some(path.into()),
+            DataRoot::Volume(name) => match self.volume(name).await? {
+                Volume::Kept(path) | Volume::Bound(path) => Some(path),
+                Volume::Missing | Volume::Elsewhere(_) => None,
+            },
+        })
+    }
+}
+
+async fn read<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, EngineError> {
+    spawn_blocking(work).await.map_err(|lost| EngineError::new(EngineErrorKind::Unanswered, lost.to_string()))
+}
+
+async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send + 'static) {
+    let writing = spawn_blocking(move || {
+        if let Err(error) = work(&workload) {
+            tracing::warn!(%workload, %error, "which services have finished or are stopped was not written down");
+        }
+    });
+    let _ = timeout(WRITE_WAIT, writing).await;
+}
 
 impl ProjectEngine for SystemEngine {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
         services(plan)
     }
 
-    fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate, part: Part) -> EngineFuture<()> {
+    fn provide(&self, plan: Arc<ContainerPlan>, site: Site) -> EngineFuture<()> {
         self.with(|shared| async move {
-            let ingredients = shared.ingredients(&plan, None).await?;
-            create_part(&shared.client, &shared.tool, &shared.setup(&plan, epoch, Some(&gate), &ingredients), &part)
-                .await
+            // The containers that exist need no image by its name.
+            let ingredients = (BTreeMap::new(), shared.known_info().await?);
+            let setup = shared.setup_at(&plan, &site, &ingredients);
+            shared.creation(&setup, &site).provide().await
         })
     }
 
+    fn create(&self, plan: Arc<ContainerPlan>, site: Site, part: Part) -> EngineFuture<()> {
+        self.with(|shared| async move {
+            let ingredients = shared.ingredients(&plan, None).await?;
+            let setup = shared.setup_at(&plan, &site, &ingredients);
+            shared.creation(&setup, &site).create(part).await
+        })
+    }
+
+    fn rename(&self, plan: Arc<ContainerPlan>, container: Container) -> EngineFuture<()> {
+        self.with(|shared| async move { naming::take_name(&shared.client, &plan, &container).await })
+    }
+
+    fn restore_names(&self, workload: Name) -> EngineFuture<()> {
+        self.with(|shared| async move { naming::restore(&shared.client, &workload).await })
+    }
+
     fn start(&self, container: String) -> EngineFuture<()> {
-        self.with(|shared| async move { shared.act(&container, "start", &Value::Null).await })
+        self.with(|shared| async move {
+            match shared.act(&container, "start", &Value::Null).await {
+                // Some releases of the engine report a pruned network as an error of their own.
+                Err(error) if error.message.contains("network") && error.message.ends_with("not found") => {
+                    Err(EngineError { kind: EngineErrorKind::Missing, ..error })
+                }
+                started => started,
+            }
+        })
     }
 
     fn stop(&self, container: String, grace: Duration) -> EngineFuture<()> {
@@ -43,11 +123,54 @@ impl ProjectEngine for SystemEngine {
         self.with(|shared| async move { shared.client.call(request).await.map(drop) })
     }
 
+    fn exit_cause(&self, container: Container) -> EngineFuture<ExitCause> {
+        self.with(|shared| async move {
+            let is_podman = shared.known_info().await?.is_podman;
+            exits::cause(&shared.client, &container, is_podman).await
+        })
+    }
+
     fn remove(&self, container: String) -> EngineFuture<()> {
         self.with(|shared| async move {
             shared.delete(format!("/containers/{}", escaped(&container))).await?;
             shared.outputs.forget(&container);
             Ok(())
+        })
+    }
+
+    fn read_notes(&self, workload: Name) -> EngineFuture<ProjectNotes> {
+        let files = self.0.notes.clone();
+        Box::pin(read(move || files.read_notes(&workload)))
+    }
+
+    fn write_notes(&self, workload: Name, notes: ProjectNotes) -> WakeFuture {
+        let files = self.0.notes.clone();
+        Box::pin(write(workload, move |workload| files.write_notes(workload, &notes)))
+    }
+
+    fn read_finished(&self, workload: Name, root: DataRoot) -> EngineFuture<Finished> {
+        let this = self.clone();
+        Box::pin(async move {
+            let directory = this.directory(&root).await?;
+            read(move || this.0.notes.read_finished(&workload, &root, directory.as_deref())).await
+        })
+    }
+
+    fn write_finished(&self, workload: Name, root: DataRoot, finished: Finished) -> EngineFuture<()> {
+        let this = self.clone();
+        Box::pin(async move {
+            let directory = this.directory(&root).await?;
+            let files = this.0.notes.clone();
+            write(workload, move |workload| files.write_finished(workload, &root, directory.as_deref(), &finished))
+                .await;
+            Ok(())
+        })
+    }
+
+    fn export(&self, plan: Arc<ContainerPlan>) -> EngineFuture<String> {
+        self.with(|shared| async move {
+            let (images, info) = shared.ingredients(&plan, None).await?;
+            export(&shared.client, &plan, &images, &info, &shared.exports.join(plan.workload.as_str())).await
         })
     }
 }

@@ -4,7 +4,6 @@ use std::{fs, path::Path};
 
 use postroad_actors::ports::engine::EngineError;
 use postroad_cluster::workload::preparer::VolumeClaims;
-use postroad_runtime::locks::lock;
 
 use super::{DIRECTORY, OWNER_FILE, Shared, SystemEngine};
 use crate::workload::docker::{client::Client, mounts::holder::Holders, names::Names};
@@ -32,11 +31,7 @@ impl Shared {
     }
 
     async fn renew_holder(&self) -> Result<(), EngineError> {
-        let known = lock(&self.info).clone();
-        let info = match known {
-            Some(info) => info,
-            None => self.ask_info().await?,
-        };
+        let info = self.known_info().await?;
         let holders = Holders { client: &self.client, names: &self.names };
         holders.renew(self.claims.latest(), &self.images, info.is_podman).await
     }

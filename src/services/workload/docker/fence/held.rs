@@ -125,7 +125,7 @@ fn own_group(root: &Path, groups: &str, container: &str) -> Option<PathBuf> {
 }
 
 /// A signal as engines write it: a number, or a name in any case, with or without `SIG`.
-fn signal_number(text: &str) -> Option<i32> {
+pub(crate) fn signal_number(text: &str) -> Option<i32> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     let from =
@@ -163,15 +163,28 @@ impl Containers {
         let held = processes.iter().map(Held::open).collect::<Result<Vec<_>, _>>()?;
         let groups: Option<Vec<PathBuf>> = held.iter().map(|process| process.group.clone()).collect();
         let groups = groups.filter(|groups| !groups.is_empty()).ok_or("the original has no cgroup of version 2")?;
-        let mut containers = Self::gated(Enclosure { gate: None, groups }, Limits::default(), wants_tie);
+        let mut containers =
+            Self::gated(Enclosure { gate: None, groups, lasting_home: None }, Limits::default(), wants_tie);
         containers.record.original = held.iter().map(|process| process.container.clone()).collect();
         containers.record.is_started = true;
         Ok(Self { held, ..containers })
     }
 
-    /// Makes them the services of a project, of which these run already.
-    pub(super) fn of_project(mut self, originals: &[FirstProcess], project: HeldProject) -> Result<Self, String> {
-        if !originals.is_empty() {
+    /// Makes them the services of a project, of which `originals` run already. If none does, the node may start those
+    /// again that have one of the cgroups in `earlier`.
+    pub(super) fn of_project(
+        mut self,
+        originals: &[FirstProcess],
+        earlier: Vec<PathBuf>,
+        mut project: HeldProject,
+    ) -> Result<Self, String> {
+        if originals.is_empty() {
+            project.originals.retain(|id| earlier.iter().any(|group| group.to_string_lossy().contains(id.as_str())));
+            if !project.originals.is_empty() {
+                self.record.enclosure.groups.extend(earlier);
+                self.record.original.clone_from(&project.originals);
+            }
+        } else {
             let Self { record, held, .. } = Self::original(originals, self.wants_tie)?;
             self.record.enclosure.groups.extend(record.enclosure.groups);
             self.record.original = record.original;

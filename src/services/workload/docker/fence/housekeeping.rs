@@ -38,7 +38,10 @@ pub(super) async fn accompany(replica: Arc<RunningReplica>) {
     replica.ended().await;
     drop(replica);
     sleep(ENGINE_WAIT).await;
-    if let Some(slice) = limited {
+    // A lasting slice has the same limits under its next keeper, which may be running by now.
+    if let Some(slice) = limited
+        && record.enclosure.lasting_home.is_none()
+    {
         // The slice's settings are removed directly. `systemctl revert` would reload systemd, or else make it report
         // all units of the host as outdated.
         let _ = fs::remove_dir_all(format!("/run/systemd/system.control/{slice}.d"));

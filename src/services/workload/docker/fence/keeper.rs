@@ -7,7 +7,7 @@
 //!
 //! An *original* is a container that Postroad has adopted and not created. It runs already, and has no gate.
 
-use std::{io, path::Path, time::Duration};
+use std::{env, io, path::Path, time::Duration};
 
 use postroad_actors::ports::{
     engine::{CgroupDriver, ReplicaId},
@@ -142,9 +142,17 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
         }
         Subject::Original(processes) => Containers::original(processes, spec.is_tied).map_err(not_held)?,
         Subject::Project { cgroup_driver, limits, originals, held, .. } => {
-            let gated =
-                Containers::gated(Enclosure::gated(&spec.replica, *cgroup_driver, &root), *limits, spec.is_tied);
-            gated.of_project(originals, held.clone()).map_err(not_held)?
+            let enclosure = if held.lasting.is_empty() {
+                Enclosure::gated(&spec.replica, *cgroup_driver, &root)
+            } else {
+                // The keepers' directory tells the projects of several nodes apart.
+                let identity = format!("{} {}", env::current_dir()?.display(), held.lasting);
+                Enclosure::lasting(&spec.replica, &identity, *cgroup_driver, &root)
+            };
+            // Without their record, clones take the place of the originals that have stopped.
+            let earlier = Originals::within(Path::new(".")).groups(&spec.replica.workload).unwrap_or_default();
+            let gated = Containers::gated(enclosure, *limits, spec.is_tied);
+            gated.of_project(originals, earlier, held.clone()).map_err(not_held)?
         }
     };
     let keeper = ProcessIdentity::of(getpid())?;
@@ -169,7 +177,8 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
             Ok(Watch { countdown, containers, record, node, detach: None }.run(listener, signals).await)
         }
         Err(error) => {
-            if !containers.record.original.is_empty() {
+            // Originals that had stopped before keep their seals.
+            if containers.is_running() {
                 leave_original(&record.label);
             }
             Err(error)

@@ -90,6 +90,18 @@ impl Originals {
         seal(&group).map_err(|error| format!("could not seal the original: {error}"))
     }
 
+    /// Lets one container start again, whose cgroup a keeper holds.
+    pub(super) fn unseal_container(&self, workload: &Name, container: &str) -> Result<(), String> {
+        let original = self.read(workload)?;
+        for group in original.cgroups().filter(|group| group.path().to_string_lossy().contains(container)) {
+            if group.is_frozen() && group.is_empty() {
+                fs::remove_dir(group.path())
+                    .map_err(|error| format!("could not remove the original's seal: {error}"))?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn groups(&self, workload: &Name) -> Result<Vec<PathBuf>, String> {
         self.read(workload).map(|original| original.groups)
     }

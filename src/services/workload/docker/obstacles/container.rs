@@ -44,6 +44,15 @@ fn name(container: &Value) -> &str {
     text(&container["Name"]).trim_start_matches('/')
 }
 
+/// Refuses a container that a node has created.
+pub(crate) fn managed(found: &mut Description, container: &Value) {
+    let labels = &container["Config"]["Labels"];
+    if is_set(&labels[OWNER]) {
+        let message = format!("{} is a replica of the workload {}", name(container), text(&labels[WORKLOAD]));
+        found.refuse(ALREADY_MANAGED, message, "See it with: postroad workload list");
+    }
+}
+
 /// Whether a keeper can take the container over as it is now. This applies to the containers of a project too.
 pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool) {
     let name = name(container);
@@ -64,10 +73,7 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
         let message = format!("{name} fails its own health check now, and an update would not prove itself so");
         found.warn(UNHEALTHY, message, format!("See what the check says: docker inspect {name}"));
     }
-    if is_set(&labels[OWNER]) {
-        let message = format!("{name} is a replica of the workload {}", text(&labels[WORKLOAD]));
-        found.refuse(ALREADY_MANAGED, message, "See it with: postroad workload list");
-    }
+    managed(found, container);
     for (label, manager) in [("com.docker.swarm.task.id", "Swarm"), ("io.kubernetes.pod.uid", "Kubernetes")] {
         if is_set(&labels[label]) {
             let message = format!("{name} belongs to {manager}, which would start it again");

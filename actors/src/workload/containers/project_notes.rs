@@ -1,0 +1,90 @@
+//! Reads and writes what outlasts the node's process and a project's replica: the host's notes, and the record of
+//! finished services in the data. `services` decides what they say.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use postroad_cluster::workload::{container::mount::Mount, data::DataRoot};
+
+use super::{host::Host, replica::Replica, services::data_directories};
+use crate::ports::{
+    engine::{Container, ContainerPlan, EngineError},
+    services::{Finished, ProjectEngine, ProjectNotes},
+};
+
+/// How long the end of a replica waits for the disk.
+const WRITE_MAX: Duration = Duration::from_secs(5);
+
+/// What is on the disk, so that only changes are written.
+pub(super) struct Stored {
+    engine: Arc<dyn ProjectEngine>,
+    /// Nothing until they have been read.
+    notes: Option<ProjectNotes>,
+    records: BTreeMap<DataRoot, Finished>,
+}
+
+fn mounts(plan: &ContainerPlan) -> &[Mount] {
+    match &plan.program.containers {
+        Some(containers) => &containers.mounts,
+        None => &[],
+    }
+}
+
+impl Stored {
+    pub(super) const fn new(engine: Arc<dyn ProjectEngine>) -> Self {
+        Self { engine, notes: None, records: BTreeMap::new() }
+    }
+
+    /// Tells the services what they have not been told yet. The record in the data is found only through the plan.
+    pub(super) async fn read(&mut self, replica: &Replica, containers: &[Container]) -> Result<(), EngineError> {
+        let workload = &replica.id.workload;
+        if self.notes.is_none() {
+            let notes = self.engine.read_notes(workload.clone()).await?;
+            self.notes = Some(notes.clone());
+            replica.with_project(|project| project.services.recall_notes(notes, replica.id.epoch, containers));
+        }
+        let plan =
+            replica.with_project(|project| if project.services.awaits_data() { project.plan.clone() } else { None });
+        let Some(plan) = plan else { return Ok(()) };
+        for root in data_directories(mounts(&plan)) {
+            let record = self.engine.read_finished(workload.clone(), root.clone()).await?;
+            self.records.insert(root, record);
+        }
+        replica.with_project(|project| project.services.recall_data(mounts(&plan), &self.records, containers));
+        Ok(())
+    }
+
+    /// Writes what has changed. That comes before each step, so that the node's next process can go on from there.
+    pub(super) async fn write(&mut self, replica: &Replica, plan: &ContainerPlan) -> Result<(), EngineError> {
+        let workload = &replica.id.workload;
+        let notes = replica.with_project(|project| project.services.notes(replica.id.epoch, &project.terms));
+        let Some(notes) = notes else { return Ok(()) };
+        for root in data_directories(mounts(plan)) {
+            let is_same = self.records.get(&root).map_or(notes.finished.is_empty(), |record| *record == notes.finished);
+            if !is_same {
+                self.engine.write_finished(workload.clone(), root.clone(), notes.finished.clone()).await?;
+                self.records.insert(root, notes.finished.clone());
+            }
+        }
+        if self.notes.as_ref() != Some(&notes) {
+            self.engine.write_notes(workload.clone(), notes.clone()).await;
+            self.notes = Some(notes);
+        }
+        Ok(())
+    }
+}
+
+/// Notes that a replica with lasting containers has ended by an order, which the next one tells from a shutdown.
+pub(super) async fn note_end(host: &Host, replica: &Replica) {
+    let is_told_to_stop = replica.state().is_told_to_stop;
+    let Some(engine) = host.engine.projects() else { return };
+    if !is_told_to_stop || !replica.is_lasting() {
+        return;
+    }
+    let workload = &replica.id.workload;
+    let noting = async {
+        if let Ok(notes) = engine.read_notes(workload.clone()).await {
+            engine.write_notes(workload.clone(), ProjectNotes { was_told_to_stop: true, ..notes }).await;
+        }
+    };
+    host.within(WRITE_MAX, noting).await;
+}

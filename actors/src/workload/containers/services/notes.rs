@@ -1,0 +1,182 @@
+//! What outlasts the node's process and the replica: the host's notes, and the record of finished services that the
+//! data carries. The project's loop reads both before anything is decided.
+//!
+//! | the notes are from | what holds |
+//! |---|---|
+//! | this replica | everything |
+//! | an earlier one with the same containers | what has finished; after a shutdown, also what is stopped |
+//! | any other | nothing |
+//!
+//! In a new replica, the record in the data goes before the notes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_cluster::workload::{
+    container::mount::{Mount, MountKind, MountOrigin},
+    data::DataRoot,
+    lease::Epoch,
+};
+use postroad_core::collect::Collect;
+
+use super::{Phase, Services, stops::has_exited};
+use crate::ports::{
+    engine::Container,
+    services::{Finished, ProjectNotes},
+};
+
+/// How far the services are with what earlier replicas and processes have left.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Recall {
+    /// Whether the notes have been read, and the record in the data has not.
+    awaits_data: bool,
+    /// Whether the notes were written by this replica.
+    has_own_notes: bool,
+    /// Whether the last replica had the same containers, and has ended without an order, as in a reboot.
+    is_after_shutdown: bool,
+}
+
+const fn is_written(mount: &Mount) -> bool {
+    matches!(mount.kind, MountKind::Data) && !mount.is_read_only
+}
+
+fn root(mount: &Mount) -> DataRoot {
+    match mount.origin {
+        MountOrigin::Bind => DataRoot::of_path(&mount.source),
+        MountOrigin::Volume | MountOrigin::Anonymous => DataRoot::Volume(mount.source.clone()),
+    }
+}
+
+/// The volumes and paths that carry the record of finished services.
+pub(in super::super) fn data_directories(mounts: &[Mount]) -> BTreeSet<DataRoot> {
+    mounts.iter().filter(|mount| is_written(mount)).map(root).collect_set()
+}
+
+impl Services {
+    /// Takes in the host's notes, with the first list of containers in which the keeper holds all that run.
+    pub(in super::super) fn recall_notes(&mut self, notes: ProjectNotes, epoch: Epoch, containers: &[Container]) {
+        let has_own_notes = notes.epoch == epoch;
+        let has_same_gate = self.is_lasting() && notes.lasting_gate == self.lasting_gate;
+        let is_after_shutdown = !has_own_notes && has_same_gate && !notes.was_told_to_stop;
+        self.recall = Recall { awaits_data: true, has_own_notes, is_after_shutdown };
+        if has_own_notes || is_after_shutdown {
+            self.stopped = notes.stopped;
+        }
+        // Without its containers, the project has lost whatever a service has left outside the data.
+        let is_kept = |container: &Container| {
+            self.is_original(container) || (self.is_lasting() && container.lasting_gate == self.lasting_gate)
+        };
+        if has_own_notes || containers.iter().any(is_kept) {
+            self.finished = notes.finished;
+        }
+        // A takeover has other settings than the notes about an earlier adoption of the same containers.
+        if has_own_notes || self.adopted == notes.adopted {
+            self.replaced = notes.replaced;
+        }
+
+        if has_own_notes {
+            self.interrupted = notes.interrupted;
+        } else if self.is_lasting() || self.has_never_run() {
+            for container in containers {
+                if has_exited(container) && !self.replaced.contains(&container.id) {
+                    self.interrupted.insert(container.id.clone(), container.run.clone());
+                }
+            }
+        }
+    }
+
+    /// Takes in the record of each of the [`data_directories`], once the plan is known.
+    pub(in super::super) fn recall_data(
+        &mut self,
+        mounts: &[Mount],
+        records: &BTreeMap<DataRoot, Finished>,
+        containers: &[Container],
+    ) {
+        self.recall.awaits_data = false;
+        if !self.recall.has_own_notes {
+            for service in self.all.clone() {
+                self.recall_finished(&service.name, mounts, records);
+            }
+        }
+        self.skip_finished();
+        if !self.recall.is_after_shutdown {
+            return;
+        }
+        self.note_shutdown();
+        for container in containers {
+            let settings = if self.is_original(container) {
+                self.adopted.get(&container.service)
+            } else {
+                Some(&container.settings)
+            };
+            let is_current = self.service(&container.service).map(|service| &service.settings) == settings;
+            if is_current && self.interrupted.contains_key(&container.id) {
+                self.keep_stopped_by_policy(&container.service);
+            }
+        }
+    }
+
+    /// A service runs again only if all the data that it may have written is new, since a second run may destroy data.
+    fn recall_finished(&mut self, service: &str, mounts: &[Mount], records: &BTreeMap<DataRoot, Finished>) {
+        let dependencies = self.dependencies(service);
+        let is_reached = |mount: &Mount| mount.service == service || dependencies.contains(&mount.service);
+        if mounts.iter().any(|mount| mount.kind == MountKind::Scratch && is_reached(mount)) {
+            // Each replica has new scratch volumes.
+            self.finished.remove(service);
+            return;
+        }
+        // A path that only this service mounts usually has its script.
+        let mut shared = mounts.to_vec();
+        shared.retain(|mount| {
+            mount.origin != MountOrigin::Bind
+                || mounts.iter().any(|other| other.source == mount.source && other.service != service)
+        });
+        let mut reached = shared.clone();
+        reached.retain(is_reached);
+        // Without data of its own or of its dependencies, it may have written to any through the network.
+        let choices = [reached.as_slice(), shared.as_slice(), mounts].map(data_directories);
+        let Some(directories) = choices.into_iter().find(|directories| !directories.is_empty()) else { return };
+        match directories.iter().find_map(|directory| records.get(directory)?.get(service)) {
+            Some(history) => self.finished.insert(service.to_owned(), history.clone()),
+            None => self.finished.remove(service),
+        };
+    }
+
+    pub(super) const fn may_decide(&self) -> bool {
+        self.has_plan() && !self.recall.awaits_data
+    }
+
+    pub(in super::super) const fn awaits_data(&self) -> bool {
+        self.recall.awaits_data
+    }
+
+    pub(super) const fn lacked_notes(&self) -> bool {
+        !self.recall.has_own_notes
+    }
+
+    /// What the host is to keep now. Nothing while the services may still be mistaken about their containers.
+    pub(in super::super) fn notes(&self, epoch: Epoch, terms: &str) -> Option<ProjectNotes> {
+        if !self.may_decide() || self.phase == Phase::Resuming {
+            return None;
+        }
+        let mut notes = ProjectNotes {
+            epoch,
+            terms: terms.to_owned(),
+            lasting_gate: self.lasting_gate.clone(),
+            stopped: self.stopped.clone(),
+            interrupted: self.interrupted.clone(),
+            originals: self.originals.clone(),
+            replaced: self.originals.clone(),
+            finished: self.finished.clone(),
+            ..ProjectNotes::default()
+        };
+        notes.finished.retain(|_, history| !history.is_empty());
+        for container in &self.containers {
+            let Some(record) = self.container_records.get(&container.id) else { continue };
+            if self.is_original(container) && self.is_wanted(container) {
+                notes.replaced.remove(&container.id);
+                notes.adopted.insert(container.service.clone(), record.settings.clone());
+            }
+        }
+        Some(notes)
+    }
+}

@@ -1,0 +1,150 @@
+//! The runs that have not ended by themselves, and the services that stay stopped.
+//!
+//! A run is *interrupted* if Postroad, a person or a shutdown has ended it. Its exit status says nothing about its
+//! service. So its container counts as never started, and the rules for a first start apply to it.
+//!
+//! | a service stays stopped after | until |
+//! |---|---|
+//! | `docker stop` or `docker kill` | it is started or changed; with the policy `always`, also until a shutdown |
+//! | a shutdown, with the policy `no` | it is started or changed |
+//!
+//! Both also end with a replica that the node has told to stop, or whose containers do not outlast it (`notes`).
+
+use std::collections::BTreeMap;
+
+use postroad_cluster::workload::report::ServiceReport;
+
+use super::{Services, Step, records::Life};
+use crate::ports::{
+    engine::{Container, ContainerState},
+    services::{ExitCause, RestartPolicy, Stopped},
+};
+
+pub(super) const fn has_exited(container: &Container) -> bool {
+    matches!(container.state, ContainerState::Exited { .. })
+}
+
+impl Services {
+    /// The containers of a fresh list about whose exits the engine has to be asked before [`Self::observe`].
+    pub(in super::super) fn new_exits(&self, containers: &[Container]) -> Vec<Container> {
+        if !self.may_decide() {
+            return Vec::new();
+        }
+        let is_new = |container: &&Container| {
+            let record = self.container_records.get(&container.id);
+            let is_known =
+                record.is_some_and(|record| matches!(record.life, Life::Ended { .. }) && record.run == container.run);
+            has_exited(container) && self.is_wanted(container) && !is_known && !self.is_interrupted(container)
+        };
+        containers.iter().filter(is_new).cloned().collect()
+    }
+
+    /// Notes the runs that a step is about to end. The engine could not tell that stop from a person's.
+    pub(in super::super) fn note_step(&mut self, step: &Step) {
+        let Step::Stop(stops) = step else { return };
+        for container in &self.containers {
+            if stops.iter().any(|(id, _)| *id == container.id) {
+                self.interrupted.insert(container.id.clone(), container.run.clone());
+            }
+        }
+    }
+
+    /// Lets a service that was stopped start again.
+    pub(in super::super) fn lift_stop(&mut self, service: &str) {
+        self.stopped.remove(service);
+    }
+
+    fn is_interrupted(&self, container: &Container) -> bool {
+        self.interrupted.get(&container.id) == Some(&container.run)
+    }
+
+    /// Has the containers whose runs were interrupted count as never started, and forgets earlier runs.
+    pub(super) fn hide_interrupted_runs(&mut self) {
+        let containers = &mut self.containers;
+        self.interrupted
+            .retain(|id, run| containers.iter().any(|container| container.id == *id && container.run == *run));
+        for container in containers {
+            if has_exited(container) && self.interrupted.contains_key(&container.id) {
+                container.state = ContainerState::Created;
+                container.health = None;
+            }
+        }
+    }
+
+    pub(super) fn note_exit_causes(&mut self, causes: &BTreeMap<String, ExitCause>) {
+        for container in self.containers.clone() {
+            let cause = causes.get(&container.id).copied().unwrap_or_default();
+            if cause == ExitCause::Own || !self.is_wanted(&container) {
+                continue;
+            }
+            self.interrupted.insert(container.id.clone(), container.run.clone());
+            if self.is_main(&container.service) && self.wanted(&container.service).all(|other| other.pid().is_none()) {
+                self.news.has_main_ended = true;
+            }
+            if cause == ExitCause::Hand {
+                self.keep_stopped(&container.service, true);
+            } else {
+                self.note_shutdown();
+                self.keep_stopped_by_policy(&container.service);
+            }
+        }
+        self.hide_interrupted_runs();
+    }
+
+    /// The engine or the host has restarted. Docker then starts a container with the policy `always`, even if somebody
+    /// has stopped it.
+    pub(super) fn note_shutdown(&mut self) {
+        for service in &self.all {
+            if service.restart == Some(RestartPolicy::Always) {
+                self.stopped.remove(&service.name);
+            }
+        }
+    }
+
+    /// Keeps a service with the policy `no` stopped after a shutdown, unless the project cannot start without it.
+    pub(super) fn keep_stopped_by_policy(&mut self, name: &str) {
+        let has_policy_no = self.service(name).is_some_and(|service| service.restart == Some(RestartPolicy::No));
+        let is_needed = self.all.iter().flat_map(|other| &other.needs).any(|need| need.service == name);
+        let is_done = self.service_records.get(name).is_some_and(|record| record.progress.is_done());
+        if has_policy_no && !is_needed && !is_done && !self.is_main(name) && !self.stopped.contains_key(name) {
+            self.keep_stopped(name, false);
+        }
+    }
+
+    fn keep_stopped(&mut self, name: &str, is_by_hand: bool) {
+        let Some(service) = self.service(name) else { return };
+        let stopped = Stopped { settings: service.settings.clone(), is_by_hand };
+        self.stopped.insert(name.to_owned(), stopped);
+    }
+
+    /// Forgets the stops of the services that have changed, or whose containers have all been started since.
+    pub(super) fn lift_ended_stops(&mut self) {
+        for (name, stopped) in self.stopped.clone() {
+            let started = self.wanted(&name).filter(|container| container.state != ContainerState::Created).count();
+            let holds = self
+                .service(&name)
+                .is_some_and(|service| service.settings == stopped.settings && started < service.scale);
+            if !holds {
+                self.stopped.remove(&name);
+            }
+        }
+    }
+
+    /// The first service that somebody has stopped.
+    pub(super) fn stopped_by_hand(&self) -> Option<String> {
+        self.stopped.iter().find(|(_, stopped)| stopped.is_by_hand).map(|(name, _)| name.clone())
+    }
+
+    /// Why a service stays stopped, and how to start it.
+    pub(super) fn why_stopped(&self, name: &str) -> Option<String> {
+        let why = if self.stopped.get(name)?.is_by_hand {
+            ServiceReport::WAS_STOPPED
+        } else {
+            "has the restart policy no, and stays stopped after a shutdown"
+        };
+        Some(match self.wanted(name).find(|container| container.pid().is_none()) {
+            Some(container) => format!("the service {name} {why}; to start it: docker start {}", container.name),
+            None => format!("the service {name} {why}"),
+        })
+    }
+}

@@ -1,0 +1,189 @@
+//! Runs the health check of a container that has just started, until it first passes. The engine waits a whole interval
+//! before its own first check, and that may be minutes.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use postroad_actors::ports::engine::{Container, WakeFuture};
+use postroad_runtime::locks::lock;
+use serde_json::Value;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use super::{
+    client::{Client, escaped},
+    definition::contents::is_set,
+    exec,
+    inspect::{HEALTH_DEFAULT, items, text},
+};
+
+/// The pause between two checks is a tenth of the time since the first, within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// How long the checks must pass in a row while a container that exposes a port listens on none. The usual images of
+/// databases fill a new volume with a server that has only a local socket, and that passes their usual checks.
+const UNLISTENING_FOR: Duration = Duration::from_secs(10);
+
+/// How often a container that has passed is looked at, to see whether the engine has a verdict of its own.
+const VERDICT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The id and the run of a container.
+type Run = (String, String);
+
+pub(super) struct EarlyChecks {
+    client: Client,
+    /// The runs for which the engine has no verdict yet, and whether each has passed.
+    runs: Mutex<BTreeMap<Run, bool>>,
+    passes: watch::Sender<()>,
+}
+
+impl EarlyChecks {
+    pub(super) fn new(client: Client) -> Arc<Self> {
+        Arc::new(Self { client, runs: Mutex::default(), passes: watch::Sender::new(()) })
+    }
+
+    /// Calls those containers healthy that have passed, and begins to check the others that await a verdict.
+    pub(super) fn apply(self: &Arc<Self>, containers: &mut [Container]) {
+        for container in containers {
+            let Some(pid) = container.pid() else { continue };
+            let Some(health) = container.health.as_mut().filter(|health| health.is_healthy.is_none()) else { continue };
+            let run = (container.id.clone(), container.run.clone());
+            let mut runs = lock(&self.runs);
+            match runs.get(&run).copied() {
+                Some(true) => health.is_healthy = Some(true),
+                Some(false) => {}
+                None => {
+                    runs.insert(run.clone(), false);
+                    tokio::spawn(Arc::clone(self).check(run, pid));
+                }
+            }
+        }
+    }
+
+    /// Completes when a container has passed since this was called.
+    pub(super) fn passed(&self) -> WakeFuture {
+        let mut passes = self.passes.subscribe();
+        Box::pin(async move {
+            if passes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+
+    async fn check(self: Arc<Self>, run: Run, pid: u32) {
+        let began = Instant::now();
+        let mut passing_since: Option<Instant> = None;
+        while let Some(config) = self.awaiting_verdict(&run).await {
+            if self.passes_now(&run.0, &config).await {
+                let since = *passing_since.get_or_insert_with(Instant::now);
+                if !is_set(&config["ExposedPorts"]) || listens(pid) || since.elapsed() >= UNLISTENING_FOR {
+                    lock(&self.runs).insert(run.clone(), true);
+                    self.passes.send_replace(());
+                    break;
+                }
+            } else {
+                passing_since = None;
+            }
+            sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+        while self.awaiting_verdict(&run).await.is_some() {
+            sleep(VERDICT_INTERVAL).await;
+        }
+        lock(&self.runs).remove(&run);
+    }
+
+    /// The container's `Config`, while the run goes on and the engine has no verdict.
+    async fn awaiting_verdict(&self, (id, started): &Run) -> Option<Value> {
+        loop {
+            match self.client.get(&format!("/containers/{}/json", escaped(id))).await {
+                Ok(inspected) => {
+                    let state = &inspected["State"];
+                    let goes_on = state["Running"] == true && state["StartedAt"] == started.as_str();
+                    let is_awaiting = goes_on && state["Health"]["Status"] == "starting";
+                    return is_awaiting.then(|| inspected["Config"].clone());
+                }
+                Err(error) if error.is_transient() => sleep(PAUSE_MAX).await,
+                Err(_) => return None,
+            }
+        }
+    }
+
+    async fn passes_now(&self, container: &str, config: &Value) -> bool {
+        let Some(command) = command(config) else { return false };
+        let nanos = config["Healthcheck"]["Timeout"].as_u64().filter(|nanos| *nanos > 0);
+        let limit = nanos.map_or(HEALTH_DEFAULT, Duration::from_nanos);
+        exec::run(&self.client, container, command, limit).await.is_ok_and(|output| output.exit_code == Some(0))
+    }
+}
+
+/// What the engine runs for the health check in a container's `Config`.
+fn command(config: &Value) -> Option<Vec<String>> {
+    let words = |list: &[Value]| list.iter().map(|word| text(word).to_owned()).collect::<Vec<_>>();
+    let (kind, rest) = items(&config["Healthcheck"]["Test"]).split_first()?;
+    let mut command = match (text(kind), items(&config["Shell"])) {
+        ("CMD", _) => Vec::new(),
+        ("CMD-SHELL", []) => vec!["/bin/sh".to_owned(), "-c".to_owned()],
+        ("CMD-SHELL", shell) => words(shell),
+        _ => return None,
+    };
+    command.extend(words(rest));
+    Some(command)
+}
+
+/// Whether other containers could connect to a TCP port in the network of a process.
+fn listens(pid: u32) -> bool {
+    let table = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
+    ["tcp", "tcp6"].into_iter().any(|name| table(name).lines().any(is_outward_listener))
+}
+
+/// A line of `/proc/net/tcp` has an address in words of the processor's byte order, and `0A` for a listener.
+fn is_outward_listener(line: &str) -> bool {
+    let fields: Vec<&str> = line.split_whitespace().take(4).collect();
+    let [_, local, _, "0A"] = fields[..] else { return false };
+    let address = local.split(':').next().unwrap_or_default();
+    !address.ends_with("7F") && address != "00000000000000000000000001000000"
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_check_runs_as_the_engine_would_run_it() {
+        for (test, shell, expected) in [
+            (json!(["CMD", "pg_isready", "-q"]), Value::Null, Some("pg_isready|-q")),
+            (json!(["CMD-SHELL", "a || b"]), Value::Null, Some("/bin/sh|-c|a || b")),
+            (json!(["CMD-SHELL", "a"]), json!(["bash", "-ec"]), Some("bash|-ec|a")),
+            (json!(["NONE"]), Value::Null, None),
+        ] {
+            let config = json!({ "Healthcheck": { "Test": test }, "Shell": shell });
+            assert_eq!(command(&config).map(|words| words.join("|")).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn a_listener_on_loopback_is_none_for_other_containers() {
+        for (local, state, expected) in [
+            ("00000000:1538", "0A", true),
+            ("00000000000000000000000000000000:1538", "0A", true),
+            ("0B00007F:9C41", "0A", false),
+            ("00000000000000000000000001000000:6989", "0A", false),
+            ("020012AC:1538", "01", false),
+        ] {
+            assert_eq!(
+                is_outward_listener(&format!("  0: {local} 00000000:0000 {state} 00000000")),
+                expected,
+                "{local}"
+            );
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Creates the containers of some services of a project.
+//!
+//! The Compose tool must not hear the project's real name, or it would recreate the originals and the containers that
+//! run. So it creates a template for each service, under a name of ours, and the node copies that. Templates and
+//! unfinished copies are *drafts*. No inspection lists them, and each call begins by removing those of earlier calls.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::try_join_all;
+use postroad_actors::ports::{
+    engine::EngineError,
+    services::{Part, Service, Site},
+};
+use postroad_core::collect::Collect;
+use serde_json::{Value, json};
+
+use super::{
+    naming::{self, Naming},
+    networks,
+};
+use crate::workload::docker::{
+    client::{Client, escaped},
+    compose::{Tool, replica, services},
+    definition::{
+        contents::{Contents, Object, Project, is_set, member, members, object_at},
+        create::{self, Setup},
+    },
+    inspect::{items, text},
+    mounts::request as mounts,
+    names::{COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DRAFT, NAME, Names, WORKLOAD},
+    template,
+};
+
+/// The digits of an id that the engine takes for a container's host name and for an alias.
+const SHORT_ID: usize = 12;
+
+/// The creation of containers for one replica.
+pub(crate) struct Creation<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) tool: &'a Tool,
+    pub(crate) names: &'a Names,
+    pub(crate) setup: &'a Setup<'a>,
+    pub(crate) site: &'a Site,
+}
+
+pub(super) fn project(setup: &Setup<'_>) -> Result<Project, EngineError> {
+    match setup.contents()? {
+        Contents::Project(project) => Ok(project),
+        Contents::Container(_) => Err(EngineError::refused("the workload is no Compose project")),
+    }
+}
+
+impl Creation<'_> {
+    /// Checks and provides what containers need that an earlier replica has created.
+    pub(crate) async fn provide(&self) -> Result<(), EngineError> {
+        let project = project(self.setup)?;
+        for service in project.services.keys() {
+            mounts::prepare(self.client, self.setup, service, &project.mounted_files).await?;
+        }
+        networks::remove_outdated(self.client, self.names, &project, self.setup).await?;
+        create::fill_gate(&project, self.setup)
+    }
+
+    pub(crate) async fn create(&self, mut part: Part) -> Result<(), EngineError> {
+        let Self { client, tool, names, setup, site } = *self;
+        let mut project = project(setup)?;
+        let listed = client.get("/containers/json?all=1").await?;
+        for container in items(&listed) {
+            let labels = &container["Labels"];
+            if labels[WORKLOAD] == setup.plan.workload.as_str() && names.is_draft(text(&container["Names"][0]), labels)
+            {
+                self.remove(text(&container["Id"])).await?;
+            }
+        }
+        let naming = Naming::new(setup, names, &project, part.project.take(), items(&listed));
+        networks::remove_outdated(client, names, &project, setup).await?;
+        create::reserve_subnets(client, setup).await?;
+        networks::create(client, &mut project, &naming.project, setup, site).await?;
+        replica::clear_gate(&project.files, &site.gate);
+        let mut model = replica::model(&project, setup)?;
+        let all = services::services(setup.plan)?;
+        if setup.info.is_podman {
+            // Podman reports a container in other words than it takes, so a copy could lack a setting or its gate.
+            services::narrow(&mut model, &part, &all);
+            return create::project(client, tool, &project, &model, &setup.name, setup).await.map(drop);
+        }
+
+        while !part.numbers.is_empty() {
+            let first = Part { counts: first_services(&model, &part), others: part.others.clone(), ..Part::default() };
+            let mut narrowed = model.clone();
+            services::narrow(&mut narrowed, &first, &all);
+            let draft = format!("{}{DRAFT}", setup.name);
+            let templates = create::project(client, tool, &project, &narrowed, &draft, setup).await?;
+            try_join_all(templates.iter().map(|template| self.remove(text(&template["Id"])))).await?;
+            let mut copies = Vec::new();
+            for service in all.iter().filter(|service| first.counts.contains_key(&service.name)) {
+                let numbers = part.numbers.remove(&service.name).unwrap_or_default();
+                copies.push(self.copy(&templates, &project, &naming, service, numbers));
+            }
+            if copies.is_empty() {
+                return Err(EngineError::refused("the project does not have the services that are to be created"));
+            }
+            part.others.extend(try_join_all(copies).await?);
+        }
+        Ok(())
+    }
+
+    /// Creates the containers of a service from its template. Returns the service's name, and the id of one of them.
+    async fn copy(
+        &self,
+        templates: &[Value],
+        project: &Project,
+        naming: &Naming,
+        service: &Service,
+        numbers: Vec<u32>,
+    ) -> Result<(String, String), EngineError> {
+        let name = &service.name;
+        let template = templates.iter().find(|template| template["Config"]["Labels"][COMPOSE_SERVICE] == name.as_str());
+        let template =
+            template.ok_or_else(|| EngineError::refused(format!("the Compose tool has not created {name}")))?;
+        let no_settings = Object::new();
+        let stored = project.services.get(name).unwrap_or(&no_settings);
+        let endpoints = endpoints(template);
+        let further = endpoints.get(1..).unwrap_or_default();
+        let mut id = String::new();
+        for number in numbers {
+            let labels = [
+                (COMPOSE_PROJECT, naming.project.clone()),
+                (COMPOSE_NUMBER, number.to_string()),
+                (COMPOSE_NEEDS, needs_label(stored)),
+                (NAME, naming.container(service, number)),
+            ];
+            let body = request(template, stored, &labels, endpoints.first());
+            let draft = format!("{}{DRAFT}-{name}-{number}", self.setup.name);
+            id = template::create(self.client, &draft, &body, further).await?;
+            create::check(&self.client.get(&format!("/containers/{}/json", escaped(&id))).await?, self.setup)?;
+            // With the digest, this name is free also beside a container of the service's last version.
+            let digest: String = service.settings.chars().take(4).collect();
+            naming::rename(self.client, &id, &format!("{}-{name}-{number}-{digest}", self.setup.name)).await?;
+        }
+        Ok((name.clone(), id))
+    }
+
+    async fn remove(&self, draft: &str) -> Result<(), EngineError> {
+        self.client.delete(&format!("/containers/{}?force=1", escaped(draft))).await
+    }
+}
+
+/// One container for each service of a part that names no container which is yet to be created. Any other template
+/// would name a template.
+fn first_services(model: &Value, part: &Part) -> BTreeMap<String, usize> {
+    let is_ready = |name: &&String| {
+        let named = services::named_services(&model["services"][name.as_str()]);
+        named.iter().all(|other| !part.numbers.contains_key(*other))
+    };
+    let mut first: Vec<&String> = part.numbers.keys().filter(is_ready).collect();
+    if first.is_empty() {
+        // The services name each other, which the Compose tool refuses.
+        first = part.numbers.keys().collect();
+    }
+    first.into_iter().map(|name| (name.clone(), 1)).collect_map()
+}
+
+/// A service's `depends_on`, as the label by which `docker compose` starts and stops it in order.
+fn needs_label(service: &Object) -> String {
+    let entry =
+        |(other, need): (&String, &Value)| format!("{other}:{}:{}", text(&need["condition"]), need["restart"] == true);
+    members(member(service, "depends_on")).map(entry).collect::<Vec<_>>().join(",")
+}
+
+fn short_id(template: &Value) -> String {
+    text(&template["Id"]).chars().take(SHORT_ID).collect()
+}
+
+/// The networks of a template with its settings in each, less the aliases that name the template itself.
+fn endpoints(template: &Value) -> Vec<(String, Value)> {
+    let own_names = [text(&template["Name"]).trim_start_matches('/').to_owned(), short_id(template)];
+    let mut all = Vec::new();
+    for network in template::networks(template) {
+        // The container of a mode such as `container:ID` has no network of its own.
+        let Some(mut endpoint) = template["NetworkSettings"]["Networks"][&network].as_object().cloned() else {
+            continue;
+        };
+        if let Some(Value::Array(aliases)) = endpoint.get_mut("Aliases") {
+            aliases.retain(|alias| own_names.iter().all(|name| name != text(alias)));
+        }
+        let is_setting = |key: &str| ["Aliases", "DriverOpts", "GwPriority", "IPAMConfig", "Links"].contains(&key);
+        endpoint.retain(|key, value| is_setting(key) && is_set(value));
+        all.push((network, Value::Object(endpoint)));
+    }
+    all
+}
+
+/// The body of `POST /containers/create` for a copy with further labels. `stored` are the settings of its service.
+fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: Option<&(String, Value)>) -> Value {
+    let (mut config, mut host) = template::settings(template);
+    if text(member(&config, "Hostname")) == short_id(template) {
+        config.remove("Hostname");
+    }
+    for (key, value) in labels {
+        object_at(&mut config, "Labels").insert((*key).to_owned(), json!(value));
+    }
+    // The template has the engine's own settings for logs, if there are any. By default Docker keeps every line.
+    let log = member(&host, "LogConfig");
+    if log["Type"] == "json-file" && !is_set(&log["Config"]) && !is_set(member(stored, "logging")) {
+        let bounded = json!({ "Type": "json-file", "Config": { "max-size": "10m", "max-file": "3" } });
+        host.insert("LogConfig".to_owned(), bounded);
+    }
+    if let Some((network, endpoint)) = first {
+        config.insert("NetworkingConfig".to_owned(), json!({ "EndpointsConfig": { network: endpoint } }));
+    }
+    config.insert("HostConfig".to_owned(), host.into());
+    config.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn inspected(log: &Value) -> Value {
+        json!({
+            "Id": "0123456789abcdef",
+            "Name": "/shop-7-owner_draft-web-1",
+            "Config": { "Hostname": "0123456789ab", "Entrypoint": ["/init"], "Labels": { COMPOSE_PROJECT: "draft" } },
+            "HostConfig": { "NetworkMode": "shop_front", "LogConfig": log },
+            "NetworkSettings": { "Networks": {
+                "shop_back": { "Aliases": ["0123456789ab", "web"], "IPAMConfig": { "IPv4Address": "10.5.0.9" } },
+                "shop_front": { "Aliases": ["shop-7-owner_draft-web-1", "web"], "Links": null, "NetworkID": "n" },
+            } },
+        })
+    }
+
+    #[test]
+    fn a_copy_has_the_labels_of_its_project_and_no_name_of_its_template() {
+        let template = inspected(&Value::Null);
+        let joined = endpoints(&template);
+        let back = json!({ "Aliases": ["web"], "IPAMConfig": { "IPv4Address": "10.5.0.9" } });
+        assert_eq!(json!(joined), json!([["shop_front", { "Aliases": ["web"] }], ["shop_back", back]]));
+        let body = request(&template, &Object::new(), &[(COMPOSE_PROJECT, "shop".to_owned())], joined.first());
+        assert_eq!(body["Labels"], json!({ COMPOSE_PROJECT: "shop" }));
+        assert_eq!(body["NetworkingConfig"], json!({ "EndpointsConfig": { "shop_front": { "Aliases": ["web"] } } }));
+        assert_eq!(body.get("Hostname"), None);
+    }
+
+    #[test]
+    fn the_log_is_bounded_unless_the_engine_or_the_project_has_settings_for_it() {
+        let plain = json!({ "Type": "json-file", "Config": {} });
+        for (log, logging, is_bounded) in [
+            (plain.clone(), Value::Null, true),
+            (plain, json!({ "driver": "json-file" }), false),
+            (json!({ "Type": "json-file", "Config": { "max-size": "1g" } }), Value::Null, false),
+            (json!({ "Type": "journald", "Config": {} }), Value::Null, false),
+        ] {
+            let mut stored = Object::new();
+            stored.insert("logging".to_owned(), logging);
+            let body = request(&inspected(&log), &stored, &[], None);
+            assert_eq!(body["HostConfig"]["LogConfig"] != log, is_bounded, "{log}");
+        }
+    }
+
+    #[test]
+    fn a_service_is_created_after_those_whose_containers_it_names() {
+        let model = json!({ "services": {
+            "vpn": {}, "web": { "network_mode": "service:vpn" }, "cron": { "links": ["web:site"] },
+        } });
+        for (lacking, expected) in [("cron vpn web", "vpn"), ("cron web", "web"), ("cron vpn", "cron vpn")] {
+            let numbers = lacking.split(' ').map(|name| (name.to_owned(), vec![1])).collect();
+            let first = first_services(&model, &Part { numbers, ..Part::default() });
+            assert_eq!(first.into_keys().collect::<Vec<_>>().join(" "), expected);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Tells an exit of a container's own from `docker stop` and from a shutdown, by the engine's past events.
+//!
+//! An engine that shuts down stops its containers with the same events as `docker stop`. But it takes no connection by
+//! then, and the next engine has forgotten those events.
+
+use std::{path::Path, process::Stdio, time::Duration};
+
+use postroad_actors::ports::{
+    engine::{Container, EngineError},
+    services::ExitCause,
+};
+use serde_json::Value;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio::{process::Command, time::timeout};
+
+use crate::workload::docker::{
+    client::{Client, Request, escaped, filters},
+    definition::create::find,
+    fence::signal_number,
+    inspect::text,
+};
+
+/// How long the engine may take to list past events, and systemd to say what it is doing. A restart waits for both.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+const SIGKILL: i32 = 9;
+
+fn read_time(value: &Value) -> Option<OffsetDateTime> {
+    OffsetDateTime::parse(text(value), &Rfc3339).ok()
+}
+
+pub(crate) async fn cause(client: &Client, container: &Container, is_podman: bool) -> Result<ExitCause, EngineError> {
+    let inspected = find(client, &format!("/containers/{}/json", escaped(&container.id))).await?;
+    // `docker rm --force` kills a container too, and asks for no stop of its service.
+    let Some(inspected) = inspected.filter(|inspected| inspected["State"]["Status"] != "removing") else {
+        return Ok(ExitCause::Own);
+    };
+    let state = &inspected["State"];
+    if state["StartedAt"] != container.run.as_str() {
+        // As by `docker restart`.
+        return Ok(ExitCause::Hand);
+    }
+    let now = OffsetDateTime::now_utc();
+    if !is_podman {
+        // At each start, Docker stops the containers that it finds running, and then makes its default network anew.
+        let bridge = find(client, "/networks/bridge").await?;
+        let engine_started = bridge.and_then(|bridge| read_time(&bridge["Created"]));
+        // A time in the future means that the clock was set back.
+        if engine_started.is_some_and(|started| started <= now && read_time(&state["FinishedAt"]) < Some(started)) {
+            return Ok(ExitCause::Shutdown);
+        }
+    }
+    let since = read_time(&state["StartedAt"]).unwrap_or(now).min(now);
+    match was_stopped(client, container, since, now).await {
+        Ok(true) => Ok(ExitCause::Hand),
+        // Podman may have no log of its events.
+        Err(error) if error.is_transient() && !is_podman => Err(error),
+        Ok(false) | Err(_) => Ok(if is_host_stopping().await { ExitCause::Shutdown } else { ExitCause::Own }),
+    }
+}
+
+async fn was_stopped(
+    client: &Client,
+    container: &Container,
+    since: OffsetDateTime,
+    until: OffsetDateTime,
+) -> Result<bool, EngineError> {
+    let stamp = |time: OffsetDateTime| format!("{}.{:09}", time.unix_timestamp(), time.nanosecond());
+    let wanted = filters(&[("container", container.id.as_str()), ("event", "kill"), ("event", "stop")]);
+    let path = format!("/events?stream=false&since={}&until={}&{wanted}", stamp(since), stamp(until));
+    let mut events = client.stream(Request::get(path).timeout(ANSWER_MAX)).await?;
+    while let Some(event) = events.line().await? {
+        if is_stop(&event, container) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The event `stop` follows the exit, so it may be yet to come. Other signals than these only tell a program something.
+fn is_stop(event: &Value, container: &Container) -> bool {
+    let stop_signal = signal_number(container.stop_signal.as_deref().unwrap_or("TERM"));
+    let sent = signal_number(text(&event["Actor"]["Attributes"]["signal"]));
+    match text(&event["Action"]) {
+        "stop" => true,
+        "kill" => sent.is_some() && (sent == stop_signal || sent == Some(SIGKILL)),
+        _ => false,
+    }
+}
+
+/// Without the node's own units, systemd may signal the containers in a shutdown while the engine still answers.
+async fn is_host_stopping() -> bool {
+    if !Path::new("/run/systemd/system").exists() {
+        return false;
+    }
+    let mut command = Command::new("systemctl");
+    // systemctl would report its own exit to the node's service manager.
+    command.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
+    matches!(timeout(ANSWER_MAX, command.output()).await, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_stop_signal_and_a_kill_stop_a_container_by_hand() {
+        for (action, signal, stop_signal, expected) in [
+            ("stop", "", None, true),
+            ("kill", "15", None, true),
+            ("kill", "9", Some("SIGQUIT"), true),
+            ("kill", "3", Some("SIGQUIT"), true),
+            ("kill", "15", Some("SIGQUIT"), false),
+            ("kill", "1", None, false),
+            ("kill", "", None, false),
+            ("die", "", None, false),
+        ] {
+            let event = json!({ "Action": action, "Actor": { "Attributes": { "signal": signal } } });
+            let container = Container { stop_signal: stop_signal.map(str::to_owned), ..Container::default() };
+            assert_eq!(is_stop(&event, &container), expected, "{action} {signal} {stop_signal:?}");
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Writes an ordinary Compose project that has the images, the settings and the data of a workload, and needs no node.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    path::Path,
+};
+
+use postroad_actors::ports::engine::{ContainerPlan, EngineError, EngineInfo, Gate};
+use postroad_cluster::workload::lease::Epoch;
+use serde_json::{Value, json};
+
+use super::{creation, naming};
+use crate::workload::{
+    docker::{
+        client::{Client, escaped},
+        compose::replica,
+        definition::{
+            contents::{Project, object_at},
+            create,
+            setup::Setup,
+        },
+        mounts::request as mounts,
+        names::RESTART,
+    },
+    message::EPOCH_VARIABLE,
+    secret_files::provide_in_gate,
+};
+
+/// JSON is YAML too, and the Compose tool finds a file of this name by itself.
+const FILE: &str = "compose.yaml";
+
+/// The tag that the images get, since the node removes its own tags with the workload.
+const TAG: &str = "exported";
+
+/// Writes the project into a directory, and returns the path of its file. `pinned` has the engine's image names.
+pub(crate) async fn export(
+    client: &Client,
+    plan: &ContainerPlan,
+    pinned: &BTreeMap<String, String>,
+    info: &EngineInfo,
+    directory: &Path,
+) -> Result<String, EngineError> {
+    let failed = |error: io::Error| EngineError::refused(format!("could not write {}: {error}", directory.display()));
+    let name = naming::wanted_project(plan);
+    let mut images = BTreeMap::new();
+    for (service, image) in pinned {
+        let repository = format!("{}-{}", plan.workload, service.to_ascii_lowercase());
+        let path = format!("/images/{}/tag?repo={}&tag={TAG}", escaped(image), escaped(&repository));
+        client.post(&path, &Value::Null).await?;
+        images.insert(service.clone(), format!("{repository}:{TAG}"));
+    }
+
+    // The ports are published as Compose would publish them, and no link leads anywhere without the node.
+    let plan = ContainerPlan { has_original: true, hosts: Vec::new(), aliases: Vec::new(), ..plan.clone() };
+    let files = directory.join("files");
+    let gate = Gate { directory: files.display().to_string(), ..Gate::default() };
+    let labels = BTreeMap::new();
+    let setup = Setup { name, labels, epoch: Epoch(1), gate: Some(&gate), plan: &plan, images: &images, info };
+    let project = creation::project(&setup)?;
+
+    if files.exists() {
+        fs::remove_dir_all(&files).map_err(failed)?;
+    }
+    // The file has passwords.
+    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+    provide_in_gate(&files, &plan.secrets).map_err(failed)?;
+    create::fill_gate(&project, &setup)?;
+    for service in project.services.keys() {
+        mounts::prepare(client, &setup, service, &project.mounted_files).await?;
+    }
+    let path = directory.join(FILE);
+    fs::write(&path, format!("{:#}\n", model(&project, &setup)?)).map_err(failed)?;
+    Ok(path.display().to_string())
+}
+
+/// The model of a replica, without its fence and with what Postroad has done in the engine's place.
+fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, EngineError> {
+    let mut model = replica::model(project, setup)?;
+    model["name"] = json!(setup.name);
+    let container_names = naming::container_names(project);
+    for (name, service) in model["services"].as_object_mut().into_iter().flatten() {
+        let Some(service) = service.as_object_mut() else { continue };
+        service.remove("cgroup_parent");
+        service.remove("restart");
+        if let Some(policy) = object_at(service, "labels").remove(RESTART) {
+            service.insert("restart".to_owned(), policy);
+        }
+        if let Some(container_name) = container_names.get(name) {
+            service.insert("container_name".to_owned(), json!(container_name));
+        }
+        object_at(service, "labels").retain(|key, _| !key.starts_with("postroad."));
+        object_at(service, "environment").remove(EPOCH_VARIABLE);
+    }
+    Ok(model)
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::container::{ContainerKind, mount::Mount};
+
+    use super::*;
+    use crate::workload::docker::definition::tests::Replica;
+
+    #[test]
+    fn an_exported_project_has_its_own_policies_names_and_volumes() {
+        let web = json!({ "labels": { RESTART: "unless-stopped", "team": "shop" } });
+        let origin = json!({ "container_names": { "web": "shop-web" } });
+        let project = serde_json::from_value(json!({ "origin": origin, "services": { "web": web } })).unwrap();
+        let mut replica = Replica::new(ContainerKind::Compose, &["web"]);
+        let data = Mount { service: "web".to_owned(), source: "shop_db".to_owned(), ..Mount::default() };
+        replica.plan.program.containers.as_mut().unwrap().mounts = vec![data];
+        let exported = model(&project, &replica.setup()).unwrap();
+        let web = &exported["services"]["web"];
+        assert_eq!([&web["restart"], &web["container_name"]], [&json!("unless-stopped"), &json!("shop-web")]);
+        assert_eq!([&web["labels"], &web["environment"]], [&json!({ "team": "shop" }), &json!({})]);
+        assert_eq!(web.get("cgroup_parent"), None);
+        assert_eq!(exported["volumes"], json!({ "shop_db": { "name": "shop_db", "external": true } }));
+    }
+}

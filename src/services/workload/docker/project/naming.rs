@@ -1,0 +1,186 @@
+//! The names of a project and of its containers, as Compose would choose them, and how a container gets its name.
+
+use std::collections::BTreeMap;
+
+use postroad_actors::ports::{
+    engine::{Container, ContainerPlan, EngineError},
+    services::Service,
+};
+use postroad_cluster::{id::Name, workload::container::is_engine_name};
+use postroad_core::collect::Collect;
+use serde_json::Value;
+
+use crate::workload::docker::{
+    client::{Client, escaped},
+    definition::{
+        contents::{Object, Project, member, members},
+        setup::Setup,
+    },
+    inspect::{is_in_project, items, text},
+    names::{COMPOSE_SERVICE, Names, OWNER, WORKLOAD},
+};
+
+pub(super) struct Naming {
+    /// The project in the labels of the containers.
+    pub(super) project: String,
+    /// The project in their names. It differs if another project on this host has the name.
+    wanted_project: String,
+    container_names: BTreeMap<String, String>,
+}
+
+/// The name of the original if this host knows of one, and else that of the workload.
+pub(super) fn wanted_project(plan: &ContainerPlan) -> String {
+    let original = plan.original.as_ref().or(plan.data.original.as_ref());
+    original.map_or_else(|| plan.workload.to_string(), |original| original.name.clone())
+}
+
+/// The `container_name` of each service that has one.
+pub(super) fn container_names(project: &Project) -> BTreeMap<String, String> {
+    let guess = |(name, service): (&String, &Object)| Some((name.clone(), last_alias(service)?));
+    let known = project.origin.container_names.clone();
+    let mut names = known.unwrap_or_else(|| project.services.iter().filter_map(guess).collect_map());
+    names.retain(|_, name| is_engine_name(name));
+    names
+}
+
+/// A definition of release 0.3.0 has a `container_name` only as the last alias in each network of its service.
+fn last_alias(service: &Object) -> Option<String> {
+    let mut last = members(member(service, "networks")).map(|(_, endpoint)| items(&endpoint["aliases"]).last());
+    let first = last.next()??;
+    last.all(|other| other == Some(first)).then(|| text(first).to_owned())
+}
+
+impl Naming {
+    /// `earlier` is the project of the replica's earlier containers, and `listed` are all containers of the engine.
+    ///
+    /// Two projects of one name would share their networks, and each would take the other's containers for newcomers.
+    /// So a replica does not take the name of a project that runs, or that belongs to another workload.
+    pub(super) fn new(
+        setup: &Setup<'_>,
+        names: &Names,
+        project: &Project,
+        earlier: Option<String>,
+        listed: &[Value],
+    ) -> Self {
+        let wanted_project = wanted_project(setup.plan);
+        let is_rival = |container: &Value| {
+            let labels = &container["Labels"];
+            let is_own = labels[OWNER] == names.owner() && labels[WORKLOAD] == setup.plan.workload.as_str();
+            let is_in_use = container["State"] == "running" || labels[OWNER].is_string();
+            is_in_project(labels, &wanted_project) && is_in_use && !is_own
+        };
+        let is_free = setup.plan.original.is_some() || !listed.iter().any(is_rival);
+        let first = if is_free { wanted_project.clone() } else { setup.name.clone() };
+        Self { project: earlier.unwrap_or(first), wanted_project, container_names: container_names(project) }
+    }
+
+    pub(super) fn container(&self, service: &Service, number: u32) -> String {
+        match self.container_names.get(&service.name) {
+            Some(name) if service.scale == 1 => name.clone(),
+            _ => format!("{}-{}-{number}", self.wanted_project, service.name),
+        }
+    }
+}
+
+/// What follows the name of an original that has made way for a clone.
+fn suffix(workload: &Name) -> String {
+    format!(".original-of-{workload}")
+}
+
+fn listed_name(container: &Value) -> &str {
+    // A container that others link to also has a name below each of theirs.
+    let mut names = items(&container["Names"]).iter().map(|name| text(name).trim_start_matches('/'));
+    names.find(|name| !name.contains('/')).unwrap_or_default()
+}
+
+pub(super) async fn rename(client: &Client, id: &str, name: &str) -> Result<(), EngineError> {
+    client.post(&format!("/containers/{}/rename?name={}", escaped(id), escaped(name)), &Value::Null).await.map(drop)
+}
+
+/// Whether a listed container is a stopped part of the plan's original. A service that had finished before the
+/// adoption has a container which the original's record lacks.
+fn makes_way(plan: &ContainerPlan, listed: &Value) -> bool {
+    let Some(original) = &plan.original else { return false };
+    let labels = &listed["Labels"];
+    let is_recorded = original.containers.iter().any(|container| listed["Id"] == container.id.as_str());
+    let had_finished = is_in_project(labels, &original.name)
+        && labels[OWNER].is_null()
+        && original.containers.iter().all(|container| labels[COMPOSE_SERVICE] != container.service.as_str());
+    (is_recorded || had_finished) && listed["State"] != "running"
+}
+
+/// Gives a clone its wanted name.
+pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: &Container) -> Result<(), EngineError> {
+    let wanted = &container.wanted_name;
+    let listed = client.get("/containers/json?all=1").await?;
+    match items(&listed).iter().find(|other| listed_name(other) == wanted) {
+        None => {}
+        Some(holder) if holder["Id"] == container.id.as_str() => return Ok(()),
+        Some(holder) if makes_way(plan, holder) => {
+            rename(client, text(&holder["Id"]), &format!("{wanted}{}", suffix(&plan.workload))).await?;
+        }
+        Some(_) => return Err(EngineError::refused(format!("another container has the name {wanted}"))),
+    }
+    rename(client, &container.id, wanted).await
+}
+
+/// Gives the originals of a workload their names back. One whose name is taken keeps the other.
+pub(crate) async fn restore(client: &Client, workload: &Name) -> Result<(), EngineError> {
+    let listed = client.get("/containers/json?all=1").await?;
+    let suffix = suffix(workload);
+    for container in items(&listed) {
+        let Some(name) = listed_name(container).strip_suffix(&suffix) else { continue };
+        match rename(client, text(&container["Id"]), name).await {
+            Ok(()) => {}
+            Err(error) if error.is_transient() => return Err(error),
+            Err(error) => tracing::warn!(%workload, %error, "the original {name} has not got its name back"),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::container::ContainerKind;
+    use serde_json::json;
+
+    use super::*;
+    use crate::workload::docker::{
+        definition::tests::Replica,
+        names::{COMPOSE_HASH, COMPOSE_PROJECT},
+    };
+
+    #[test]
+    fn a_replica_takes_the_name_of_no_project_that_runs_or_that_another_workload_has() {
+        let replica = Replica::new(ContainerKind::Compose, &[]);
+        let names = Names::new("owner".to_owned());
+        let web = Service { name: "web".to_owned(), scale: 1, ..Service::default() };
+        for (state, owner, workload, earlier, expected) in [
+            ("exited", None, None, None, "shop"),
+            ("running", None, None, None, "shop-7-owner"),
+            ("running", None, None, Some("shop"), "shop"),
+            ("running", Some("owner"), Some("shop"), None, "shop"),
+            ("exited", Some("owner"), Some("blog"), None, "shop-7-owner"),
+        ] {
+            let labels = json!({ COMPOSE_PROJECT: "shop", COMPOSE_HASH: "", OWNER: owner, WORKLOAD: workload });
+            let listed = [json!({ "State": state, "Labels": labels })];
+            let naming =
+                Naming::new(&replica.setup(), &names, &Project::default(), earlier.map(str::to_owned), &listed);
+            assert_eq!(naming.project, expected, "{state} {workload:?}");
+            assert_eq!(naming.container(&web, 1), "shop-web-1");
+        }
+    }
+
+    #[test]
+    fn a_definition_without_its_container_names_has_them_in_its_aliases() {
+        let services = json!({
+            "db": { "networks": { "a": { "aliases": ["sql", "shop-db"] }, "b": { "aliases": ["shop-db"] } } },
+            "web": { "networks": { "a": { "aliases": ["www"] }, "b": {} } },
+            "vpn": { "network_mode": "host" },
+        });
+        let mut project: Project = serde_json::from_value(json!({ "services": services })).unwrap();
+        assert_eq!(json!(container_names(&project)), json!({ "db": "shop-db" }));
+        project.origin.container_names = Some(BTreeMap::new());
+        assert_eq!(container_names(&project), BTreeMap::new());
+    }
+}

@@ -1,0 +1,129 @@
+//! The networks that a project has to itself. The node creates them, because the Compose tool would name them after
+//! its templates.
+
+use std::{mem::take, net::Ipv4Addr};
+
+use postroad_actors::ports::{
+    engine::{EngineError, ReplicaId},
+    services::Site,
+};
+use serde_json::{Value, json};
+
+use crate::workload::docker::{
+    client::{Client, escaped},
+    definition::{
+        contents::{Object, Project, member},
+        create::has_network,
+        setup::Setup,
+        subnets,
+    },
+    inspect::{items, text},
+    names::{COMPOSE_NETWORK, COMPOSE_PROJECT, Names, SETTINGS, lasting_label},
+};
+
+/// Creates the project's own networks that are lacking, and has its definition name them like any other.
+pub(super) async fn create(
+    client: &Client,
+    project: &mut Project,
+    project_name: &str,
+    setup: &Setup<'_>,
+    site: &Site,
+) -> Result<(), EngineError> {
+    let prefix = if site.has_project_networks { project_name } else { setup.name.as_str() };
+    for (key, network) in take(&mut project.own_networks) {
+        let name = format!("{prefix}_{key}");
+        if !has_network(client, &name).await? {
+            let mut labels = member(&network, "labels").as_object().cloned().unwrap_or_default();
+            setup.add_labels(&mut labels);
+            labels.insert(COMPOSE_PROJECT.to_owned(), json!(prefix));
+            labels.insert(COMPOSE_NETWORK.to_owned(), json!(key));
+            labels.insert(SETTINGS.to_owned(), json!(settings(&network)));
+            if site.has_project_networks {
+                let (label, value) = lasting_label(site.epoch, &site.gate);
+                labels.insert(label, value.into());
+            }
+            let body = json!({
+                "Name": name,
+                "CheckDuplicate": true,
+                "Driver": "bridge",
+                "Attachable": *member(&network, "attachable") == true,
+                "Internal": *member(&network, "internal") == true,
+                "EnableIPv4": member(&network, "enable_ipv4"),
+                "EnableIPv6": member(&network, "enable_ipv6"),
+                "Labels": labels,
+            });
+            client.post("/networks/create", &body).await?;
+        }
+        project.network_names.insert(key, name);
+    }
+    Ok(())
+}
+
+fn settings(network: &Object) -> String {
+    json!(network).to_string()
+}
+
+/// Removes the project's networks whose settings have changed, or whose subnet another project has fixed. The engine
+/// keeps those in which a container runs, and a stopped container that has lost its network is replaced.
+pub(super) async fn remove_outdated(
+    client: &Client,
+    names: &Names,
+    project: &Project,
+    setup: &Setup<'_>,
+) -> Result<(), EngineError> {
+    let own = ReplicaId::lasting(setup.plan.workload.clone());
+    let mut fixed = Vec::new();
+    for networks in subnets::fixed(setup.plan) {
+        fixed.extend(networks.into_values().flatten().flat_map(|bridge| bridge.ranges));
+    }
+    let listed = client.get("/networks").await?;
+    for network in items(&listed) {
+        let labels = &network["Labels"];
+        if names.replica_of(labels).as_ref() != Some(&own) {
+            continue;
+        }
+        let wanted = project.own_networks.get(text(&labels[COMPOSE_NETWORK]));
+        let has_changed = wanted.is_none_or(|wanted| settings(wanted) != text(&labels[SETTINGS]));
+        let is_in_the_way =
+            items(&network["IPAM"]["Config"]).iter().any(|range| fixed.iter().any(|other| overlap(range, other)));
+        if has_changed || is_in_the_way {
+            match client.delete(&format!("/networks/{}", escaped(text(&network["Id"])))).await {
+                Err(error) if error.is_transient() => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether two entries of `IPAM.Config` have IPv4 addresses in common.
+fn overlap(one: &Value, other: &Value) -> bool {
+    let read = |range: &Value| {
+        let (address, bits) = text(&range["Subnet"]).split_once('/')?;
+        Some((address.parse::<Ipv4Addr>().ok()?.to_bits(), bits.parse::<u32>().ok()?))
+    };
+    let Some(((one, one_bits), (other, other_bits))) = read(one).zip(read(other)) else { return false };
+    (one ^ other).leading_zeros() >= one_bits.min(other_bits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subnets_overlap_if_one_is_inside_the_other() {
+        for (fixed, expected) in [
+            ("172.18.0.0/16", true),
+            ("172.18.5.0/24", true),
+            ("172.16.0.0/12", true),
+            ("172.19.0.0/16", false),
+            ("fd00::/64", false),
+        ] {
+            assert_eq!(
+                overlap(&json!({ "Subnet": "172.18.0.0/16" }), &json!({ "Subnet": fixed })),
+                expected,
+                "{fixed}"
+            );
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! What a host remembers of a project, and what the project's data does.
+//!
+//! The record of finished services is an extended attribute of each directory with data. Copies, moves and backups
+//! carry attributes, a new volume has none, and no program sees a file that it did not expect. Where the attribute
+//! cannot be written, as on NFS, a file of the node stands in for it.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use data_encoding::HEXLOWER;
+use postroad_actors::ports::services::{Finished, ProjectNotes};
+use postroad_cluster::{id::Name, workload::data::DataRoot};
+use postroad_runtime::locks::lock;
+use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// The most that Linux allows an extended attribute.
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+
+/// The files in a directory of the node. Every call blocks.
+#[derive(Clone)]
+pub(crate) struct NoteFiles {
+    directory: PathBuf,
+    /// Held during a write, whose caller may have left before the next one begins.
+    writing: Arc<Mutex<()>>,
+}
+
+fn attribute(workload: &Name) -> String {
+    format!("user.postroad.finished.{workload}")
+}
+
+/// A file that is missing or damaged says nothing.
+fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
+    fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+impl NoteFiles {
+    pub(crate) fn new(directory: PathBuf) -> Self {
+        Self { directory, writing: Arc::default() }
+    }
+
+    fn notes_file(&self, workload: &Name) -> PathBuf {
+        self.directory.join(workload.as_str())
+    }
+
+    pub(crate) fn read_notes(&self, workload: &Name) -> ProjectNotes {
+        read(&self.notes_file(workload))
+    }
+
+    pub(crate) fn write_notes(&self, workload: &Name, notes: &ProjectNotes) -> io::Result<()> {
+        self.write(&self.notes_file(workload), notes)
+    }
+
+    pub(crate) fn remove_notes(&self, workload: &Name) {
+        // The next clean-up finds a file that has stayed.
+        let _ = fs::remove_file(self.notes_file(workload));
+    }
+
+    /// The workloads that have notes. The names of all other files have a dot.
+    pub(crate) fn workloads(&self) -> Vec<Name> {
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    }
+
+    /// The file that stands in for the attribute. It has another name once the directory was made anew.
+    fn stand_in(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> PathBuf {
+        let about = directory.and_then(|directory| fs::metadata(directory).ok());
+        let identity = format!("{root} {:?}", about.map(|about| about.ino()));
+        let digest = postroad_trust::sha256(&[identity.as_bytes()]);
+        self.directory.join(format!("{workload}.{}.finished", HEXLOWER.encode(&digest[..8])))
+    }
+
+    /// `directory` is where this host has the root, if the node can reach it.
+    pub(crate) fn read_finished(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> Finished {
+        let stand_in = self.stand_in(workload, root, directory);
+        if stand_in.exists() {
+            return read(&stand_in);
+        }
+        let mut value = vec![0_u8; ATTRIBUTE_BYTES_MAX];
+        match directory.map(|directory| getxattr(directory, attribute(workload), &mut value[..])) {
+            Some(Ok(length)) => serde_json::from_slice(&value[..length]).unwrap_or_default(),
+            Some(Err(_)) | None => Finished::new(),
+        }
+    }
+
+    pub(crate) fn write_finished(
+        &self,
+        workload: &Name,
+        root: &DataRoot,
+        directory: Option<&Path>,
+        finished: &Finished,
+    ) -> io::Result<()> {
+        let stand_in = self.stand_in(workload, root, directory);
+        let value = serde_json::to_vec(finished)?;
+        let Some(directory) = directory else { return self.write(&stand_in, finished) };
+        if setxattr(directory, attribute(workload), &value, XattrFlags::empty()).is_err() {
+            // An earlier value must not move with the data.
+            let _ = removexattr(directory, attribute(workload));
+            return self.write(&stand_in, finished);
+        }
+        // It exists only after an earlier failure.
+        let _ = fs::remove_file(stand_in);
+        File::open(directory)?.sync_all()
+    }
+
+    fn write(&self, path: &Path, value: &impl Serialize) -> io::Result<()> {
+        let _alone = lock(&self.writing);
+        fs::create_dir_all(&self.directory)?;
+        let unfinished = self.directory.join(".new");
+        let mut file = File::create(&unfinished)?;
+        file.write_all(&serde_json::to_vec_pretty(value)?)?;
+        file.sync_all()?;
+        fs::rename(unfinished, path)?;
+        File::open(&self.directory)?.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_belongs_to_one_directory_and_outlasts_the_notes() {
+        let temporary = tempfile::tempdir().unwrap();
+        let files = NoteFiles::new(temporary.path().join("projects"));
+        let shop: Name = "shop".parse().unwrap();
+        let root = DataRoot::Volume("shop_db".to_owned());
+        let finished = Finished::from([("seed".to_owned(), vec!["1".to_owned()])]);
+        let first = temporary.path().join("first");
+        let second = temporary.path().join("second");
+        fs::create_dir(&first).unwrap();
+        fs::create_dir(&second).unwrap();
+        files.write_notes(&shop, &ProjectNotes::default()).unwrap();
+        for directory in [Some(first.as_path()), None] {
+            assert_eq!(files.read_finished(&shop, &root, directory), Finished::new());
+            files.write_finished(&shop, &root, directory, &finished).unwrap();
+        }
+        assert_eq!(files.workloads(), std::slice::from_ref(&shop));
+
+        files.remove_notes(&shop);
+        assert_eq!(files.read_finished(&shop, &root, Some(&first)), finished);
+        assert_eq!(files.read_finished(&shop, &root, None), finished);
+        assert_eq!(files.read_finished(&shop, &root, Some(&second)), Finished::new());
+        assert_eq!(fs::read_dir(&first).unwrap().count(), 0, "a database begins only in an empty directory");
+    }
+}
