@@ -35,6 +35,9 @@ mod storage;
 mod truth;
 mod twin;
 
+/// The name of the attribute with the record of finished services.
+const FINISHED: &[u8] = b"user.postroad.finished";
+
 /// How often the program writes while no copier calls.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 
@@ -232,6 +235,25 @@ impl SimData {
         for offset in (0..bytes as u64).step_by(content::PAGE as usize) {
             content.write(offset, &(first ^ offset).to_le_bytes());
         }
+        truth.note_moment(host);
+    }
+
+    /// The record of finished services, which is an attribute of a root.
+    pub(crate) fn finished(&self, host: Host, root: &DataRoot) -> Option<Vec<u8>> {
+        let truth = self.truth();
+        let disk = &truth.machines.get(&host)?.disk;
+        let top = disk.find(&host::root_name(root), b"").ok()?;
+        let attributes = &disk.inode(top).body.details.attributes;
+        attributes.iter().find(|(name, _)| name == FINISHED).map(|(_, value)| value.clone())
+    }
+
+    pub(crate) fn set_finished(&self, host: Host, root: &DataRoot, record: Vec<u8>) {
+        let mut truth = self.truth();
+        let Some(machine) = truth.machines.get_mut(&host) else { return };
+        let root = host::root_name(root);
+        let Ok(top) = machine.disk.find(&root, b"") else { return };
+        machine.disk.change(top).attributes = vec![(FINISHED.to_vec(), record)];
+        machine.disk.sync(&root);
         truth.note_moment(host);
     }
 

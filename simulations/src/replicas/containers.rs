@@ -4,12 +4,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use postroad_actors::{
     ports::{
         engine::{Container, ContainerState, ReplicaId},
         one_off::is_one_off,
+        services::{ExitCause, ProjectNotes},
     },
     workload::containers::ContainerRunner,
 };
@@ -42,12 +44,17 @@ use crate::{
 mod engine;
 mod fence;
 mod one_off;
+mod operator;
 mod project;
 
 const NO_RESTART: &str = "no";
 
 /// The services of a simulated project. The first has the workload's port.
 const SERVICES: [&str; 2] = ["web", "worker"];
+
+/// A further service that a project may have, which exits with 0 after a while.
+const SEED: &str = "seed";
+const SEED_TAKES: Duration = Duration::from_secs(2);
 
 /// What is wrong with an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +96,8 @@ struct Truth {
     unprepared: Vec<String>,
     /// How many starts a closed gate has refused.
     gated: usize,
+    /// How often a service [`SEED`] was started.
+    seedings: usize,
     /// The visits that no check has seen yet.
     arrivals: Vec<Arrival>,
     data: SimData,
@@ -97,6 +106,8 @@ struct Truth {
 #[derive(Debug, Default)]
 struct Machine {
     fault: Option<EngineFault>,
+    /// Whether the engine has shut down.
+    is_down: bool,
     /// Whether the containers that start now escape their keepers, and cannot be removed either.
     has_escapes: bool,
     /// By digest, and whether each was built here.
@@ -110,13 +121,14 @@ struct Machine {
     /// How often the host has lost its power.
     crashes: u64,
     output: BTreeMap<Name, Vec<String>>,
+    notes: BTreeMap<Name, ProjectNotes>,
 }
 
 #[derive(Debug)]
 struct SimContainer {
     seen: Container,
     workload: Name,
-    /// Nothing unless Postroad has created it.
+    /// The replica that has created it, or in whose cgroup it has last started. An original has none.
     epoch: Option<Epoch>,
     command: Vec<String>,
     image: String,
@@ -125,6 +137,8 @@ struct SimContainer {
     is_leased: bool,
     /// Whether it runs outside its replica's cgroup.
     has_escaped: bool,
+    /// Why its latest run has ended.
+    cause: ExitCause,
 }
 
 /// The engine and the fence of a host, as one run of its node reaches them.
@@ -179,6 +193,20 @@ impl SimContainer {
 
     fn is_of(&self, replica: &ReplicaId) -> bool {
         self.workload == replica.workload && self.epoch == Some(replica.epoch)
+    }
+
+    /// The replica that the engine lists it under.
+    fn listed_as(&self) -> Option<ReplicaId> {
+        let workload = self.workload.clone();
+        if self.seen.lasting_gate.is_empty() {
+            Some(ReplicaId { workload, epoch: self.epoch? })
+        } else {
+            Some(ReplicaId::lasting(workload))
+        }
+    }
+
+    fn is_listed_as(&self, replica: &ReplicaId) -> bool {
+        self.listed_as().as_ref() == Some(replica)
     }
 
     /// The defect that it has now.
@@ -239,6 +267,7 @@ impl Truth {
             started: Instant::now(),
             is_leased: false,
             has_escaped: false,
+            cause: ExitCause::Own,
         };
         self.machine(host).containers.insert(id.clone(), container);
         id
@@ -297,6 +326,8 @@ impl SimEngines {
         let Some(container) = machine.containers.get_mut(id).filter(|container| !container.runs()) else { return };
         (container.seen.state, container.started) = (ContainerState::Running { pid }, Instant::now());
         container.has_escaped = machine.has_escapes;
+        container.seen.run = pid.to_string();
+        container.cause = ExitCause::Own;
         let (workload, epoch, is_leased) = (container.workload.clone(), container.epoch, container.is_leased);
         let service = container.seen.service.clone();
         let program = SimProgram::of(&container.command);
@@ -310,13 +341,26 @@ impl SimEngines {
         };
         let other = truth.running().find(is_beside).map(|(on, other)| (on, other.epoch));
         truth.doubles.extend(other.map(|other| format!("{workload} runs as {other:?} and {:?}", (host, epoch))));
-        if program.defect_on(host) == Some(Defect::Crash) {
-            let (engines, id) = (self.clone(), id.to_owned());
-            tokio::spawn(async move {
-                sleep(program.after).await;
-                engines.change(|truth| engines.end(truth, host, &id, 1));
-            });
+        if service == SEED {
+            truth.seedings += 1;
+            self.end_later(host, id, pid, SEED_TAKES, 0);
+        } else if program.defect_on(host) == Some(Defect::Crash) {
+            self.end_later(host, id, pid, program.after, 1);
         }
+    }
+
+    /// Ends the run of a container that has this process, if it lasts so long.
+    fn end_later(&self, host: Host, id: &str, pid: u32, after: Duration, status: i32) {
+        let engines = self.clone();
+        let id = id.to_owned();
+        tokio::spawn(async move {
+            sleep(after).await;
+            engines.change(|truth| {
+                if truth.machine(host).containers.get(&id).is_some_and(|container| container.seen.pid() == Some(pid)) {
+                    engines.end(truth, host, &id, status);
+                }
+            });
+        });
     }
 
     /// Ends a container's process behind the engine's back, so its restart policy applies.
@@ -346,10 +390,7 @@ impl SimEngines {
             let machine = truth.machine(host);
             machine.crashes += 1;
             machine.keepers.clear();
-            let all: Vec<String> = machine.containers.keys().cloned().collect();
-            for id in all {
-                truth.halt(host, &id, 255);
-            }
+            truth.shut_down(host, 255);
         });
     }
 
@@ -383,14 +424,6 @@ impl SimEngines {
         self.change(|truth| truth.is_registry_down = is_down);
     }
 
-    /// Removes the images that no container uses, as `docker image prune -a` does.
-    pub fn prune(&self, host: Host) {
-        self.change(|truth| {
-            let Machine { images, containers, .. } = truth.machine(host);
-            images.retain(|digest, _| containers.values().any(|container| container.image == *digest));
-        });
-    }
-
     #[must_use]
     pub fn has_images(&self, host: Host, program: &ProgramSpec) -> bool {
         digests(program).all(|digest| self.truth().machine(host).images.contains_key(&digest))
@@ -408,28 +441,6 @@ impl SimEngines {
     /// cannot remove them.
     pub fn set_escapes(&self, host: Host, has_escapes: bool) {
         self.change(|truth| truth.machine(host).has_escapes = has_escapes);
-    }
-
-    /// Stops one container, as `docker stop` does.
-    pub fn stop(&self, host: Host, id: &str) {
-        self.change(|truth| truth.halt(host, id, 0));
-    }
-
-    /// Removes one container, as `docker rm --force` does.
-    pub fn remove(&self, host: Host, id: &str) {
-        self.stop(host, id);
-        self.change(|truth| truth.machine(host).containers.remove(id));
-    }
-
-    /// The containers of a workload on a host exit with status 1.
-    pub fn exit(&self, workload: &Name, host: Host) {
-        self.change(|truth| {
-            let own = truth.machine(host).containers.iter().filter(|(_, it)| it.workload == *workload);
-            let own: Vec<String> = own.map(|(id, _)| id.clone()).collect();
-            for id in own {
-                self.end(truth, host, &id, 1);
-            }
-        });
     }
 
     /// The replicas of a workload of which any container runs. An original that runs alone has epoch 0.

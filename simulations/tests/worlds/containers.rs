@@ -33,6 +33,7 @@ use crate::{
 
 mod adoption;
 mod before_rollout;
+mod life;
 mod reloads;
 mod services;
 mod stops;

@@ -17,7 +17,7 @@ use postroad_actors::ports::{
     links::{ImagePeers, PeerStream, ReplicaLinks},
     original::{Description, OriginalQuery},
     replica::{OutputFuture, OutputPart},
-    services::ProjectEngine,
+    services::{ExitCause, ProjectEngine},
 };
 use postroad_cluster::{
     id::Name,
@@ -83,6 +83,9 @@ impl Access {
         Box::pin(async move {
             if !this.network.is_current() {
                 return pending().await;
+            }
+            if this.engines.truth().machine(this.host).is_down {
+                return Err(EngineError::unavailable("no container engine listens"));
             }
             let (fault, crashes) = (this.fault(), this.engines.truth().machine(this.host).crashes);
             let work = tokio::spawn(async move {
@@ -265,7 +268,7 @@ impl Engine for Access {
 
     fn inspect(&self, selection: Selection) -> EngineFuture<Vec<Container>> {
         let is_selected = move |container: &&SimContainer| match &selection {
-            Selection::Replica(replica) => container.is_of(replica),
+            Selection::Replica(replica) => container.is_listed_as(replica),
             Selection::Ids(ids) => ids.contains(&container.seen.id),
             Selection::Named(name) | Selection::Project(name) => container.runs() && container.seen.name == *name,
         };
@@ -283,8 +286,8 @@ impl Engine for Access {
 
     fn replicas(&self) -> EngineFuture<Vec<ReplicaId>> {
         self.on_machine(Request::Read, |machine| {
-            let replica = |it: &SimContainer| Some(ReplicaId { workload: it.workload.clone(), epoch: it.epoch? });
-            let mut all: Vec<ReplicaId> = machine.containers.values().filter_map(replica).collect();
+            let mut all: Vec<ReplicaId> = machine.containers.values().filter_map(SimContainer::listed_as).collect();
+            all.extend(machine.notes.keys().cloned().map(ReplicaId::lasting));
             all.dedup();
             Ok(all)
         })
@@ -292,10 +295,13 @@ impl Engine for Access {
 
     fn remove(&self, replica: ReplicaId) -> EngineFuture<()> {
         self.on_machine(Request::Change, move |machine| {
-            if machine.has_escapes && machine.containers.values().any(|it| it.is_of(&replica) && it.runs()) {
+            if machine.has_escapes && machine.containers.values().any(|it| it.is_listed_as(&replica) && it.runs()) {
                 return Err(EngineError::unavailable("the container cannot be killed"));
             }
-            machine.containers.retain(|_, container| !container.is_of(&replica));
+            machine.containers.retain(|_, container| !container.is_listed_as(&replica));
+            if replica.is_lasting() {
+                machine.notes.remove(&replica.workload);
+            }
             Ok(())
         })
     }
@@ -322,7 +328,7 @@ impl Engine for Access {
     fn stop(&self, id: String) -> EngineFuture<()> {
         let host = self.host;
         self.call(Request::Change, move |_, truth| {
-            truth.halt(host, &id, 0);
+            truth.stop(host, &id, 0, ExitCause::Hand);
             Ok(())
         })
     }

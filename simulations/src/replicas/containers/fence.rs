@@ -64,6 +64,11 @@ fn outcome(outcome: Result<(), &str>) -> OutcomeFuture {
 }
 
 impl SimKeeper {
+    /// Whether it has the gate of these lasting containers open.
+    pub(super) fn opens(&self, lasting_gate: &str) -> bool {
+        self.is_open && self.project.as_ref().is_some_and(|project| project.lasting == lasting_gate)
+    }
+
     pub(super) fn has_service(&self, id: &str) -> bool {
         self.end.is_none() && self.project.is_some() && self.held.iter().any(|held| held == id)
     }
@@ -84,6 +89,25 @@ impl Machine {
         Some(HeldProject { running, is_stopping: keeper.is_stopping, ..keeper.project.clone()? })
     }
 
+    /// What is wrong if a keeper opens the gate of lasting containers now. A late start of an earlier replica gets
+    /// through that gate, which is sound only without a lease, and once the last keeper has given its proof.
+    fn gate_misuse(&self, replica: &ReplicaId, lasting_gate: &str, is_leased: bool) -> Option<&'static str> {
+        if lasting_gate.is_empty() {
+            return None;
+        }
+        let has_gate = |(other, keeper): (&ReplicaId, &SimKeeper)| {
+            let is_same = keeper.project.as_ref().is_some_and(|project| project.lasting == lasting_gate);
+            other.workload == replica.workload && is_same && keeper.end.is_none()
+        };
+        if is_leased {
+            Some("under a lease")
+        } else if self.keepers.iter().any(has_gate) {
+            Some("that another keeper has")
+        } else {
+            None
+        }
+    }
+
     fn runs(&self, id: &str) -> bool {
         self.containers.get(id).is_some_and(SimContainer::runs)
     }
@@ -99,17 +123,21 @@ impl Access {
             FenceSubject::Gated { .. } => (Vec::new(), None),
             FenceSubject::Project { originals, held, .. } => (originals, Some(held)),
         };
-        let held: Vec<String> = processes.into_iter().map(|process| process.container).collect();
+        let mut held: Vec<String> = processes.into_iter().map(|process| process.container).collect();
         let mut truth = self.engines.truth();
         let machine = truth.machine(self.host);
         if !held.iter().all(|id| machine.runs(id)) {
             return Err(end(Cause::Kept, Some("the original has just stopped".to_owned())));
+        }
+        if let Some(project) = &project {
+            held.clone_from(&project.originals);
         }
         // A lease is shorter.
         let (is_original, is_leased) = (!held.is_empty(), deadline.until < now.saturating_add(OUTLIVES_NODE / 2));
         for (_, container) in machine.containers.iter_mut().filter(|(id, _)| held.contains(id)) {
             container.is_leased = is_leased;
         }
+        let misuse = project.as_ref().and_then(|project| machine.gate_misuse(&replica, &project.lasting, is_leased));
         machine.originals.extend(is_original.then(|| (replica.workload.clone(), false)));
         let (orders, heard) = mpsc::unbounded_channel();
         let (is_open, is_started, orders) =
@@ -127,6 +155,7 @@ impl Access {
             end: None,
         };
         machine.keepers.insert(replica.clone(), new);
+        truth.doubles.extend(misuse.map(|what| format!("{replica:?} on {:?} opens a lasting gate {what}", self.host)));
         let handle = Handle { access: self.clone(), replica };
         tokio::spawn(handle.clone().keep(keeper, heard));
         Ok(handle)
@@ -172,6 +201,14 @@ impl Fence for Access {
     fn seal_container(&self, _workload: &Name, container: &str) -> OutcomeFuture {
         let runs = self.engines.truth().machine(self.host).runs(container);
         outcome(if runs { Err("its cgroup is still there") } else { Ok(()) })
+    }
+
+    /// The originals of a workload share one seal here.
+    fn unseal_container(&self, workload: &Name, _container: &str) -> OutcomeFuture {
+        if let Some(is_sealed) = self.engines.truth().machine(self.host).originals.get_mut(workload) {
+            *is_sealed = false;
+        }
+        outcome(Ok(()))
     }
 
     fn unseal(&self, workload: &Name) -> OutcomeFuture {
@@ -272,7 +309,10 @@ impl FenceHandle for Handle {
     fn gate(&self) -> Option<Gate> {
         let mut truth = self.access.engines.truth();
         let keeper = truth.machine(self.access.host).keepers.get(&self.replica);
-        keeper.is_none_or(|keeper| !keeper.is_original || keeper.project.is_some()).then(Gate::default)
+        let project = keeper.and_then(|keeper| keeper.project.as_ref());
+        let cgroup_parent = project.map(|project| project.lasting.clone()).unwrap_or_default();
+        let has_gate = project.is_some() || keeper.is_none_or(|keeper| !keeper.is_original);
+        has_gate.then_some(Gate { cgroup_parent, ..Gate::default() })
     }
 
     fn hold(&self, process: FirstProcess) -> OutcomeFuture {

@@ -1,77 +1,124 @@
-//! The simulated engine's calls for single services. The first service of a project needs the others.
+//! The simulated engine's calls for single services. The first service of a project needs the second.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
-    engine::{ContainerPlan, EngineError, EngineFuture, Gate, ReplicaId},
-    services::{Condition, Need, Part, ProjectEngine, Service},
+    engine::{Container, ContainerPlan, EngineError, EngineFuture, ReplicaId, WakeFuture},
+    services::{Condition, ExitCause, Finished, Need, Part, ProjectEngine, ProjectNotes, Service, Site},
 };
-use postroad_cluster::workload::lease::Epoch;
+use postroad_cluster::{id::Name, workload::data::DataRoot};
 
 use super::{
-    Access, SERVICES, SimContainer, digests,
+    Access, SERVICES, SimContainer, SimEngines, Truth, digests,
     engine::{Request, container, missing},
 };
+use crate::network::Host;
 
 fn settings(plan: &ContainerPlan, service: &str) -> String {
     let image = plan.program.containers.as_ref().map(|spec| &spec.images[service].digest);
     format!("{image:?} {:?}", plan.program.environment)
 }
 
+impl SimEngines {
+    /// Starts a container of a project. A clone lands in the cgroup of whichever keeper has its gate open by then. An
+    /// original has no gate, and only its seal keeps it from starting.
+    pub(super) fn start_service(&self, truth: &mut Truth, host: Host, id: &str) -> Result<(), EngineError> {
+        let machine = truth.machine(host);
+        let own = container(machine, id)?;
+        let workload = own.workload.clone();
+        let lasting_gate = own.seen.lasting_gate.clone();
+        let Some(epoch) = own.epoch else {
+            if machine.originals.get(&workload) == Some(&true) {
+                return Err(EngineError::refused("the container's cgroup is frozen"));
+            }
+            let is_leased = machine.keepers.values().any(|keeper| keeper.has_service(id) && keeper.is_leased);
+            container(machine, id)?.is_leased = is_leased;
+            self.begin(truth, host, id);
+            return Ok(());
+        };
+        let mut keepers = machine.keepers.iter().filter(|(replica, _)| replica.workload == workload);
+        let open = keepers.find(|(replica, keeper)| {
+            if lasting_gate.is_empty() { replica.epoch == epoch && keeper.is_open } else { keeper.opens(&lasting_gate) }
+        });
+        let Some((epoch, is_leased)) = open.map(|(replica, keeper)| (replica.epoch, keeper.is_leased)) else {
+            truth.gated += 1;
+            return Err(EngineError::refused("the source of a mount does not exist"));
+        };
+        let own = container(machine, id)?;
+        own.epoch = Some(epoch);
+        own.is_leased = is_leased;
+        self.begin(truth, host, id);
+        Ok(())
+    }
+}
+
 impl ProjectEngine for Access {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
-        let need =
-            |other: &&str| Need { service: (*other).to_owned(), condition: Condition::Started, is_required: true };
-        let service = |name: &str| Service {
-            name: name.to_owned(),
+        let need = Need { service: SERVICES[1].to_owned(), condition: Condition::Started, is_required: true };
+        let service = |name: &String| Service {
+            name: name.clone(),
             settings: settings(plan, name),
+            work: settings(plan, name),
             scale: 1,
-            needs: SERVICES[1..].iter().filter(|_| name == SERVICES[0]).map(need).collect(),
+            needs: if name == SERVICES[0] { vec![need.clone()] } else { Vec::new() },
             ..Service::default()
         };
-        Ok(SERVICES.map(service).into())
+        Ok(plan.program.containers.iter().flat_map(|spec| spec.images.keys()).map(service).collect())
     }
 
-    fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, _gate: Gate, part: Part) -> EngineFuture<()> {
+    fn create(&self, plan: Arc<ContainerPlan>, site: Site, part: Part) -> EngineFuture<()> {
         let host = self.host;
         self.call(Request::Change, move |_, truth| {
-            let replica = ReplicaId { workload: plan.workload.clone(), epoch };
+            let workload = &plan.workload;
+            let replica = ReplicaId { workload: workload.clone(), epoch: site.epoch };
             if !digests(&plan.program).all(|digest| truth.machine(host).images.contains_key(&digest)) {
                 truth.unprepared.push(format!("{replica:?} was to start on {host:?} without its image"));
                 return Err(missing("image"));
             }
+            let listed = if site.is_lasting { ReplicaId::lasting(workload.clone()) } else { replica };
             for service in part.counts.keys() {
-                let is_own = |it: &SimContainer| it.is_of(&replica) && it.seen.service == *service;
-                if !truth.machine(host).containers.values().any(is_own) {
-                    let id = truth.create(host, &plan.workload, Some(epoch), &plan.program, service);
-                    container(truth.machine(host), &id)?.seen.settings = settings(&plan, service);
+                let is_own = |other: &SimContainer| other.is_listed_as(&listed) && other.seen.service == *service;
+                if truth.machine(host).containers.values().any(is_own) {
+                    continue;
                 }
+                let id = truth.create(host, workload, Some(site.epoch), &plan.program, service);
+                let seen = &mut container(truth.machine(host), &id)?.seen;
+                seen.settings = settings(&plan, service);
+                seen.lasting_gate.clone_from(&site.gate.cgroup_parent);
+                seen.project = workload.to_string();
+                seen.wanted_name = format!("{workload}-{service}-1");
             }
+            Ok(())
+        })
+    }
+
+    fn rename(&self, _plan: Arc<ContainerPlan>, clone: Container) -> EngineFuture<()> {
+        self.on_machine(Request::Change, move |machine| {
+            let Container { id, wanted_name, .. } = clone;
+            if machine.containers.values().any(|other| other.seen.name == wanted_name && other.seen.id != id) {
+                return Err(EngineError::refused("another container has the name"));
+            }
+            container(machine, &id)?.seen.name = wanted_name;
             Ok(())
         })
     }
 
     fn start(&self, id: String) -> EngineFuture<()> {
         let host = self.host;
-        self.call(Request::Start, move |engines, truth| {
-            let machine = truth.machine(host);
-            let own = container(machine, &id)?;
-            let replica = ReplicaId { workload: own.workload.clone(), epoch: own.epoch.unwrap_or_default() };
-            let Some(is_leased) = machine.keepers.get(&replica).filter(|it| it.is_open).map(|it| it.is_leased) else {
-                truth.gated += 1;
-                return Err(EngineError::refused("the source of a mount does not exist"));
-            };
-            container(machine, &id)?.is_leased = is_leased;
-            engines.begin(truth, host, &id);
-            Ok(())
-        })
+        self.call(Request::Start, move |engines, truth| engines.start_service(truth, host, &id))
     }
 
     fn stop(&self, id: String, _grace: Duration) -> EngineFuture<()> {
         let host = self.host;
         self.call(Request::Change, move |_, truth| {
-            truth.halt(host, &id, 0);
+            truth.stop(host, &id, 0, ExitCause::Hand);
             Ok(())
+        })
+    }
+
+    fn exit_cause(&self, exited: Container) -> EngineFuture<ExitCause> {
+        self.on_machine(Request::Read, move |machine| {
+            Ok(machine.containers.get(&exited.id).map(|container| container.cause).unwrap_or_default())
         })
     }
 
@@ -83,5 +130,31 @@ impl ProjectEngine for Access {
             machine.containers.remove(&id);
             Ok(())
         })
+    }
+
+    fn read_notes(&self, workload: Name) -> EngineFuture<ProjectNotes> {
+        let notes = self.engines.truth().machine(self.host).notes.get(&workload).cloned();
+        Box::pin(ready(Ok(notes.unwrap_or_default())))
+    }
+
+    fn write_notes(&self, workload: Name, notes: ProjectNotes) -> WakeFuture {
+        if self.network.is_current() {
+            self.engines.truth().machine(self.host).notes.insert(workload, notes);
+        }
+        Box::pin(ready(()))
+    }
+
+    fn read_finished(&self, _workload: Name, root: DataRoot) -> EngineFuture<Finished> {
+        let data = self.engines.truth().data.clone();
+        let record = data.finished(self.host, &root).and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        Box::pin(ready(Ok(record.unwrap_or_default())))
+    }
+
+    fn write_finished(&self, _workload: Name, root: DataRoot, finished: Finished) -> EngineFuture<()> {
+        let data = self.engines.truth().data.clone();
+        if self.network.is_current() {
+            data.set_finished(self.host, &root, serde_json::to_vec(&finished).expect("a map of texts is JSON"));
+        }
+        Box::pin(ready(Ok(())))
     }
 }

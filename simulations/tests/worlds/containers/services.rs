@@ -18,7 +18,7 @@ async fn project(seed: u64, policy: Policy, is_adopted: bool) -> World {
     world
 }
 
-fn pid(world: &World, service: &str) -> Option<u32> {
+pub(super) fn pid(world: &World, service: &str) -> Option<u32> {
     containers(world, A).iter().filter(|it| it.service == service).find_map(Container::pid)
 }
 
@@ -38,7 +38,7 @@ fn a_worker_restarts_and_is_updated_while_the_site_loses_no_request() {
             let web = pid(&world, "web");
             let changes = async {
                 let first = containers(&world, A).into_iter().find(|it| it.service == "worker").unwrap();
-                world.engines.stop(host(A), &first.id);
+                world.engines.crash_container(host(A), &first.id);
                 expect(&world, "the worker runs again", 5, || pid(&world, "worker").is_some()).await;
                 let second = pid(&world, "worker");
                 set(&world, with_worker("v2")).await;
@@ -79,7 +79,7 @@ fn originals_and_clones_of_one_replica_are_all_gone_before_another_host_starts()
         set(&world, with_worker("v2")).await;
         settles(&world, RolloutState::Done, 2).await;
         world.engines.fail(host(A), Some(EngineFault::LateStarts));
-        world.engines.stop(host(A), &containers(&world, A)[2].id);
+        world.engines.crash_container(host(A), &containers(&world, A)[2].id);
         sleep(ms(200)).await;
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 12).await;
@@ -94,7 +94,9 @@ fn a_project_moves_when_its_main_service_has_exited_and_its_engine_hangs() {
     run(|| async {
         let world = project(83, Policy::STRICT, false).await;
         world.engines.fail(host(A), Some(EngineFault::Hang));
-        world.engines.stop(host(A), &containers(&world, A).into_iter().find(|it| it.service == "web").unwrap().id);
+        world
+            .engines
+            .crash_container(host(A), &containers(&world, A).into_iter().find(|it| it.service == "web").unwrap().id);
         runs_only(&world, B, "v1", 45).await;
         assert_sound(&world);
     });

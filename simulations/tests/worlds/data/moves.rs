@@ -14,6 +14,7 @@ use postroad_cluster::{
 };
 use postroad_simulations::{
     owners::{self, name},
+    replicas::SimEngines,
     world::host,
 };
 use tokio::time::sleep;
@@ -218,5 +219,22 @@ fn what_a_third_node_reports_changes_no_owner() {
         shop.cut_off(B, false);
         shop.settles(A, B).await;
         assert_eq!((shop.ownership().term, shop.losses()), (ownership.term, 0));
+    });
+}
+
+#[test]
+fn a_seed_that_has_finished_does_not_run_again_where_its_data_goes() {
+    run(|| async {
+        let mut shop = Shop::empty(5_166, Role::Relay).await;
+        let mut spec = owners::spec(&shop.world, &[A, B], true);
+        SimEngines::add_seed(&mut spec.program);
+        owners::add(&shop.world, spec).await.unwrap();
+        shop.until("it runs", 60, |shop| shop.runs_on(A)).await;
+        shop.stays("the seed finishes", 5, |shop| shop.runs_on(A)).await;
+        shop.settles(A, B).await;
+        for (from, to) in [(A, B), (B, A)] {
+            shop.moves_quickly(from, to).await;
+            assert_eq!(shop.world.engines.seedings(), 1);
+        }
     });
 }

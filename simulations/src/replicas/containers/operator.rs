@@ -1,0 +1,94 @@
+//! What an operator, or an accident, does to the containers of a simulated host behind the node's back.
+
+use postroad_actors::ports::services::ExitCause;
+use postroad_cluster::{id::Name, workload::record::ProgramSpec};
+
+use super::{Machine, SEED, SERVICES, SimEngines, Truth};
+use crate::network::Host;
+
+impl Truth {
+    /// Stops a container through its engine.
+    pub(super) fn stop(&mut self, host: Host, id: &str, status: i32, cause: ExitCause) {
+        if self.halt(host, id, status)
+            && let Some(container) = self.machine(host).containers.get_mut(id)
+        {
+            container.cause = cause;
+        }
+    }
+
+    pub(super) fn shut_down(&mut self, host: Host, status: i32) {
+        let all: Vec<String> = self.machine(host).containers.keys().cloned().collect();
+        for id in all {
+            self.stop(host, &id, status, ExitCause::Shutdown);
+        }
+    }
+}
+
+impl SimEngines {
+    /// Adds a service to a project that does its work and exits with 0.
+    pub fn add_seed(program: &mut ProgramSpec) {
+        if let Some(containers) = &mut program.containers {
+            let image = containers.images[SERVICES[0]].clone();
+            containers.images.insert(SEED.to_owned(), image);
+        }
+    }
+
+    /// How often such a service has been started.
+    #[must_use]
+    pub fn seedings(&self) -> usize {
+        self.truth().seedings
+    }
+
+    /// Stops one container, as `docker stop` does.
+    pub fn stop(&self, host: Host, id: &str) {
+        self.change(|truth| truth.stop(host, id, 0, ExitCause::Hand));
+    }
+
+    /// Starts one container, as `docker start` does. Returns false if its gate or its seal prevents that.
+    #[must_use]
+    pub fn start(&self, host: Host, id: &str) -> bool {
+        self.change(|truth| self.start_service(truth, host, id).is_ok())
+    }
+
+    /// The program in one container crashes.
+    pub fn crash_container(&self, host: Host, id: &str) {
+        self.change(|truth| self.end(truth, host, id, 1));
+    }
+
+    /// Shuts an engine down, whose containers exit with 0, or starts it again.
+    pub fn set_down(&self, host: Host, is_down: bool) {
+        self.change(|truth| {
+            if is_down {
+                truth.shut_down(host, 0);
+            }
+            let machine = truth.machine(host);
+            machine.is_down = is_down;
+            machine.events += 1;
+        });
+    }
+
+    /// Removes one container, as `docker rm --force` does.
+    pub fn remove(&self, host: Host, id: &str) {
+        self.stop(host, id);
+        self.change(|truth| truth.machine(host).containers.remove(id));
+    }
+
+    /// The containers of a workload on a host exit with status 1.
+    pub fn exit(&self, workload: &Name, host: Host) {
+        self.change(|truth| {
+            let own = truth.machine(host).containers.iter().filter(|(_, it)| it.workload == *workload);
+            let own: Vec<String> = own.map(|(id, _)| id.clone()).collect();
+            for id in own {
+                self.end(truth, host, &id, 1);
+            }
+        });
+    }
+
+    /// Removes the images that no container uses, as `docker image prune -a` does.
+    pub fn prune(&self, host: Host) {
+        self.change(|truth| {
+            let Machine { images, containers, .. } = truth.machine(host);
+            images.retain(|digest, _| containers.values().any(|container| container.image == *digest));
+        });
+    }
+}

@@ -1,0 +1,156 @@
+//! A project has Compose's life: its containers last, what has finished stays so, and a stop by hand holds.
+
+use postroad_simulations::replicas::SimEngines;
+
+use super::{services::pid, *};
+
+/// A project that runs on the first host, and names so many hosts. Its clones have a seed, which has finished.
+async fn project(seed: u64, policy: Policy, hosts: usize, is_adopted: bool) -> World {
+    let world = world(seed).await;
+    let mut spec = spec(&world, ContainerKind::Compose, policy);
+    spec.on.truncate(hosts);
+    let mut original = None;
+    if is_adopted {
+        let containers = world.engines.run_original(host(A), &api(), &spec.program);
+        original = Some(Original { node: spec.on[0], name: api().to_string(), containers });
+    } else {
+        SimEngines::add_seed(&mut spec.program);
+    }
+    add(&world, spec, original).await;
+    settles(&world, RolloutState::Done, 1).await;
+    sleep(seconds(3)).await;
+    world
+}
+
+fn ids(world: &World) -> Vec<String> {
+    containers(world, A).into_iter().map(|container| container.id).collect()
+}
+
+fn id(world: &World, service: &str) -> String {
+    containers(world, A).into_iter().find(|container| container.service == service).unwrap().id
+}
+
+/// Waits until the project serves, and checks that it has the containers that it had before.
+async fn returns(world: &World, before: &[String], after: &str) {
+    let runs = || pid(world, "web").is_some() && pid(world, "worker").is_some();
+    expect(world, &format!("it runs after {after}"), 120, runs).await;
+    sleep(seconds(20)).await;
+    assert_eq!(lost_during(world, sleep(seconds(1))).await, [], "after {after}");
+    assert_eq!(ids(world), before, "after {after}");
+}
+
+async fn stop(world: &World) {
+    order(world, ReplicaOrder::Stop).await;
+    expect(world, "it has stopped", 60, || replicas(world).is_empty()).await;
+    sleep(seconds(40)).await;
+    assert_eq!(replicas(world), []);
+}
+
+/// Has the engine carry out the next start of the worker only after a long while.
+async fn delay_a_restart(world: &World) {
+    world.engines.fail(host(A), Some(EngineFault::LateStarts));
+    world.engines.crash_container(host(A), &id(world, "worker"));
+    sleep(seconds(1)).await;
+    world.engines.fail(host(A), None);
+}
+
+// AV-64
+#[test]
+fn av64_without_a_lease_the_containers_last_and_a_seed_runs_once() {
+    for is_adopted in [false, true] {
+        run(move || async move {
+            let mut world = project(90, Policy::STRICT, 1, is_adopted).await;
+            let before = ids(&world);
+
+            world.crash(A);
+            world.start(A).await.unwrap();
+            returns(&world, &before, "a reboot").await;
+
+            world.engines.set_down(host(A), true);
+            sleep(seconds(20)).await;
+            world.engines.set_down(host(A), false);
+            returns(&world, &before, "a restart of the engine").await;
+
+            stop(&world).await;
+            assert!(!world.engines.start(host(A), &id(&world, "web")), "the workload is stopped");
+            order(&world, ReplicaOrder::Start).await;
+            returns(&world, &before, "a stop").await;
+
+            assert_eq!(world.engines.seedings(), usize::from(!is_adopted));
+            assert_sound(&world);
+        });
+    }
+}
+
+#[test]
+fn a_service_that_was_stopped_by_hand_is_neither_started_nor_moved() {
+    for (policy, hosts, is_adopted, service) in [
+        (Policy::STRICT, 1, false, "web"),
+        (Policy::STRICT, 1, true, "worker"),
+        (Policy::STRICT, 2, false, "web"),
+        (Policy::STRICT, 2, true, "worker"),
+        (Policy::AVAILABLE, 2, false, "web"),
+    ] {
+        run(move || async move {
+            let row = format!("{policy:?} on {hosts} hosts, adopted: {is_adopted}");
+            let mut world = project(91, policy, hosts, is_adopted).await;
+            let before = ids(&world);
+            world.engines.stop(host(A), &id(&world, service));
+            sleep(seconds(120)).await;
+            world.kill(A);
+            world.start(A).await.unwrap();
+            sleep(seconds(60)).await;
+            assert_eq!((pid(&world, service), containers(&world, B)), (None, vec![]), "{row}");
+
+            assert!(world.engines.start(host(A), &id(&world, service)), "{row}");
+            returns(&world, &before, &row).await;
+            assert_sound(&world);
+        });
+    }
+}
+
+#[test]
+fn a_late_start_runs_nothing_in_a_stopped_project_and_nothing_twice_in_a_restarted_one() {
+    for is_adopted in [false, true] {
+        run(move || async move {
+            let world = project(92, Policy::STRICT, 1, is_adopted).await;
+            let before = ids(&world);
+            delay_a_restart(&world).await;
+            stop(&world).await;
+            order(&world, ReplicaOrder::Start).await;
+            returns(&world, &before, "a stop").await;
+
+            delay_a_restart(&world).await;
+            order(&world, ReplicaOrder::Restart).await;
+            sleep(seconds(40)).await;
+            returns(&world, &before, "a restart").await;
+            stop(&world).await;
+            assert_sound(&world);
+        });
+    }
+}
+
+#[test]
+fn the_gate_of_lasting_containers_never_opens_again_under_a_lease() {
+    run(|| async {
+        let world = project(93, Policy::STRICT, 1, false).await;
+        let before = ids(&world);
+        let known = record(&world);
+        let on = [A, B].map(|index| world.hosts[index].id.unwrap()).into();
+        let spec = Box::new(WorkloadSpec { on, ..known.spec });
+        change(&world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
+        sleep(seconds(60)).await;
+        assert!(record(&world).has_lease());
+
+        delay_a_restart(&world).await;
+        cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
+        runs_only(&world, B, "v1", 15).await;
+        expect(&world, "the late start meets the closed gate", 30, || world.engines.gated_starts() > 0).await;
+        world.fabric.heal();
+        sleep(seconds(10)).await;
+        order(&world, ReplicaOrder::MoveTo(world.hosts[A].id.unwrap())).await;
+        runs_only(&world, A, "v1", 60).await;
+        assert!(ids(&world).iter().all(|id| !before.contains(id)), "a replica under a lease has new containers");
+        assert_sound(&world);
+    });
+}
