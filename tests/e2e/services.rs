@@ -73,14 +73,15 @@ fn each_service_of_an_adopted_project_restarts_and_changes_alone() {
         status["state"] == "running" && services.is_some_and(|all| all.iter().any(|it| is_side(&it)))
     });
 
-    // The original worker makes room for a clone, and the clone restarts in its container.
+    // The original worker restarts in its container.
+    let first_worker = running(bed, "worker").unwrap().0;
     let workers = [(); 2].map(|()| {
         let worker = running(bed, "worker").unwrap();
         let _ = engine.try_run(&format!("docker exec {} touch /tmp/recycle", worker.0));
         bed.eventually("the worker runs again", || running(bed, "worker").is_some_and(|now| now != worker));
         running(bed, "worker").unwrap().0
     });
-    assert_eq!((&workers[0], running(bed, "web")), (&workers[1], first_web));
+    assert_eq!((workers, running(bed, "web")), ([first_worker.clone(), first_worker], first_web));
 
     let worker = running(bed, "worker");
     SHOP.say(bed, "set", &format!("--compose {} --timeout 120", write(bed, "web:2"))).done();
@@ -99,7 +100,7 @@ fn each_service_of_an_adopted_project_restarts_and_changes_alone() {
     bed.eventually("web has ended before db", || said().matches("last write").count() > writes);
     SHOP.say(bed, "start", "").done();
     SHOP.serves(bed, "two");
-    assert!(said().contains("migrated"));
+    assert!(!said().contains("migrated"), "nor does it at a start");
 
     SHOP.say(bed, "disable", "--on ams-1 --yes").done();
     assert_eq!(engine.running(), ["shop-db-1", "shop-side-1", "shop-web-1", "shop-worker-1"]);
@@ -112,11 +113,13 @@ fn a_project_is_given_back_while_only_some_of_its_services_are_clones() {
     let (bed, engine, file) = (&bed, bed.engine(0), bed.hosts.path("shop.yaml"));
     engine.load(&Image::web("web:1", "one"));
     let service = "{ image: 'web:1', restart: always }";
-    fs::write(&file, format!("name: shop\nservices:\n  db: {service}\n  web: {service}\n")).unwrap();
+    let write_web = |web: &str| fs::write(&file, format!("name: shop\nservices:\n  db: {service}\n  web: {web}\n"));
+    write_web(service).unwrap();
     engine.run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
     let (db, web) = (running(bed, "db"), running(bed, "web").unwrap().0);
-    SHOP.say(bed, "adopt", "--service db --yes").done();
-    engine.run("docker kill shop-web-1");
+    SHOP.say(bed, "adopt", "--service db --prove-after 1 --yes").done();
+    write_web("{ image: 'web:1', restart: always, environment: { COLOR: red } }").unwrap();
+    SHOP.say(bed, "set", &format!("--compose {}", file.display())).done();
     bed.eventually("a clone runs", || running(bed, "web").is_some_and(|(id, _)| id != web));
     SHOP.say(bed, "disable", "--on ams-1 --yes").done();
     assert_eq!((running(bed, "db"), running(bed, "web").unwrap().0), (db, web));

@@ -288,11 +288,11 @@ fn an_adopted_project_runs_elsewhere_without_its_files() {
     for (host, node, port) in [(2, "par-1", ""), (1, "fra-1", "8080")] {
         bed.eventually("the move is accepted", || hosts.say(0, &format!("workload move shop {node}")).exit == 0);
         hosts.until(0, "workload show shop", |it| node_of(it) == node && it["status"]["state"] == "running");
-        let (engine, filter) = (bed.engine(host), "--filter label=postroad.workload=shop --filter name=-web-1");
+        let (engine, filter) = (bed.engine(host), "--filter label=postroad.workload=shop --filter name=shop-web");
         let web = engine.run(&format!("docker ps --quiet {filter}"));
         let said = engine.run(&format!("docker exec {web} sh -c 'echo $PASSWORD $(cat /run/secrets/key)'"));
         assert_eq!(said, "hu$h sesame");
         assert_eq!(engine.run(&format!("docker port {web}")).rsplit(':').next(), Some(port));
     }
-    assert_eq!(home.inspect("shop-web")["State"]["Running"], false);
+    assert_eq!(home.inspect("shop-web.original-of-shop")["State"]["Running"], false);
 }

@@ -1,4 +1,5 @@
-//! Compose projects with data: beside Compose alone, and with real programs under writes.
+//! Compose projects with data: through reboots and stops, beside Compose alone, and with real programs under writes.
 
+mod life;
 mod like_compose;
 mod real_programs;

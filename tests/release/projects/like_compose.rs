@@ -105,21 +105,27 @@ fn journal(bed: &EngineBed, owner: Owner, name: &str) -> Vec<Vec<String>> {
     let mut steps = vec![it.lines(4)];
     it.order("", &format!("adopt {name} --service web --prove-after 1 --yes"));
     steps.push(it.lines(0));
-    for (service, status, count) in [("worker", 1, 2), ("web", 0, 2), ("web", 7, 2), ("worker", 0, 1)] {
+    for (service, status, count) in [("worker", 1, 2), ("web", 0, 2), ("web", 7, 2)] {
         it.exit(service, status);
         steps.push(it.lines(count));
     }
     it.write("app:2");
     let file = it.directory.join("compose.yaml");
-    // A plain `up` would also run the migration again, and start the worker that has finished.
+    // A plain `up` would also run the migration again.
     it.order("up --detach --pull never --no-deps web", &format!("set {name} --compose {}", file.display()));
     steps.push(it.lines(2));
     it.order("stop", &format!("stop {name}"));
-    steps.push(it.lines(2));
-    it.order("up --detach --pull never", &format!("start {name}"));
-    steps.push(it.lines(4));
-    it.order("stop", &format!("stop {name}"));
     steps.push(it.lines(3));
+    it.order("up --wait --pull never --no-deps db", &format!("start {name}"));
+    if owner == Owner::Compose {
+        it.compose("up --wait --pull never --no-deps web");
+        it.compose("up --wait --pull never --no-deps worker");
+    }
+    steps.push(it.lines(3));
+    it.exit("worker", 0);
+    steps.push(it.lines(1));
+    it.order("stop", &format!("stop {name}"));
+    steps.push(it.lines(2));
     steps
 }
 
@@ -131,6 +137,6 @@ fn services_start_restart_and_stop_as_under_compose() {
         bed.load(&Image::busybox(&format!("app:{version}")).layer(&[("/version", version)]).script(SERVICE));
     }
     let expected = journal(&bed, Owner::Compose, "alone");
-    assert_eq!(expected[9], ["worker got TERM", "web got USR1", "db got QUIT"], "{expected:#?}");
+    assert_eq!(expected[6], ["worker got TERM", "web got USR1", "db got QUIT"], "{expected:#?}");
     assert_eq!(journal(&bed, Owner::Postroad, "adopted"), expected);
 }

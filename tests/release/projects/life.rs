@@ -1,0 +1,229 @@
+//! What people and their scripts count on under Compose: lasting containers, their names, `docker stop`, and a seed
+//! that runs once.
+
+use std::{fs, thread::sleep, time::Duration};
+
+use postroad_test_support::engines::{
+    EngineBed,
+    engine::{Engine, compose_tool},
+    image::Image,
+};
+use serde_json::{Value, json};
+
+const BLOG: &str = "services:
+  db: { image: 'web:1', container_name: blog-db, restart: unless-stopped, volumes: ['data:/data'] }
+  seed: { image: 'web:1', command: [sh, -c, 'echo seeded >>/data/rows'], volumes: ['data:/data'], depends_on: [db] }
+  web: { image: 'web:1', depends_on: [db] }
+volumes: { data: {} }
+";
+
+const SERVED: &str = "--service web --port 80 --prove-after 1";
+
+fn bed(hosts: usize) -> Option<EngineBed> {
+    let mut bed = compose_tool().and_then(|_| EngineBed::new(hosts))?;
+    bed.start_fleet();
+    bed.load(&Image::web("web:1", "one"));
+    Some(bed)
+}
+
+#[track_caller]
+fn workload(bed: &EngineBed, line: &str) -> Value {
+    let mut said = bed.hosts.say(0, &format!("workload {line}"));
+    if said.exit != 0 {
+        said.text += &bed.logs();
+    }
+    said.done()
+}
+
+/// Writes the file of the project `blog`, and returns its path.
+fn write(bed: &EngineBed, text: &str) -> String {
+    let path = bed.hosts.path("blog/compose.yaml");
+    fs::create_dir_all(bed.hosts.path("blog")).unwrap();
+    fs::write(&path, text).unwrap();
+    path.display().to_string()
+}
+
+fn add(bed: &EngineBed, text: &str) {
+    workload(bed, &format!("add blog --compose {} --on ams-1 {SERVED}", write(bed, text)));
+}
+
+/// One host that runs [`BLOG`], as originals or as clones.
+fn blog(is_adopted: bool) -> Option<EngineBed> {
+    let bed = bed(1)?;
+    if is_adopted {
+        let up = format!("docker-compose --file {} up --detach --pull never", write(&bed, BLOG));
+        bed.engine(0).run(&format!("{up}; docker wait blog-seed-1"));
+        workload(&bed, &format!("adopt blog {SERVED} --yes"));
+    } else {
+        add(&bed, BLOG);
+    }
+    settles(&bed, 0);
+    Some(bed)
+}
+
+/// Waits until [`BLOG`] runs on a host, and for as long as a seed would take.
+#[track_caller]
+fn settles(bed: &EngineBed, host: usize) {
+    bed.eventually("the blog runs", || {
+        let shown = bed.hosts.say(0, "workload show blog").json;
+        shown["data"]["status"]["state"] == "running" && bed.engine(host).running() == ["blog-db", "blog-web-1"]
+    });
+    sleep(Duration::from_secs(3));
+}
+
+fn rows(bed: &EngineBed, host: usize) -> String {
+    let mut rows = Err(String::new());
+    // The containers are paused for each copy of their data.
+    bed.eventually("the rows are read", || {
+        rows = bed.engine(host).try_run("docker exec blog-db cat /data/rows");
+        rows.is_ok()
+    });
+    rows.unwrap()
+}
+
+/// Ends the replica in each way that leaves it on its host, and checks something after each.
+fn after_each_restart(bed: &mut EngineBed, check: impl Fn(&EngineBed, &str)) {
+    bed.engine(0).restart();
+    settles(bed, 0);
+    check(bed, "a restart of the engine");
+    bed.reboot(0);
+    settles(bed, 0);
+    check(bed, "a reboot");
+    workload(bed, "stop blog");
+    workload(bed, "start blog");
+    settles(bed, 0);
+    check(bed, "a stop");
+}
+
+fn remove(bed: &EngineBed, engine: &Engine) {
+    workload(bed, "stop blog");
+    workload(bed, "remove blog --yes");
+    let left = "docker ps --all --quiet; docker network ls --quiet --filter name=blog_default";
+    bed.eventually("its containers and its network are gone", || engine.run(left).is_empty());
+}
+
+#[test]
+fn a_seed_runs_again_only_on_request_when_it_has_changed_and_on_a_new_volume() {
+    let Some(mut bed) = blog(false) else { return };
+    after_each_restart(&mut bed, |bed, after| assert_eq!(rows(bed, 0), "seeded", "after {after}"));
+
+    let engine = bed.engine(0);
+    engine.run("docker start blog-seed-1; docker wait blog-seed-1");
+    settles(&bed, 0);
+    let changed = BLOG.replace("seeded", "changed");
+    workload(&bed, &format!("set blog --compose {}", write(&bed, &changed)));
+    settles(&bed, 0);
+    for (between, expected) in [("true", "seeded\nseeded\nchanged"), ("docker volume rm blog_data", "changed")] {
+        remove(&bed, engine);
+        engine.run(between);
+        add(&bed, &changed);
+        settles(&bed, 0);
+        assert_eq!(rows(&bed, 0), expected, "after {between}");
+    }
+}
+
+#[test]
+fn a_database_stays_stopped_for_its_backup_and_starts_again() {
+    for is_adopted in [false, true] {
+        let Some(bed) = blog(is_adopted) else { return };
+        let engine = bed.engine(0);
+        let id = engine.inspect("blog-db")["Id"].clone();
+        engine.run("docker stop blog-db");
+        bed.eventually("the status says so", || bed.hosts.say(0, "status").text.contains("was stopped by hand"));
+        bed.hosts.say(0, "node reload").done();
+        sleep(Duration::from_secs(10));
+        assert_eq!(engine.running(), ["blog-web-1"], "adopted: {is_adopted}");
+
+        engine.run("docker start blog-db");
+        bed.eventually("the status is well", || !bed.hosts.say(0, "status").text.contains("was stopped by hand"));
+        let process = || engine.inspect("blog-db")["State"]["Pid"].as_u64().unwrap();
+        let first = process();
+        engine.run(&format!("kill -KILL {first}"));
+        bed.eventually("it returns after a crash", || ![0, first].contains(&process()));
+        assert_eq!(engine.inspect("blog-db")["Id"], id);
+    }
+}
+
+// AV-64
+#[test]
+fn files_outside_volumes_outlast_the_engine_a_reboot_and_a_stop() {
+    for is_adopted in [false, true] {
+        let Some(mut bed) = blog(is_adopted) else { return };
+        bed.engine(0).run("docker exec blog-web-1 sh -c 'echo kept >/plugin; sync'");
+        after_each_restart(&mut bed, |bed, after| {
+            let found = bed.engine(0).try_run("docker exec blog-web-1 cat /plugin");
+            assert_eq!(found.as_deref(), Ok("kept"), "after {after}, adopted: {is_adopted}");
+        });
+    }
+}
+
+#[test]
+fn scripts_find_containers_and_networks_by_the_names_and_labels_of_compose() {
+    for is_adopted in [false, true] {
+        let Some(bed) = blog(is_adopted) else { return };
+        // Each service gets another container.
+        workload(&bed, "set blog --env COLOR=red");
+        settles(&bed, 0);
+        let compose = format!("docker-compose --file {}", write(&bed, BLOG));
+        let labels = "--filter label=com.docker.compose.project=blog --filter label=postroad.workload=blog";
+        for (script, expected) in [
+            ("docker exec blog-db sh -c 'echo $COLOR'".to_owned(), "red"),
+            (format!("{compose} exec -T web sh -c 'echo $COLOR'"), "red"),
+            (format!("docker ps {labels} --format {{{{.Names}}}} | sort"), "blog-db\nblog-web-1"),
+            ("docker run --rm --pull never --network blog_default web:1 wget -qO- http://db/".to_owned(), "one"),
+        ] {
+            assert_eq!(bed.engine(0).run(&script), expected, "{script}, adopted: {is_adopted}");
+        }
+    }
+}
+
+// AV-63
+#[test]
+fn after_a_move_disable_leaves_an_ordinary_project_with_the_data() {
+    const AWAY: usize = 2;
+    let Some(bed) = bed(3) else { return };
+    let hosts = "--on fra-1 --on par-1 --copy-every 2 --max-pause 10";
+    workload(&bed, &format!("add blog --compose {} {hosts} {SERVED}", write(&bed, BLOG)));
+    settles(&bed, 1);
+    bed.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
+    workload(&bed, "move blog par-1");
+    settles(&bed, AWAY);
+    assert_eq!(rows(&bed, AWAY), "seeded", "the record of the seed has moved with the data");
+
+    let disabled = bed.hosts.command(0, &["workload", "disable", "blog", "--yes"]).output().unwrap();
+    let steps = String::from_utf8_lossy(&disabled.stdout);
+    let file = steps.split_whitespace().find(|word| word.ends_with("compose.yaml"));
+    let file = file.unwrap_or_else(|| panic!("no file is named: {disabled:?}"));
+    let away = bed.engine(AWAY);
+    remove(&bed, away);
+    away.run(&format!("docker-compose --file {file} up --detach --pull never web"));
+    // Without its node, the engine starts only what has a restart policy.
+    away.restart();
+    bed.eventually("the database is back", || away.running() == ["blog-db"]);
+    assert_eq!(rows(&bed, AWAY), "seeded");
+}
+
+#[test]
+fn a_start_does_not_wait_for_the_interval_of_a_health_check() {
+    let Some(bed) = bed(1) else { return };
+    let check = json!({ "Test": ["CMD-SHELL", "wget -qO- http://127.0.0.1/"], "Interval": 300_000_000_000_u64 });
+    bed.load(&Image::web("rare:1", "one").set("Healthcheck", check));
+    workload(&bed, "add single --image rare:1 --on ams-1 --port 80 --prove-after 1");
+    let web = "{ image: 'rare:1', depends_on: { db: { condition: service_healthy } } }";
+    add(&bed, &format!("services: {{ db: {{ image: 'rare:1' }}, web: {web} }}"));
+    for name in ["single", "blog"] {
+        assert_eq!(workload(&bed, &format!("show {name}"))["status"]["state"], "running");
+    }
+    let verdict = &bed.engine(0).inspect("blog-db-1")["State"]["Health"]["Status"];
+    assert_eq!(verdict, "starting", "the engine has not run the check yet");
+}
+
+#[test]
+fn the_log_of_the_engine_is_bounded_unless_the_project_has_its_own_settings() {
+    let Some(bed) = bed(1) else { return };
+    let own = "{ image: 'web:1', logging: { driver: json-file, options: { max-size: 1g } } }";
+    add(&bed, &format!("services: {{ db: {own}, web: {{ image: 'web:1' }} }}"));
+    let settings = |name: &str| bed.engine(0).inspect(name)["HostConfig"]["LogConfig"]["Config"].clone();
+    assert_eq!(settings("blog-web-1"), json!({ "max-size": "10m", "max-file": "3" }));
+    assert_eq!(settings("blog-db-1"), json!({ "max-size": "1g" }));
+}
