@@ -1,7 +1,7 @@
 //! A node beside a real engine that is missing, loses answers, restarts, or is Podman.
 
 use std::{
-    env, fs,
+    fs,
     io::{self, Read as _, Write as _},
     net::Shutdown,
     os::unix::net::{UnixListener, UnixStream},
@@ -27,10 +27,9 @@ const PORT: &str = "--port 80 --from ams-1=127.0.0.1:9000";
 const COUNTING: &str = "trap 'exit 0' TERM; echo \"$POSTROAD_EPOCH\" >/www/epoch; httpd -p 80 -h /www; \
                         while :; do n=$((n + 1)); echo \"line $POSTROAD_EPOCH $n\"; sleep 0.2; done";
 
-/// One host with a node, and with the image `web:1`. `POSTROAD_NEWER_ENGINE` may name the programs of another Docker.
+/// One host with a node, and with the image `web:1`.
 fn host(setup: Setup) -> Option<EngineBed> {
-    let programs = env::var_os("POSTROAD_NEWER_ENGINE").map(PathBuf::from);
-    let mut bed = EngineBed::with(&[Setup { programs, ..setup }])?;
+    let mut bed = EngineBed::with(&[setup])?;
     bed.load(&Image::web("web:1", "one").script(COUNTING));
     bed.start_fleet();
     Some(bed)

@@ -5,6 +5,7 @@
 
 pub mod engine;
 pub mod image;
+pub mod newer;
 
 use std::{
     env,
@@ -47,8 +48,10 @@ impl EngineBed {
             programs::find(&["podman"])?;
         }
         let mut hosts = Hosts::apart(setups.len())?;
-        let engines: Vec<Engine> =
-            setups.iter().enumerate().map(|(host, setup)| Engine::new(&hosts, host, setup.clone())).collect();
+        let mut engines = Vec::new();
+        for (host, setup) in setups.iter().enumerate() {
+            engines.push(Engine::new(&hosts, host, newer::apply_environment(setup.clone(), host)));
+        }
         hosts.launchers = engines.iter().map(|engine| engine.path("enter")).collect();
         let bed = Self { engines, hosts };
         bed.each(Engine::boot);

@@ -98,11 +98,6 @@ impl Draft {
         let mut held = images.clone();
         held.retain(|service, image| pulls.get(service) != Some(&true) && !known.contains_key(&image.reference));
         let host = source(client, &mut hosts, &held, before.and_then(|before| before.pinned_on).or(supply.preferred))?;
-        if let Some((images, send)) = supply.pushed {
-            for image in &images {
-                self.warnings.extend(push(image, &host, &hosts.usable, send)?);
-            }
-        }
         // Images that are never pulled come first, so that a missing one fails the command before any pull.
         let (unpulled, others): (Vec<_>, Vec<_>) = images.iter().partition(|pair| pulls.get(pair.0) == Some(&false));
         for (service, image) in unpulled.into_iter().chain(others) {
@@ -124,6 +119,12 @@ impl Draft {
             }
             report(Progress::Pinned { service, image: &known[&image.reference] });
             pinned.insert(service.clone(), known[&image.reference].clone());
+        }
+        // The containerd store leaves a pulled image incomplete if a push has brought one of its layers before.
+        if let Some((images, send)) = supply.pushed {
+            for image in &images {
+                self.warnings.extend(push(image, &host, &hosts.usable, send)?);
+            }
         }
         let containers = self.spec.containers.get_or_insert_default();
         containers.images = pinned;
@@ -290,10 +291,8 @@ fn push(
     for host in all.iter().filter(|host| host.id != first.id) {
         send(host, image)?;
     }
-    Ok(Some(format!(
-        "the containerd image store of {} cannot give {} to other hosts, so push it again after you add one",
-        first.node, image.reference
-    )))
+    let reference = &image.reference;
+    Ok(Some(format!("{} cannot give {reference} to other hosts, so push it again after you add one", first.node)))
 }
 
 /// Whether a project's name for an image allows the one that runs. A name without a tag leaves the tag to deploys.

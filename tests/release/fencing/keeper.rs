@@ -40,10 +40,8 @@ const IDLE: &str = "while :; do sleep 600 & wait $!; done";
 
 const STOPPED: ReplicaEnd = ReplicaEnd { cause: Cause::Kept, failure: None, kill: None };
 
-/// `POSTROAD_NEWER_ENGINE` names a directory with the programs of another Docker.
 fn bed(product: Product) -> Option<EngineBed> {
-    let programs = std::env::var_os("POSTROAD_NEWER_ENGINE").filter(|_| product == Product::Docker).map(Into::into);
-    let bed = EngineBed::with(&[Setup { product, programs, ..Setup::default() }])?;
+    let bed = EngineBed::with(&[Setup { product, ..Setup::default() }])?;
     bed.load(&Image::busybox(IMAGE));
     Some(bed)
 }

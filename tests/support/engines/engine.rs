@@ -33,7 +33,9 @@ use crate::paths;
 const CONTAINERD: &str = r#"version = 2
 disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]
 "#;
-const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
+
+/// It is on the host's disk, because the engine reports its path, and tests of images use that outside the host.
+const CONTAINERD_SOCKET: &str = "containerd.sock";
 
 /// Podman's default limits need rights and controllers that a test machine may lack.
 const PODMAN: &str = r#"[containers]
@@ -308,7 +310,7 @@ impl Engine {
             Product::Docker => {
                 let _ = fs::remove_file(self.inside("/run/docker.pid"));
                 let mut command = self.command("dockerd");
-                command.arg("--data-root").arg(self.path("data")).args(["--containerd", CONTAINERD_SOCKET]);
+                command.arg("--data-root").arg(self.path("data")).arg("--containerd").arg(self.path(CONTAINERD_SOCKET));
                 command.args(["--pidfile", "/run/docker.pid", "--exec-opt", "native.cgroupdriver=cgroupfs"]);
                 command.args(["--host", &address]);
                 command
@@ -359,8 +361,10 @@ impl Engine {
         if self.setup.product == Product::Docker {
             let mut command = self.command("containerd");
             command.arg("--config").arg(self.path("containerd.toml")).arg("--root").arg(self.path("containerd"));
-            self.processes().containerd = Some(self.spawn(command.args(["--address", CONTAINERD_SOCKET])));
-            self.wait_for("containerd", || self.inside(CONTAINERD_SOCKET).exists());
+            let socket = self.path(CONTAINERD_SOCKET);
+            let _ = fs::remove_file(&socket);
+            self.processes().containerd = Some(self.spawn(command.arg("--address").arg(&socket)));
+            self.wait_for("containerd", || socket.exists());
         }
         self.start();
     }

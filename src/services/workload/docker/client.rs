@@ -16,14 +16,16 @@ use std::{
     time::Duration,
 };
 
+use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::{Method, Response, StatusCode, body::Incoming, header, upgrade::Upgraded};
+use hyper::{Method, Response, StatusCode, body::Incoming, client::conn::http1, header, upgrade::Upgraded};
+use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use postroad_actors::ports::engine::{CgroupDriver, EngineError, EngineErrorKind, EngineInfo};
 use postroad_runtime::locks::lock;
 use serde_json::Value;
-use tokio::{net::UnixStream, time::timeout};
+use tokio::{net::UnixStream, task::JoinSet, time::timeout};
 
 pub(super) use self::multiplexed::Message;
 pub use self::stream::Stream;
@@ -219,6 +221,30 @@ impl Client {
     pub async fn stream(&self, request: Request) -> Result<Stream, EngineError> {
         let pause_max = request.timeout;
         Ok(Stream::new(self.clone(), self.open(request).await?.into_body(), pause_max))
+    }
+
+    /// Posts an archive that is still being written. The caller sets the deadline, since only it knows when the archive
+    /// ends.
+    pub(super) async fn upload(&self, path: &str, archive: Body) -> Result<Stream, EngineError> {
+        let version = self.version().await?;
+        let built = hyper::Request::post(format!("/v{version}{path}"))
+            .header(header::HOST, "engine")
+            .header(header::CONTENT_TYPE, "application/x-tar")
+            .body(archive);
+        let built = built.map_err(|error| EngineError::refused(format!("{path} is not a valid request: {error}")))?;
+        let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(socket)).await.map_err(|error| self.broken(&error))?;
+        // The set closes the connection if the caller gives up before the answer.
+        let mut task = JoinSet::new();
+        task.spawn(connection);
+        let response = sender.send_request(built).await.map_err(|error| self.broken(&error))?;
+        task.detach_all();
+        if response.status().as_u16() >= 400 {
+            let answer = self.read(response).await?;
+            return Err(refusal(answer.status, answer.message()));
+        }
+        Ok(Stream::new(self.clone(), response.into_body(), Duration::MAX))
     }
 
     /// The connection itself, which the engine hands over for the input and output of a command.

@@ -16,6 +16,7 @@ use super::{
 use crate::workload::docker::{
     client::{Client, Request, escaped},
     compose::{Tool, replica},
+    images::inspect_image,
     inspect::{items, text},
     mounts::request as mounts,
     names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT},
@@ -56,19 +57,11 @@ pub(crate) async fn find(client: &Client, path: &str) -> Result<Option<Value>, E
     }
 }
 
-/// The containerd store runs an image whose layer it has in another compression, but reports no `Config` for it.
-pub(super) fn is_described(image: &Value) -> bool {
-    !text(&image["Os"]).is_empty()
-}
-
 async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Result<(), EngineError> {
     let mut image = Value::Null;
     let settings = &setup.plan.program.settings;
     if settings.group.is_some() && settings.user.is_none() && !cloned.config.contains_key("User") {
-        image = client.get(&format!("/images/{}/json", escaped(setup.image(ONLY_SERVICE)?))).await?;
-        if !is_described(&image) {
-            return Err(EngineError::refused("the engine does not say which user the image has. Give --user too"));
-        }
+        image = inspect_image(client, setup.image(ONLY_SERVICE)?).await?.unwrap_or_default();
     }
     let request = request::container(cloned, setup, text(&image["Config"]["User"]))?;
     let host = &request["HostConfig"];

@@ -34,7 +34,7 @@ use crate::workload::docker::{
     client::{Client, Request, escaped},
     images::{Images, inspect_image, local_name},
     inspect::{items, text},
-    names::{COMPOSE_PROJECT, Names, TRIAL},
+    names::{COMPOSE_PROJECT, Names, OWNER, TRIAL},
 };
 
 /// Where a node keeps the relative bind mounts of projects, in its data directory.
@@ -100,9 +100,12 @@ impl Storage<'_> {
         let is_it = |mount: &&Value| Path::new(text(&mount["Destination"])) == target && mount["RW"] != false;
         for container in items(&listed) {
             let Some(mount) = items(&container["Mounts"]).iter().find(is_it) else { continue };
+            // A replica has Compose's labels too, but it is no project that could be adopted.
+            let labels = &container["Labels"];
+            let project = if labels[OWNER].is_null() { text(&labels[COMPOSE_PROJECT]) } else { "" };
             found.push(Writer {
                 container: text(&container["Names"][0]).trim_start_matches('/').to_owned(),
-                project: text(&container["Labels"][COMPOSE_PROJECT]).to_owned(),
+                project: project.to_owned(),
                 source: text(&mount[if mount["Type"] == "volume" { "Name" } else { "Source" }]).to_owned(),
                 is_live: is_live(self.client, container).await,
             });
