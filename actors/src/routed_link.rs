@@ -12,7 +12,7 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::{LinkId, Name, NodeId},
+    id::{BackendId, LinkId, Name, NodeId},
     relays::view::LinkView,
 };
 use postroad_transport::{
@@ -40,6 +40,8 @@ pub(crate) struct OwnLink {
     pub(crate) target_address: Option<String>,
     /// Whether the connection that is being opened on it may carry several HTTP requests.
     pub(crate) for_requests: bool,
+    /// The service and the port that those requests are for.
+    pub(crate) backend: BackendId,
 }
 
 impl OwnLink {
@@ -50,6 +52,7 @@ impl OwnLink {
             has_port: view.listen.is_some(),
             target_address: view.target_address.clone(),
             for_requests: false,
+            backend: BackendId::MAIN,
         }
     }
 }
@@ -111,8 +114,8 @@ pub(crate) trait LinkCarrier: Send + Sync {
 pub(crate) trait RoutedFlow: Send + Sync {
     /// Opens a stream on a link, and waits until the node at its end has connected to the target. No byte of the application
     /// is sent before that, so it is always safe to try another link when this returns nothing.
-    /// `for_requests` asks for a stream that [is guarded](LinkStream::is_guarded).
-    fn open(&self, link: LinkId, for_requests: bool) -> BoxFuture<'_, Option<Box<dyn LinkStream>>>;
+    /// `requests_for` asks for a stream to that backend, which [is guarded](LinkStream::is_guarded).
+    fn open(&self, link: LinkId, requests_for: Option<BackendId>) -> BoxFuture<'_, Option<Box<dyn LinkStream>>>;
 
     /// Completes when the flow has to end: its route was revoked, or [`LinkCarrier::end_flows`] meant it.
     fn ended(&self) -> OwnedNotified;
@@ -146,8 +149,14 @@ pub(crate) trait LinkRouter: Send + Sync {
     /// link's. The caller bounds the wait.
     fn connect_here(&self, name: &Name, address: &str) -> Option<Pending<TcpStream>>;
 
-    /// The same for several HTTP requests. A write fails before the first byte of one that the target may not get.
-    fn connect_for_requests_here(self: Arc<Self>, name: &Name, address: &str) -> Option<Pending<TcpStream>>;
+    /// The same for several HTTP requests to one of the target's backends. A write fails before the first byte of one
+    /// that the target may not get.
+    fn connect_for_requests_here(
+        self: Arc<Self>,
+        name: &Name,
+        address: &str,
+        backend: BackendId,
+    ) -> Option<Pending<TcpStream>>;
 
     /// Answers a host that asks for the images of a workload, or sends its data. The link has proved that the peer is
     /// one of its hosts.

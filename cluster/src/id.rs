@@ -64,6 +64,14 @@ number_id!(/// A version of a snapshot: the index of the committed entry that ma
     Version, "v");
 number_id!(/// The key of one version of a secret. The number is random, so it says nothing about key or value.
     SecretKeyId, "key-");
+number_id!(/// One of the services and ports that the addresses of a workload name.
+    #[doc(hidden)]
+    BackendId, "backend-");
+
+impl BackendId {
+    /// The workload's own service and port.
+    pub const MAIN: Self = Self(0);
+}
 
 /// The token of a channel: it authorizes packets from its session's address to be forwarded. It crosses the wire as a
 /// number; `Debug` and every form that people read hide it.

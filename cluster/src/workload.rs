@@ -24,7 +24,7 @@
 //! | when a failed replica restarts | `health/`: [`restart`] |
 //! | where a node accepts connections and HTTP requests for a workload | `routing/`: [`ingress`] |
 //! | when the ingress opens its ports and reads its certificates | `routing/listeners.rs` |
-//! | which address gets a request, and whether it is online | `routing/`: `route.rs`, `online.rs` |
+//! | which address and service get a request, and whether it is online | `routing/`: `route.rs`, `backend.rs`, `online.rs` |
 //! | how those reach a replica, and what its containers reach | `routing/`: [`links`], [`choice`] |
 //! | when a failed request is sent again, and where requests begin | `routing/`: [`request`], [`request_starts`] |
 //! | whether a replica on trial answers worse than the proven ones | `routing/answers.rs` |
@@ -85,7 +85,7 @@ pub mod wire;
 
 #[doc(hidden)]
 pub use self::{
-    routing::{answers, hsts, listeners, online, route},
+    routing::{answers, backend, hsts, listeners, online, route},
     spec::{
         kind::WorkloadKind,
         mode::{Mode, Scheduling},

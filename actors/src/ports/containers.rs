@@ -63,6 +63,11 @@ pub trait ContainerHandle: Send + Sync {
     /// Connects to a port of the service that has the workload's port. It never waits for the engine.
     fn connect(&self, port: u16) -> Pending<TcpStream>;
 
+    /// The same for any service, where an empty name stands for that one. With `avoids_loopback`, the connection comes
+    /// from another address than 127.0.0.1.
+    #[doc(hidden)]
+    fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream>;
+
     /// Runs a command in the container of a service, by default of the one that has the workload's port.
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput>;
 

@@ -149,6 +149,12 @@ pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
     /// Connects to a port inside a service's container. The caller bounds the wait.
     fn connect(&self, service: &str, port: u16) -> Pending<TcpStream>;
 
+    /// The same from another address than 127.0.0.1, where the network has such addresses.
+    #[doc(hidden)]
+    fn connect_avoiding_loopback(&self, service: &str, port: u16) -> Pending<TcpStream> {
+        self.connect(service, port)
+    }
+
     /// The links that the containers reach by name from now on, whether they run already or not.
     fn set_links(&self, links: ReplicaLinks);
 

@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 pub struct ReplicaSecret {
     pub place: SecretPlace,
     pub value: Vec<u8>,
+    /// The only service of a project that gets it; nothing if all do.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub service: Option<String>,
 }
 
 impl fmt::Debug for ReplicaSecret {

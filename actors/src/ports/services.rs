@@ -234,15 +234,25 @@ pub trait ProjectHandle: Send + Sync {
     /// Tells a replica that was found what it runs.
     fn set_plan(&self, plan: ContainerPlan) -> Result<(), EngineError>;
 
-    /// Replaces the services that differ in this plan, and returns whether the main service is among them. If so,
-    /// nothing stops before `quiet` has completed.
-    fn renew(&self, plan: ContainerPlan, quiet: WakeFuture) -> Result<bool, EngineError>;
+    /// Replaces the services that differ in this plan, and returns whether the main service is among them. Nothing
+    /// stops before each of those is quiet.
+    fn renew(&self, plan: ContainerPlan, quiet: Quiet) -> Result<bool, EngineError>;
+
+    /// Whether a service other than the main one may get a request now.
+    fn takes_requests(&self, service: &str) -> bool;
+
+    /// Whether the replica's present version has started a service, and answers for it.
+    fn is_on_trial(&self, service: &str) -> bool;
 
     /// Restarts the main service.
     fn heal(&self);
 
     fn standing(&self) -> Standing;
 }
+
+/// For each service that has connections, a future that completes when those have ended or have had their time. The
+/// main service has an empty name here.
+pub type Quiet = BTreeMap<String, WakeFuture>;
 
 /// Each [`Service::work`] that a service has finished, the oldest first.
 pub type Finished = BTreeMap<String, Vec<String>>;

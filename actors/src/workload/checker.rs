@@ -147,6 +147,9 @@ impl CheckerHandler {
             if let Err(why) = owned {
                 return tell(Err(Miss::Failed(why)));
             }
+            let backends = workloads.replicas.backends_on_trial(&workload, &replica);
+            let unserved = readiness::find_unserved(&node, &replica, backends, timeout).await;
+            workloads.replicas.update(&workload, epoch, |replica| replica.unserved_address = unserved);
             let tell_port = |result: Result<Pass, String>| {
                 workloads
                     .replicas

@@ -34,7 +34,7 @@ pub(super) async fn check(
 ) {
     let what = http.map_or_else(|| format!("port {port}"), |http| format!("GET {}", http.path));
     let asking = async {
-        let connected = replica.connect(node, port).await;
+        let connected = replica.connect(node, "", port).await;
         let mut tcp =
             connected.map_err(|error| format!("127.0.0.1:{port} accepts no connection ({})", error.kind()))?;
         let Some(http) = http else { return Ok((tcp, Ok(Pass::Plain))) };
@@ -59,6 +59,37 @@ pub(super) async fn check(
         () = sleep(&*node.clock, LEAVE_TIMEOUT) => {}
         () = leave(tcp) => {}
     }
+}
+
+/// Says which of these services does not serve at its port, if there is one.
+pub(super) async fn find_unserved(
+    node: &NodeContext,
+    replica: &RunningReplica,
+    backends: Vec<(String, u16)>,
+    timeout: Duration,
+) -> Option<String> {
+    for (service, port) in backends {
+        let mut tcp = None;
+        // The outgoing container of a service would still accept the connection.
+        if replica.program.is_main_service(&service) || replica.takes_requests(&service) {
+            tcp = tokio::select! {
+                biased;
+                connected = replica.connect(node, &service, port) => connected.ok(),
+                () = sleep(&*node.clock, timeout) => None,
+            };
+        }
+        let Some(tcp) = tcp else {
+            let subject =
+                if service.is_empty() { "its container".to_owned() } else { format!("its service {service}") };
+            return Some(format!("{subject} does not serve at port {port}, to which an address leads"));
+        };
+        tokio::select! {
+            biased;
+            () = sleep(&*node.clock, LEAVE_TIMEOUT) => {}
+            () = leave(tcp) => {}
+        }
+    }
+    None
 }
 
 /// The beginning of the replica's answer, if it gives one.

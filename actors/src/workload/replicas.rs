@@ -4,7 +4,8 @@
 //! - `gate`: whether anything may start on a workload's data; `custody`: what the gate shares with the custodian;
 //!   `arrivals`: the copies that are offered to this host
 //! - `running`: one replica; `slots`: where replicas are listed; `unstarted`: one that has failed before its start
-//! - `open`: the connections to a replica; `drain`: the wait for them before a stop
+//! - `serving`: which replica gets a connection; `open`: the connections to a replica; `drain`: the wait for them
+//!   before a stop
 //! - `containers`, `project`: what containers and Compose projects need in addition
 //! - `one_offs`, `commands`: commands beside a replica and inside it
 //! - `notes`: what the node's next worker is told
@@ -47,6 +48,7 @@ pub(super) use self::{
     notes::Notes,
     one_offs::{Purpose, Wanted},
     running::RunningReplica,
+    serving::Serving,
 };
 use self::{one_offs::OneOffs, slots::Slots};
 use super::routing::peers::Peers;
@@ -72,6 +74,7 @@ mod one_offs;
 mod open;
 mod project;
 mod running;
+mod serving;
 mod slots;
 mod start;
 mod unstarted;
@@ -292,7 +295,12 @@ impl Replicas {
         let replica = self.get(workload).filter(|replica| !replica.is_ending)?;
         let reloaded = replica.reloaded;
         let is_redirected = replica.is_redirected;
-        Some(replica.with_services(ReplicaHealth { reloaded, is_redirected, ..replica.health.clone()? }))
+        let mut health = replica.with_services(ReplicaHealth { reloaded, is_redirected, ..replica.health.clone()? });
+        if let Some(why) = replica.unserved_address {
+            health.has_proved = false;
+            health.failed_check.get_or_insert(why);
+        }
+        Some(health)
     }
 
     /// Whether the present replica has a health check of its own, and gets no work.

@@ -44,8 +44,8 @@ use std::{
 #[doc(hidden)]
 pub use postroad_api::types::hosts::IngressSetup;
 use postroad_cluster::{
-    id::{LinkId, Name, NodeId},
-    workload::{lease::Epoch, view::TargetsView},
+    id::{BackendId, LinkId, Name, NodeId},
+    workload::{placement::Phase, view::TargetsView},
 };
 use postroad_core::time::MonotonicTime;
 use postroad_transport::{
@@ -58,7 +58,7 @@ use self::{
     answers::AnswerCounts, check_table::AddressChecks, images::ImageStreams, loads::ReplicaLoads, peers::Peers,
     places::ReplicaPlaces, requests::HttpRequests,
 };
-use super::replicas::Replicas;
+use super::replicas::{Replicas, Serving};
 use crate::{
     addresses,
     context::NodeContext,
@@ -162,24 +162,33 @@ impl Routing {
         own.has_port || self.node.snapshot().is_some_and(|known| known.content.workloads.routes.contains_key(&own.name))
     }
 
-    /// Whether the replica on this node may get a connection now. A host that has slept for too long finds out here,
-    /// before an outdated replica gets a connection (AV-52).
-    fn may_serve(&self, name: &Name) -> bool {
+    /// The replica on this node that may get a connection or a request for a backend now. A host that has slept for too
+    /// long finds out here, before an outdated replica gets one (AV-52).
+    fn serving(&self, name: &Name, backend: BackendId) -> Option<Serving> {
         // Published states lag, and an unhealthy replica must lose its work at once.
-        self.is_placed(name) && self.local.serves(name)
+        let serving = self.local.serving(name, backend)?;
+        self.is_placed(name, backend).then_some(serving)
     }
 
-    /// The replica on this node that may get a request now, by the same rule.
-    fn serving(&self, name: &Name) -> Option<Epoch> {
-        self.local.serving_epoch(name).filter(|_| self.is_placed(name))
-    }
-
-    fn is_placed(&self, name: &Name) -> bool {
+    fn is_placed(&self, name: &Name, backend: BackendId) -> bool {
         let registry = &self.node.registry;
         let placement = addresses::placement(registry, name).and_then(|placement| placement.published());
         let claimant = || addresses::claimant(registry, name).and_then(|claimant| claimant.published());
-        placement.is_some_and(|(placement, _)| placement.serves())
-            || claimant().is_some_and(|(claimant, _)| claimant.may_serve(self.node.now()))
+        // A placement serves by the health of the main service, which says nothing of the other services.
+        let is_other = backend != BackendId::MAIN;
+        placement.is_some_and(|(placement, _)| {
+            placement.serves() || is_other && matches!(placement.phase, Phase::Running(_))
+        }) || claimant().is_some_and(|(claimant, _)| claimant.may_serve(self.node.now()))
+    }
+
+    /// Connects to a backend of the replica on this node, unless that may get no connection now. `address` has the
+    /// workload's own port.
+    fn connect_to_local(&self, name: &Name, address: &str, backend: BackendId) -> Option<Pending<TcpStream>> {
+        let port = address.parse::<SocketAddr>().ok()?.port();
+        if !self.is_placed(name, backend) {
+            return None;
+        }
+        self.local.connect(name, backend, port)
     }
 
     /// The replicas of a workload by this node's snapshot, and its stand-ins; nothing where a lease says who runs it.
@@ -192,17 +201,21 @@ impl Routing {
 
 impl LinkRouter for Routing {
     fn connect_here(&self, name: &Name, address: &str) -> Option<Pending<TcpStream>> {
-        let port = address.parse::<SocketAddr>().ok()?.port();
-        self.may_serve(name).then(|| self.local.connect(name, port))
+        self.connect_to_local(name, address, BackendId::MAIN)
     }
 
-    fn connect_for_requests_here(self: Arc<Self>, name: &Name, address: &str) -> Option<Pending<TcpStream>> {
+    fn connect_for_requests_here(
+        self: Arc<Self>,
+        name: &Name,
+        address: &str,
+        backend: BackendId,
+    ) -> Option<Pending<TcpStream>> {
         // If the other slot takes over between these two, the connection's second request is refused.
-        let epoch = self.serving(name)?;
-        let connecting = self.connect_here(name, address)?;
+        let serving = self.serving(name, backend)?;
+        let connecting = self.connect_to_local(name, address, backend)?;
         let routing = Arc::downgrade(&self);
         let name = name.clone();
-        Some(Box::pin(async move { Ok(guard::guard(routing, name, epoch, connecting.await?)) }))
+        Some(Box::pin(async move { Ok(guard::guard(routing, name, backend, serving, connecting.await?)) }))
     }
 
     fn serve_transfer<'a>(

@@ -54,11 +54,11 @@ pub(super) fn check(node: &NodeContext, program: &ProgramSpec) -> Result<(), Str
 pub(super) fn open(node: &NodeContext, program: &ProgramSpec) -> Result<Vec<ReplicaSecret>, String> {
     let open = |SecretUse { name, target, version }: &SecretUse| -> Result<ReplicaSecret, String> {
         let value = decrypt(node, *version, &format!("the secret {name}"))?;
-        let (place, value) = match target {
-            SecretTarget::File(file) => (SecretPlace::File(file.clone()), value.expose()),
-            SecretTarget::Variable(variable) => (SecretPlace::Variable(variable.clone()), value.trimmed()),
+        let (place, value) = match target.without_service() {
+            SecretTarget::File(file) => (SecretPlace::File(file), value.expose()),
+            SecretTarget::Variable(variable) => (SecretPlace::Variable(variable), value.trimmed()),
         };
-        Ok(ReplicaSecret { place, value: value.to_vec() })
+        Ok(ReplicaSecret { place, value: value.to_vec(), service: target.service().map(str::to_owned) })
     };
     program.secrets.iter().map(open).collect()
 }

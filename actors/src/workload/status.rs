@@ -114,6 +114,7 @@ impl View<'_> {
             unlinked: self.unlinked(name, record),
             original: self.original(name, record),
             addresses: self.addresses(record),
+            loopback: record.spec.program.kind().map(|_| !record.avoids_loopback(&record.spec.program)),
             data: None,
             has_data: record.has_data(),
             backup: self.backup(name, record),

@@ -149,6 +149,7 @@ fn of_capability(action: &CapabilityAction) -> Level {
 
 fn of_workload(action: &WorkloadAction) -> Level {
     match action {
+        WorkloadAction::Put { spec, .. } | WorkloadAction::Define { spec, .. } if spec.names_services() => Level(4),
         WorkloadAction::Put { spec, .. } | WorkloadAction::Define { spec, .. }
             if http(&spec.consumers).any(HttpAddresses::have_options) =>
         {
@@ -224,6 +225,8 @@ mod tests {
             (eight.as_str(), Level::FIRST),
             (nine.as_str(), Level(2)),
             ("https://a.org#hsts", Level(3)),
+            ("https://a.org#hsts#service=api", Level(4)),
+            ("https://a.org#port=9001", Level(4)),
         ] {
             let spec =
                 WorkloadSpec { consumers: [(NodeId(1), addresses.to_owned())].into(), ..WorkloadSpec::default() };

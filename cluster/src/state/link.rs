@@ -144,6 +144,10 @@ impl ClusterState {
     fn check_consumer(&self, link: Option<LinkId>, consumer: NodeId, listen: &str) -> Result<(), Refusal> {
         self.node_with(consumer, Role::Node)?;
         if let Some(addresses) = HttpAddresses::new(listen) {
+            if addresses.have_backends() {
+                let found = "a link has only its target, so its addresses name no service or port";
+                return Err(Refusal::new(code::ADDRESS_INVALID, found, "Leave #service and #port out"));
+            }
             // Only other links conflict. A workload may have the same HTTP address, and then gets its requests.
             let taken = self.link_listeners(consumer, link);
             return ingress::http_free(&self.name_or_number(consumer), &addresses.parse()?, taken.into_iter());

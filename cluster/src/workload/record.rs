@@ -112,6 +112,11 @@ pub struct WorkloadRecord {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub predecessor: Option<Version>,
+    /// Set if it was added at format level 4 or later. The containers of an earlier workload may count on connections
+    /// from 127.0.0.1.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub avoids_loopback_by_default: bool,
 }
 
 /// A node that runs one of several replicas.

@@ -1,6 +1,7 @@
 //! How connections and HTTP requests reach the replicas of a workload.
 
 pub mod answers;
+pub mod backend;
 pub mod choice;
 pub mod hsts;
 pub mod ingress;

@@ -95,6 +95,7 @@ pub(super) fn add(
         backups: Box::default(),
         restores: Box::default(),
         predecessor,
+        avoids_loopback_by_default: cluster.check_level(Level(4)).is_ok(),
         reloaded: Version(0),
     };
     if has_revisions(cluster) {

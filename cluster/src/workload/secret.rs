@@ -10,6 +10,7 @@ use postroad_core::{collect::Collect, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use self::limits::{TARGET_BYTES_MAX, USES_MAX, VALUE_BYTES_MAX};
+use super::container::is_engine_name;
 pub use crate::sealed::{Ciphertext, Sealed};
 use crate::{
     id::{Name, Version},
@@ -46,7 +47,7 @@ impl SecretUse {
     }
 }
 
-/// How a replica gets a secret.
+/// How a replica gets a secret. A name that begins with `SERVICE:` is for that service of a project alone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretTarget {
@@ -58,22 +59,54 @@ pub enum SecretTarget {
 
 impl fmt::Display for SecretTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(name) => write!(f, "file {name}"),
-            Self::Variable(name) => write!(f, "variable {name}"),
+        match self.without_service() {
+            Self::File(name) => write!(f, "file {name}")?,
+            Self::Variable(name) => write!(f, "variable {name}")?,
+        }
+        match self.service() {
+            Some(service) => write!(f, " of the service {service}"),
+            None => Ok(()),
         }
     }
 }
 
 impl SecretTarget {
+    /// The only service that gets the secret; nothing if all do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn service(&self) -> Option<&str> {
+        let (Self::File(text) | Self::Variable(text)) = self;
+        text.split_once(':').map(|(service, _)| service)
+    }
+
+    /// The same file or variable for all services.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_service(&self) -> Self {
+        let plain = |text: &str| text.split_once(':').map_or(text, |(_, name)| name).to_owned();
+        match self {
+            Self::File(text) => Self::File(plain(text)),
+            Self::Variable(text) => Self::Variable(plain(text)),
+        }
+    }
+
+    /// Whether some service would get both under one name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self == other || self.without_service() == *other || *self == other.without_service()
+    }
+
     /// Whether the name is a plain file name or a portable variable name, so that it cannot lead anywhere else.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let (name, signs, may_begin) = match self {
+        let plain = self.without_service();
+        let (name, signs, may_begin) = match &plain {
             Self::File(name) => (name, "_-.", !name.starts_with('.')),
             Self::Variable(name) => (name, "_", !name.starts_with(|first: char| first.is_ascii_digit())),
         };
         may_begin
+            && self.service().is_none_or(is_engine_name)
             && (1..=TARGET_BYTES_MAX).contains(&name.len())
             && name.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter))
     }
@@ -104,9 +137,10 @@ pub fn check_uses(workload: &Name, uses: &[SecretUse], environment: &BTreeMap<St
             };
             return invalid(format!("{workload} asks for the secret {name} under an invalid {kind} name"), hint);
         }
-        if !taken.insert(target.clone()) {
+        if taken.iter().any(|other| other.overlaps(target)) {
             return invalid(format!("{workload} gets the {target} twice"), "Remove one of the two, or rename it");
         }
+        taken.insert(target.clone());
     }
     Ok(())
 }

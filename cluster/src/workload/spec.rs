@@ -1,7 +1,7 @@
 //! What an operator specifies of a workload: its program, its nodes, its ports and its policy.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::{
     health::{check_plan::CheckSpec, http_probe::HealthCheck, restart::RestartBackoff},
     lease::Terms,
     limits::PROVE_AFTER_SECONDS,
-    routing::{ingress::HttpAddresses, request::ReplicaProtocol},
+    routing::{backend::Backend, ingress::HttpAddresses, request::ReplicaProtocol},
     secret::SecretUse,
 };
 use crate::id::{Name, NodeId, Version};
@@ -111,6 +111,29 @@ impl WorkloadSpec {
         self.consumers.iter().filter_map(|(node, text)| Some((*node, HttpAddresses::new(text)?)))
     }
 
+    /// The services and ports that its addresses name.
+    pub(crate) fn backends(&self) -> BTreeSet<Backend> {
+        let mut backends = BTreeSet::new();
+        for (_, addresses) in self.http_consumers() {
+            if addresses.have_backends() {
+                backends.extend(addresses.parse_each().unwrap_or_default().into_iter().map(|address| address.backend));
+            }
+        }
+        backends.remove(&Backend::default());
+        backends
+    }
+
+    /// Whether a backend is the workload's own service and port.
+    pub(crate) fn is_main(&self, backend: &Backend) -> bool {
+        self.program.is_main_service(&backend.service) && (backend.port.is_none() || backend.port == self.port)
+    }
+
+    /// Whether an address names a service or a port, or a secret names a service. Each needs format level 4.
+    pub(crate) fn names_services(&self) -> bool {
+        self.http_consumers().any(|(_, addresses)| addresses.have_backends())
+            || self.program.secrets.iter().any(|used| used.target.service().is_some())
+    }
+
     /// How many replicas an update may start on other nodes before it stops old ones.
     #[must_use]
     pub fn surge(&self) -> u32 {
@@ -153,6 +176,10 @@ pub struct ProgramSpec {
     /// Its containers. Without them it is a process of the host.
     #[serde(default, with = "Since::<2>")]
     pub containers: Option<ContainerSpec>,
+    /// Whether connections reach its containers from 127.0.0.1, if the operator has chosen.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub loopback: Option<bool>,
 }
 
 impl ProgramSpec {
@@ -163,6 +190,13 @@ impl ProgramSpec {
             Some(containers) => WorkloadKind::new(Some(containers.kind)),
             None => WorkloadKind::Process,
         }
+    }
+
+    /// Whether this is the service that has the workload's port. An empty name stands for that one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_main_service(&self, service: &str) -> bool {
+        service.is_empty() || self.containers.as_ref().is_some_and(|containers| containers.service == service)
     }
 
     /// The kind of its containers; nothing for a process.
@@ -185,14 +219,14 @@ impl ProgramSpec {
     /// Whether both programs run the same, so that a change from one to the other restarts no replica.
     #[must_use]
     pub fn runs_like(&self, other: &Self) -> bool {
-        let Self { command, environment, limits, settings, secrets, containers } = self;
+        let Self { command, environment, limits, settings, secrets, containers, loopback } = self;
         let has_same_containers = match (containers, &other.containers) {
             (Some(own), Some(other)) => own.runs_like(other),
             (own, other) => own == other,
         };
         has_same_containers
             && (command, environment, limits) == (&other.command, &other.environment, &other.limits)
-            && (settings, secrets) == (&other.settings, &other.secrets)
+            && (settings, secrets, loopback) == (&other.settings, &other.secrets, &other.loopback)
     }
 
     /// The words of its command, and the names and values of its variables.

@@ -26,7 +26,7 @@ use super::{
     record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
     revision::Revision,
     rollout::{RestartState, RolloutState},
-    routing::{answers::TrialView, ingress::RoutesView, links},
+    routing::{answers::TrialView, backend::Backend, ingress::RoutesView, links},
     secret::{Sealed, SecretsView},
     spare::{SpareView, SparesView},
     spec::{mode::Scheduling, policy::Policy},
@@ -207,6 +207,18 @@ pub struct ReplicaView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub added: Version,
+    /// The workload's own port in this version.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub port: Option<u16>,
+    /// The services and ports that the workload's addresses name. Beside its own port, only these may be connected to.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub backends: BTreeSet<Backend>,
+    /// Whether connections to its containers come from another address than 127.0.0.1.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub avoids_loopback: bool,
 }
 
 impl ReplicaView {
@@ -389,5 +401,8 @@ fn replica(record: &WorkloadRecord, node: NodeId, level: Level) -> ReplicaView {
         aliases: record.spec.aliases.clone(),
         awaits_command: record.serves_after_command() && record.has_current(node),
         added: if level >= Level(3) { record.added } else { Version(0) },
+        port: if level >= Level(4) { record.port_on(node) } else { None },
+        backends: record.spec.backends(),
+        avoids_loopback: record.avoids_loopback(&template.program),
     }
 }

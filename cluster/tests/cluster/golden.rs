@@ -43,8 +43,8 @@ use postroad_cluster::{
         view::{HealthReport, HealthView, ProbeError, ProbeFigures, ProbeReport, ProbeStep, Target},
     },
     id::{
-        Challenge, ChannelToken, CircuitId, Generation, LaneToken, LinkId, Name, NodeId, Role, SecretKeyBytes,
-        SecretKeyId, TokenId, TunnelId, Version,
+        BackendId, Challenge, ChannelToken, CircuitId, Generation, LaneToken, LinkId, Name, NodeId, Role,
+        SecretKeyBytes, SecretKeyId, TokenId, TunnelId, Version,
     },
     media::{
         self,
@@ -65,8 +65,8 @@ use postroad_cluster::{
         wire::{
             detach::{AttachFrame, DetachFrame, DetachMessage},
             flow::{
-                CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame,
-                RequestsFrame, TrunkFrame,
+                BackendFrame, CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, LinkTestKind,
+                OpenFrame, RequestsFrame, TrunkFrame,
             },
             session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
         },
@@ -78,6 +78,7 @@ use postroad_cluster::{
     vote::Verdict,
     workload::{
         WorkloadAction,
+        backend::Backend,
         change::{AdoptionStep, Change, ReplicaOrder, RolloutStep, Step},
         container::{
             ContainerKind, ContainerSpec, EngineReport, PinnedImage,
@@ -372,6 +373,7 @@ pub(crate) fn workload_record(spec: WorkloadSpec) -> WorkloadRecord {
         backups: Box::default(),
         restores: Box::default(),
         predecessor: None,
+        avoids_loopback_by_default: false,
         moves_to: None,
         adoption: None,
         reloaded: Version(0),
@@ -508,6 +510,7 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
         path: "/b".to_owned(),
         hsts: None,
         redirect: None,
+        backend: Backend::default(),
     };
     let routes = RoutesView {
         own: LinkId(7),
@@ -1167,6 +1170,7 @@ fn sessions_and_flows(golden: &mut Golden) {
     let open = OpenFrame { tunnel, link, generation, grant };
     golden.check("flow.open", &open);
     golden.check("flow.requests", &RequestsFrame { open: open.clone() });
+    golden.check_since(Level(4), "flow.backend", &BackendFrame { open: open.clone(), backend: BackendId(9) });
     golden.check("flow.lane", &LaneFrame { flow: 9, relay: NodeId(300), token: LaneToken(7) });
     golden.check("flow.link_test", &LinkTestFrame { open, kind: LinkTestKind::Sink });
     golden.check("flow.circuit_close", &CircuitCloseFrame);

@@ -36,7 +36,8 @@ use postroad_cluster::{
         wire::{
             detach::{AttachFrame, DetachFrame, DetachMessage},
             flow::{
-                CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, RequestsFrame, TrunkFrame,
+                BackendFrame, CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, RequestsFrame,
+                TrunkFrame,
             },
             session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
         },
@@ -98,7 +99,7 @@ impl<'de> Deserialize<'de> for Shapes {
             ControlRequest, ControlResponse, DirectoryRequest, DirectoryResponse, JoinRequest, JoinResponse,
             NodeRequest, NodeResponse, RelayRequest, RelayResponse, Grant, RevocationList, FlowRecord,
             AttachFrame, CertifiedFrame, CircuitCloseFrame, DetachFrame, DetachMessage, LaneFrame, LinkTestFrame, RequestsFrame,
-            TrunkFrame, CreditFrame,
+            TrunkFrame, CreditFrame, BackendFrame,
             BalancerRecord, BalancerView, BalancerReport, Memory, Predecessor,
             AlertRecords, AlertView, AlertReport,
             CertificateRecords, CertificateView, CertificateReport,

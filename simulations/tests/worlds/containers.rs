@@ -32,6 +32,7 @@ use crate::{
 };
 
 mod adoption;
+mod backends;
 mod before_rollout;
 mod life;
 mod reloads;

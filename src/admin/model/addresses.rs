@@ -48,6 +48,11 @@ pub struct Address {
     /// `workload` or `link`, and the name of the one that gets its requests.
     pub kind: String,
     pub name: String,
+    /// The service and the port that the address names, in place of the workload's own.
+    #[serde(default)]
+    pub service: Option<String>,
+    #[serde(default)]
+    pub port: Option<u16>,
     pub state: Condition,
     pub redirect: Option<String>,
     /// The value of the header.
@@ -121,6 +126,12 @@ impl Findings<'_> {
             node,
             kind: if of.is_link { "link" } else { "workload" }.to_owned(),
             name: of.name.to_owned(),
+            service: if of.address.backend.service.is_empty() {
+                None
+            } else {
+                Some(of.address.backend.service.clone())
+            },
+            port: of.address.backend.port,
             state,
             redirect: of.address.redirect.as_ref().map(ToString::to_string),
             hsts: of.address.hsts.map(Hsts::header),

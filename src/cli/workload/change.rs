@@ -69,6 +69,7 @@ fn replica_warnings(workload: &Workload) -> Vec<String> {
         workload.status.as_ref().and_then(super::room::shortage).map(|shortage| (shortage.message, shortage.hint));
     text::redirected_check(workload)
         .into_iter()
+        .chain(text::loopback_warning(workload))
         .chain(shortage)
         .map(|(warning, hint)| format!("{warning}. {hint}"))
         .collect()

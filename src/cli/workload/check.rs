@@ -11,7 +11,7 @@ use postroad_cluster::{
     id::Name,
     printable::{printable, some},
     refusal::Kind,
-    workload::{Mode, WorkloadKind, container::ContainerSpec, lease::Terms},
+    workload::{Mode, WorkloadKind, container::ContainerSpec, ingress::Ingress, lease::Terms},
 };
 use postroad_host::output::{
     format,
@@ -22,6 +22,10 @@ use serde_json::json;
 
 /// What no policy helps with (AV-55).
 const NOT_COVERED: &str = "not checked: what its data holds, the databases that it uses, and your DNS records";
+
+/// What a program has to trust if visitors do not come from loopback. A container's address changes.
+const FORWARDED_HEADERS: &str = "visitors do not come from 127.0.0.1, so its server must trust X-Forwarded-Proto from \
+    any address; for gunicorn and uvicorn, set FORWARDED_ALLOW_IPS=*";
 
 /// The result of a check.
 #[derive(Serialize)]
@@ -66,6 +70,8 @@ pub(super) fn report(workload: &Workload) -> Report {
     let redirect = super::text::redirected_check(workload);
     let redirect = redirect.map(|(message, hint)| finding("AVAILABILITY_CHECK_REDIRECTED", message, hint));
     let mut notes: Vec<_> = notes(workload).into_iter().chain(redirect).collect();
+    let loopback = super::text::loopback_warning(workload);
+    notes.extend(loopback.map(|(message, hint)| finding("AVAILABILITY_LOOPBACK", message, hint)));
     let mut promises = promises(workload);
     notes.extend(workload.status.as_ref().and_then(super::room::shortage));
     match workload.status.as_ref().and_then(super::room::for_failover) {
@@ -74,6 +80,10 @@ pub(super) fn report(workload: &Workload) -> Report {
         None => {}
     }
     promises.extend(order_of_services(workload));
+    let has_urls = workload.spec.from.values().any(|addresses| Ingress::is_http(addresses));
+    if has_urls && workload.status.as_ref().is_some_and(|status| status.loopback == Some(false)) {
+        promises.push(FORWARDED_HEADERS.to_owned());
+    }
     let anchor =
         workload.spec.containers.as_ref().and_then(ContainerSpec::anchor).filter(|_| workload.spec.on.len() == 1);
     promises.extend(anchor.map(|anchor| format!("it {}, so no other node can take it over", anchor.reason)));
@@ -417,6 +427,25 @@ mod tests {
         let codes: Vec<_> = checked.data["notes"].as_array().unwrap().iter().map(|note| &note["code"]).collect();
         assert_eq!(codes, ["AVAILABILITY_UPDATE_GAP", "AVAILABILITY_UNTIED"]);
         assert_eq!(checked.exit, None);
+    }
+
+    #[test]
+    fn a_stored_workload_is_told_how_to_leave_loopback_and_a_new_one_what_to_trust() {
+        for (in_effect, chosen, is_noted, names_trust) in [
+            (Some(true), None, true, false),
+            (Some(true), Some(true), false, false),
+            (Some(false), None, false, true),
+            (None, None, false, false),
+        ] {
+            let mut workload = running(&serde_json::Value::Null);
+            workload.spec.port = Some(80);
+            workload.spec.from.insert("a".to_owned(), "https://a.test".to_owned());
+            workload.spec.loopback = chosen;
+            workload.status.as_mut().unwrap().loopback = in_effect;
+            let text = output(&workload, Style::default()).human;
+            assert_eq!(text.contains("postroad workload set api --loopback off"), is_noted, "{text}");
+            assert_eq!(text.contains("FORWARDED_ALLOW_IPS=*"), names_trust, "{text}");
+        }
     }
 
     // AV-54: it says what is promised, and what is not.

@@ -19,7 +19,7 @@ const HEADINGS: [(&str, &[&str]); 9] = [
         "health", "health-tcp", "health-command", "health-interval", "health-timeout", "health-threshold",
         "health-start-period", "prove-after",
     ]),
-    ("Containers", &["kind", "link", "mount", "host", "tie"]),
+    ("Containers", &["kind", "link", "mount", "host", "tie", "loopback"]),
     ("Data", &["data-in", "copy-every", "max-pause", "keep-earlier", "promote-after", "max-loss"]),
     ("Traffic", &["from", "protocol", "request-buffer", "reserved"]),
     ("Processes", &["user", "group", "workdir", "stop-signal", "reload-signal"]),
@@ -217,6 +217,7 @@ pub(super) mod tests {
             ("--secret-file db", "secret db as the file db"),
             ("--secret-file db=key.pem", "secret db as the file key.pem"),
             ("--secret-env PASSWORD=db", "secret db as the variable PASSWORD"),
+            ("--secret-env web:PASSWORD=db", "secret db as the variable PASSWORD of the service web"),
         ] {
             let changed = spec(&format!("--run /srv/a --on any {setting}"));
             let lines = lines(&changed);
@@ -236,6 +237,7 @@ pub(super) mod tests {
         for (change, exported, undo) in [
             ("--link db:5432", "--link db:5432 --on any", "--no-link db"),
             ("--tie off", "--tie off --on any", "--tie on"),
+            ("--loopback off", "--on any --loopback off", "--loopback="),
             ("--run httpd", "--run httpd --on any", "--run="),
             ("--kind deployment", "--kind deployment --on any --mode strict", "--kind container --mode strict"),
         ] {

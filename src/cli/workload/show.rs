@@ -16,7 +16,7 @@ use postroad_host::output::{
     result::Style,
 };
 
-use super::text::{data_after_rollback, nodes, ways_out};
+use super::text::{data_after_rollback, loopback_warning, nodes, ways_out};
 use crate::cli::certificate;
 
 fn coloured(status: &WorkloadStatus, style: Style) -> String {
@@ -57,6 +57,9 @@ pub(super) fn show(workload: &Workload, style: Style) -> String {
     }
     for known in &workload.certificates {
         line("https", certificate::describe(known, now()));
+    }
+    if let Some((warning, hint)) = loopback_warning(workload) {
+        line("note", format!("{}. {hint}", style.warning(warning)));
     }
     line("added", relative_time(workload.made, now()));
     lines.join("\n")

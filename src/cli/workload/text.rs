@@ -53,6 +53,22 @@ pub(super) fn redirected_check(workload: &Workload) -> Option<(String, String)> 
     ))
 }
 
+/// A warning with its hint, if visitors reach the containers from 127.0.0.1 although nobody has chosen that.
+pub(super) fn loopback_warning(workload: &Workload) -> Option<(String, String)> {
+    let spec = &workload.spec;
+    if workload.status.as_ref()?.loopback != Some(true) || spec.loopback.is_some() || spec.port.is_none() {
+        return None;
+    }
+    let name = &workload.name;
+    Some((
+        "visitors reach its containers from 127.0.0.1, so they get whatever a program allows that address".to_owned(),
+        format!(
+            "Let its server trust X-Forwarded-Proto from any address, and then run: postroad workload set {name} \
+             --loopback off"
+        ),
+    ))
+}
+
 /// What to do while a takeover or a give-back waits for the original's node. Neither can be cancelled, and the node
 /// cannot be removed before the workload.
 pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {

@@ -409,7 +409,11 @@ mod tests {
         };
         assert_eq!(read::<ReplicaSpec>(&spec.to_line()).as_ref(), Some(&spec));
         assert_eq!(ReplicaSpec::from_line(&spec.to_line()).as_ref(), Some(&spec));
-        spec.setup.secrets.push(ReplicaSecret { place: SecretPlace::File("key".to_owned()), value: vec![201, 202] });
+        spec.setup.secrets.push(ReplicaSecret {
+            place: SecretPlace::File("key".to_owned()),
+            value: vec![201, 202],
+            service: None,
+        });
         assert_eq!(read::<ReplicaSpec>(&spec.to_line()), None);
         assert_eq!(ReplicaSpec::from_line(&spec.to_line()).as_ref(), Some(&spec));
         assert!(!format!("{spec:?}").contains("201"), "{spec:?}");

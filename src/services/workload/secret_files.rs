@@ -37,13 +37,15 @@ pub(super) fn provide(files: &[(&str, &[u8])], owner: Option<&Identity>) -> io::
     Ok(directory)
 }
 
-/// Makes the gate of containers, with the files in it. Every user of a container may read them, and the directory
-/// around the gate keeps the host's users out.
+/// Makes the gate of containers, with the files that all of them get. Every user of a container may read those, and the
+/// directory around the gate keeps the host's users out.
 pub(super) fn provide_in_gate(gate: &Path, secrets: &[ReplicaSecret]) -> io::Result<()> {
     let directory = gate.join("secrets");
     fs::create_dir_all(&directory)?;
     for secret in secrets {
-        if let SecretPlace::File(name) = &secret.place {
+        if let SecretPlace::File(name) = &secret.place
+            && secret.service.is_none()
+        {
             fs::set_permissions(write(&directory, name, &secret.value)?, Permissions::from_mode(0o444))?;
         }
     }

@@ -202,7 +202,7 @@ async fn secrets_reach_the_replica_and_nothing_else() {
     for kind in kinds().await {
         let host = Host::new();
         let value = format!("hush-{}", host.policy);
-        let secret = |place| ReplicaSecret { place, value: value.clone().into_bytes() };
+        let secret = |place| ReplicaSecret { place, value: value.clone().into_bytes(), service: None };
         let script =
             "cd $CREDENTIALS_DIRECTORY; test \"$(cat key)\" = \"$KEY\" && test -O key && ! chmod u+w . 2>/dev/null &&
             echo ${#KEY} $(stat -c %a . key) $(stat -f -c %T .) $PWD || echo wrong; exec sleep 600";

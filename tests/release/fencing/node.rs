@@ -53,7 +53,8 @@ pub(super) fn replica(subject: FenceSubject) -> FenceStart {
 
 /// The same behind a gate, with the secret file `key`.
 pub(super) fn gated() -> FenceStart {
-    let secrets = vec![ReplicaSecret { place: SecretPlace::File("key".to_owned()), value: b"sesame".to_vec() }];
+    let secrets =
+        vec![ReplicaSecret { place: SecretPlace::File("key".to_owned()), value: b"sesame".to_vec(), service: None }];
     replica(FenceSubject::Gated { cgroup_driver: CgroupDriver::Cgroupfs, limits: Limits::default(), secrets })
 }
 

@@ -29,7 +29,7 @@ struct ImageStream {
 pub(in crate::relays) async fn open(context: Arc<RelaysContext>, link: LinkId) -> Option<Box<dyn PeerStream>> {
     let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
     let listed = Flows::list_own(&context, link, &counters)?;
-    let stream = listed.open(link, false).await?;
+    let stream = listed.open(link, None).await?;
     Some(wrap(link, stream, counters, Some(listed)))
 }
 

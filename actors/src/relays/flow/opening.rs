@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use postroad_cluster::{
-    id::{CircuitId, LinkId, NodeId, TunnelId},
+    id::{BackendId, CircuitId, LinkId, NodeId, TunnelId},
     limits::{ADMISSION_TIMEOUT, ADMIT_PAUSE, ADMIT_REQUEST_TIMEOUT, OPEN_ATTEMPTS_MAX},
     refusal::{Code, Refusal, code},
     relays::{
@@ -18,7 +18,7 @@ use postroad_cluster::{
         link::{AdmissionCandidate, admission_order},
         view::LinkView,
         wire::{
-            flow::{CertifiedFrame, LinkTestFrame, OpenFrame, RequestsFrame, ResetCode},
+            flow::{BackendFrame, CertifiedFrame, LinkTestFrame, OpenFrame, RequestsFrame, ResetCode},
             session::{NodeRequest, NodeResponse},
         },
     },
@@ -234,7 +234,8 @@ impl OpenRequest<'_> {
         let open = OpenFrame { tunnel, link, generation, grant: self.grant.clone() };
         let frame = match self.purpose.on(circuit) {
             Purpose::Connection => codec::encode(&open),
-            Purpose::Requests => codec::encode(&RequestsFrame { open }),
+            Purpose::Requests(BackendId::MAIN) => codec::encode(&RequestsFrame { open }),
+            Purpose::Requests(backend) => codec::encode(&BackendFrame { open, backend }),
             Purpose::Test(kind) => codec::encode(&LinkTestFrame { open, kind }),
         };
         if circuit.level() == Level::FIRST {

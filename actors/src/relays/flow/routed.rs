@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use postroad_cluster::id::LinkId;
+use postroad_cluster::id::{BackendId, LinkId};
 use postroad_transport::{
     flow::{FlowCounters, FlowEnd},
     network::TcpStream,
@@ -50,12 +50,12 @@ pub(super) fn confirmed(flow: &FlowGuard, stream: Stream, guard: StreamGuard, pu
 }
 
 impl RoutedFlow for FlowGuard {
-    fn open(&self, link: LinkId, for_requests: bool) -> BoxFuture<'_, Option<Box<dyn LinkStream>>> {
+    fn open(&self, link: LinkId, requests_for: Option<BackendId>) -> BoxFuture<'_, Option<Box<dyn LinkStream>>> {
         Box::pin(async move {
             let context = &self.context;
             let view = self.context.link(link)?;
             let grant = view.grants.last().cloned()?;
-            let purpose = if for_requests { Purpose::Requests } else { Purpose::Connection };
+            let purpose = requests_for.map_or(Purpose::Connection, Purpose::Requests);
             let opened = OpenRequest { context, link, view: &view, grant, purpose }.open(None).await.ok()?;
             let OpenTunnel { mut stream, tunnel, guard, why } = opened;
             let mut answer = [0];
@@ -120,7 +120,7 @@ impl LinkStream for RoutedStream {
     }
 
     fn is_guarded(&self) -> bool {
-        self.purpose == Purpose::Requests && self.bridge.as_ref().is_none_or(Bridge::is_direct)
+        matches!(self.purpose, Purpose::Requests(_)) && self.bridge.as_ref().is_none_or(Bridge::is_direct)
     }
 
     fn allow_lanes(&mut self) {

@@ -1,12 +1,13 @@
 //! Both halves of a circuit's stream, and the frame that begins it.
 
 use postroad_cluster::{
+    id::BackendId,
     limits::OPEN_FRAME_BYTES_MAX,
     relays::wire::{
         detach::{AttachFrame, DetachFrame},
         flow::{
-            CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame,
-            RequestsFrame, ResetCode, TrunkFrame,
+            BackendFrame, CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, LinkTestKind,
+            OpenFrame, RequestsFrame, ResetCode, TrunkFrame,
         },
     },
 };
@@ -43,7 +44,10 @@ impl FirstFrame {
             return Ok(Self::Open(frame, Purpose::Connection));
         }
         if let Ok(RequestsFrame { open }) = codec::decode(bytes) {
-            return Ok(Self::Open(open, Purpose::Requests));
+            return Ok(Self::Open(open, Purpose::Requests(BackendId::MAIN)));
+        }
+        if let Ok(BackendFrame { open, backend }) = codec::decode(bytes) {
+            return Ok(Self::Open(open, Purpose::Requests(backend)));
         }
         if codec::decode::<CircuitCloseFrame>(bytes).is_ok() {
             return Ok(Self::Closing);
@@ -73,8 +77,8 @@ impl FirstFrame {
 pub(super) enum Purpose {
     /// One connection to the link's target.
     Connection,
-    /// One connection to a replica, on which the target's node admits each request.
-    Requests,
+    /// One connection to a backend of a replica, on which the target's node admits each request.
+    Requests(BackendId),
     /// Bytes that the target's node answers itself.
     Test(LinkTestKind),
 }
@@ -83,14 +87,14 @@ impl Purpose {
     pub(super) const fn test(self) -> Option<LinkTestKind> {
         match self {
             Self::Test(kind) => Some(kind),
-            Self::Connection | Self::Requests => None,
+            Self::Connection | Self::Requests(_) => None,
         }
     }
 
     /// The purpose that the other end of this circuit understands. A node of format level 1 knows only connections, so
     /// each connection to it carries one request.
     pub(super) fn on(self, circuit: &Connection) -> Self {
-        if self == Self::Requests && circuit.level() == Level::FIRST { Self::Connection } else { self }
+        if self == Self::Requests(BackendId::MAIN) && circuit.level() == Level::FIRST { Self::Connection } else { self }
     }
 }
 

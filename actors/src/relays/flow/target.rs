@@ -103,7 +103,8 @@ async fn dispatch_stream(
         () = sleep(&*context.node.clock, TUNNEL_TIMEOUT) => Err(ResetCode::NotAdmitted),
     };
     // A handover detaches only the streams that carry an application's flow. All others are untied from it.
-    if !matches!(admitted, Ok(FirstFrame::Open(_, Purpose::Connection | Purpose::Requests) | FirstFrame::Attach(_))) {
+    if !matches!(admitted, Ok(FirstFrame::Open(_, Purpose::Connection | Purpose::Requests(_)) | FirstFrame::Attach(_)))
+    {
         stream_guard.untie();
     }
     // Streams of these three kinds keep their permit while they run, which bounds their number.
@@ -309,7 +310,9 @@ async fn carry(
     };
     // On these tunnels the consumer sends nothing until the connection is confirmed, so that it can safely try
     // elsewhere.
-    if (tunnel.link.leads_to_replica() || tunnel.purpose == Purpose::Requests) && !routed::confirm(stream).await {
+    if (tunnel.link.leads_to_replica() || matches!(tunnel.purpose, Purpose::Requests(_)))
+        && !routed::confirm(stream).await
+    {
         return;
     }
     // A tunnel for requests may not use the trunk. The ingress reuses a stream only while it reads that stream itself,
@@ -325,8 +328,8 @@ async fn connect_replica(context: &RelaysContext, tunnel: &Tunnel) -> Option<Tcp
     let view = context.link(tunnel.link)?;
     let name = &view.name;
     let address = view.target_address.as_ref()?;
-    let connecting = if tunnel.purpose == Purpose::Requests {
-        context.flows.router()?.connect_for_requests_here(name, address)?
+    let connecting = if let Purpose::Requests(backend) = tunnel.purpose {
+        context.flows.router()?.connect_for_requests_here(name, address, backend)?
     } else {
         context.flows.router()?.connect_here(name, address)?
     };

@@ -8,8 +8,8 @@ use super::{
     replica::Replica,
 };
 use crate::ports::{
-    engine::{ContainerPlan, EngineError, WakeFuture},
-    services::{ProjectHandle, Service, Standing},
+    engine::{ContainerPlan, EngineError},
+    services::{ProjectHandle, Quiet, Service, Standing},
 };
 
 impl Replica {
@@ -69,10 +69,22 @@ impl ProjectHandle for Replica {
         Ok(())
     }
 
-    fn renew(&self, plan: ContainerPlan, quiet: WakeFuture) -> Result<bool, EngineError> {
+    fn renew(&self, plan: ContainerPlan, quiet: Quiet) -> Result<bool, EngineError> {
         let services = self.planned_services(&plan)?;
         let now = self.clock.now();
         Ok(self.request(|project| project.renew(now, plan, services, quiet)))
+    }
+
+    fn takes_requests(&self, service: &str) -> bool {
+        let state = self.state();
+        let Some(project) = &state.project else { return false };
+        // After a reload, these are known before the engine has answered.
+        let mut containers = state.containers.iter();
+        containers.any(|container| container.service == service && project.services.takes_requests(container))
+    }
+
+    fn is_on_trial(&self, service: &str) -> bool {
+        self.state().project.as_ref().is_some_and(|project| project.services.blames_version(service))
     }
 
     fn heal(&self) {

@@ -337,13 +337,15 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         next
     }
 
-    /// Stops containers. If an update replaces the main service, this first only waits for the open connections.
+    /// Stops containers. If an update replaces services that have connections, this first only waits for those.
     async fn stop(&mut self, stops: Vec<(String, Duration)>) -> Result<(), EngineError> {
-        let quiet = self.replica.with_project(|project| project.quiet.take());
-        if let Some(quiet) = quiet {
+        let quiet = self.replica.with_project(|project| take(&mut project.quiet));
+        if !quiet.is_empty() {
             // The next turn chooses again, and the same step is no repetition then.
             self.last_step = None;
-            quiet.await;
+            for service_is_quiet in quiet.into_values() {
+                service_is_quiet.await;
+            }
             return Ok(());
         }
         let calls = stops.into_iter().map(|(id, grace)| self.engine.stop(id, grace)).collect();

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use postroad_cluster::workload::{container::mount::MountKind, record::ProgramSpec};
+use postroad_cluster::workload::{container::mount::MountKind, record::ProgramSpec, secret::SecretUse};
 use postroad_core::time::MonotonicTime;
 use serde_json::json;
 
 use super::services::{Services, Step};
 use crate::ports::{
-    engine::{ContainerPlan, WakeFuture},
+    engine::ContainerPlan,
     fence::{FenceHandle, HeldProject},
     replica::ReplicaStart,
-    services::{News, Service},
+    services::{News, Quiet, Service},
 };
 
 /// What a replica of a project has beyond any replica of containers.
@@ -21,8 +21,8 @@ pub(super) struct Project {
     pub(super) plan: Option<Arc<ContainerPlan>>,
     /// The [`terms`] of its keeper.
     pub(super) terms: String,
-    /// Set by an update that replaces the main service. The next stop waits for it, so that open connections can end.
-    pub(super) quiet: Option<WakeFuture>,
+    /// Set by an update for the services that it replaces. The next stop waits for it, so their connections can end.
+    pub(super) quiet: Quiet,
     /// How many requests the node has made. The loop wakes when this changes.
     pub(super) requests: u64,
     /// What the node has not heard yet. Empty news tells it that the state of a service has changed.
@@ -42,9 +42,13 @@ pub(super) fn is_to_last(start: &ReplicaStart) -> bool {
 }
 
 /// The settings that a keeper is started with. A version with other terms needs another keeper, and so another replica.
+/// The secrets of single services are not among them, since they reach their containers without the keeper.
+///
+/// Keepers and lasting containers carry this text through an upgrade, so no release may write it differently.
 pub(super) fn terms(program: &ProgramSpec) -> String {
     let is_untied = program.containers.as_ref().is_some_and(|containers| containers.is_untied);
-    json!([program.limits, is_untied, program.secrets]).to_string()
+    let shared: Vec<&SecretUse> = program.secrets.iter().filter(|used| used.target.service().is_none()).collect();
+    json!([program.limits, is_untied, shared]).to_string()
 }
 
 /// The main service that a plan names, or an empty string.
@@ -59,7 +63,7 @@ impl Project {
             services: Services::new(held, lasting_gate),
             plan: None,
             terms: held.terms.clone(),
-            quiet: None,
+            quiet: Quiet::new(),
             requests: 0,
             news: None,
             is_launching: false,
@@ -92,11 +96,12 @@ impl Project {
         now: MonotonicTime,
         plan: ContainerPlan,
         services: Vec<Service>,
-        quiet: WakeFuture,
+        mut quiet: Quiet,
     ) -> bool {
         let replaces_main = self.services.renew(now, services, named_main(&plan));
         self.plan = Some(Arc::new(plan));
-        self.quiet = replaces_main.then_some(quiet);
+        quiet.retain(|service, _| if service.is_empty() { replaces_main } else { self.services.is_outgoing(service) });
+        self.quiet = quiet;
         // The node would take news of the earlier version for news of this one.
         if let Some(news) = &mut self.news {
             news.failure = None;
@@ -126,7 +131,25 @@ impl Project {
 
 #[cfg(test)]
 mod tests {
+    use postroad_cluster::{id::Version, workload::secret::SecretTarget};
+
     use super::*;
+
+    #[test]
+    fn only_the_secrets_of_all_services_are_terms_of_the_keeper() {
+        let secret = |variable: &str| SecretUse {
+            name: "key".parse().unwrap(),
+            target: SecretTarget::Variable(variable.to_owned()),
+            version: Some(Version(7)),
+        };
+        let program = ProgramSpec { secrets: vec![secret("KEY"), secret("web:TOKEN")], ..ProgramSpec::default() };
+        let released = json!([
+            { "memory_bytes": null, "cpu_percent": null, "tasks": null },
+            false,
+            [{ "name": "key", "target": { "variable": "KEY" }, "version": 7 }],
+        ]);
+        assert_eq!(terms(&program), released.to_string());
+    }
 
     #[test]
     fn news_adds_up_until_the_node_takes_it() {

@@ -240,8 +240,16 @@ impl ContainerHandle for Replica {
     }
 
     fn connect(&self, port: u16) -> Pending<TcpStream> {
-        let service = self.state().main_service.clone();
-        self.network.connect(&service, port)
+        self.connect_to("", port, false)
+    }
+
+    fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream> {
+        let service = if service.is_empty() { self.state().main_service.clone() } else { service.to_owned() };
+        if avoids_loopback {
+            self.network.connect_avoiding_loopback(&service, port)
+        } else {
+            self.network.connect(&service, port)
+        }
     }
 
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {

@@ -1,17 +1,11 @@
 //! What a node does with its replicas because they may consist of containers.
 
-use std::{
-    collections::BTreeMap,
-    future::ready,
-    io,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use postroad_cluster::{
     id::{Name, NodeId},
     workload::{
         container::{PinnedImage, original::OriginalOrder, preparation::PreparationView},
-        lease::Epoch,
         preparer::Findings,
         record::ProgramSpec,
         view::{ReplicaView, WorkloadView},
@@ -19,7 +13,6 @@ use postroad_cluster::{
 };
 use postroad_core::level::Level;
 use postroad_runtime::locks::lock;
-use postroad_transport::network::{Pending, TcpStream};
 
 use super::{Replicas, project};
 use crate::{
@@ -118,35 +111,6 @@ impl Replicas {
             containers.set_links(self.peers.links(workload, wanted));
             replica.links = Some(wanted.links.clone());
             replica.aliases.clone_from(&wanted.aliases);
-        }
-    }
-
-    /// Connects to the replica that serves. `port` is the workload's by the snapshot.
-    pub(in crate::workload) fn connect(&self, workload: &Name, port: u16) -> Pending<TcpStream> {
-        // The connection is counted under the lock, so a stop either waits for it or keeps it from being made.
-        let running = lock(&self.running);
-        let serving = running.serving(workload).filter(|_| !self.is_stopping.load(Ordering::SeqCst));
-        let serving = serving.map(|replica| (replica.clone(), replica.open.count()));
-        drop(running);
-        let Some((replica, open)) = serving else {
-            return Box::pin(ready(Err(io::ErrorKind::ConnectionRefused.into())));
-        };
-        let own = replica.port.filter(|_| replica.handle.containers().is_some());
-        let connecting = replica.connect(&self.node, own.unwrap_or(port));
-        Box::pin(async move { Ok(open.attach(connecting.await?)) })
-    }
-
-    /// The replica to which [`Replicas::connect`] leads now.
-    pub(in crate::workload) fn serving_epoch(&self, workload: &Name) -> Option<Epoch> {
-        let epoch = lock(&self.running).serving(workload)?.epoch;
-        (!self.is_stopping.load(Ordering::SeqCst)).then_some(epoch)
-    }
-
-    /// Counts a connection that the node's last worker has made to a replica.
-    pub(in crate::workload) fn count_again(&self, workload: &Name, tcp: TcpStream) -> TcpStream {
-        match self.shown(workload) {
-            Some(replica) => replica.open.count().attach(tcp),
-            None => tcp,
         }
     }
 

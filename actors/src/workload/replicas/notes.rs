@@ -40,6 +40,8 @@ struct ReplicaNotes {
     program: ProgramSpec,
     check: Option<CheckPlan>,
     port: Option<u16>,
+    avoids_loopback: bool,
+    unserved_address: Option<String>,
     serves: bool,
     is_ending: bool,
     remedy: Option<Remedy>,
@@ -56,6 +58,8 @@ impl ReplicaNotes {
             program: (*replica.program).clone(),
             check: replica.check,
             port: replica.port,
+            avoids_loopback: replica.avoids_loopback,
+            unserved_address: replica.unserved_address,
             serves: replica.serves,
             // The checker's verdict reaches the replica only when its output has been read.
             is_ending: replica.is_ending || progress.as_ref().is_some_and(|progress| progress.stage == Stage::Ending),
@@ -74,6 +78,8 @@ impl ReplicaNotes {
         replica.program = self.program.into();
         replica.check = self.check;
         replica.port = self.port;
+        replica.avoids_loopback = self.avoids_loopback;
+        replica.unserved_address = self.unserved_address;
         replica.serves = self.serves;
         replica.is_found = self.serves;
         replica.is_ending = self.is_ending;

@@ -1,25 +1,28 @@
 //! Counts the connections that are open to a replica, so that its stop can wait for them.
 
 use std::{
+    collections::BTreeMap,
     io,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
+use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pipe, TcpRead, TcpStream};
 use tokio::sync::Notify;
 
 #[derive(Default)]
 pub(super) struct OpenConnections {
-    count: AtomicUsize,
+    /// By service, without those that have none. The main service has an empty name here.
+    counts: Mutex<BTreeMap<String, usize>>,
     has_closed: Notify,
 }
 
 /// A connection that counts until this is dropped.
-pub(super) struct Open(Arc<OpenConnections>);
+pub(super) struct Open {
+    connections: Arc<OpenConnections>,
+    service: String,
+}
 
 /// The half of a connection on which the replica answers.
 struct CountedRead {
@@ -28,20 +31,34 @@ struct CountedRead {
 }
 
 impl OpenConnections {
-    pub(super) fn count(self: &Arc<Self>) -> Open {
-        self.count.fetch_add(1, Ordering::SeqCst);
-        Open(Arc::clone(self))
+    pub(super) fn count(self: &Arc<Self>, service: &str) -> Open {
+        *lock(&self.counts).entry(service.to_owned()).or_default() += 1;
+        Open { connections: Arc::clone(self), service: service.to_owned() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.count.load(Ordering::SeqCst) == 0
+        lock(&self.counts).is_empty()
+    }
+
+    /// The services that have connections.
+    pub(super) fn services(&self) -> Vec<String> {
+        lock(&self.counts).keys().cloned().collect()
     }
 
     /// Completes when no connection is open.
     pub(super) async fn closed(&self) {
+        self.wait_until(|| self.is_empty()).await;
+    }
+
+    /// Completes when no connection to this service is open.
+    pub(super) async fn closed_to(&self, service: &str) {
+        self.wait_until(|| !lock(&self.counts).contains_key(service)).await;
+    }
+
+    async fn wait_until(&self, holds: impl Fn() -> bool) {
         loop {
             let has_closed = self.has_closed.notified();
-            if self.is_empty() {
+            if holds() {
                 return;
             }
             has_closed.await;
@@ -58,8 +75,13 @@ impl Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        if self.0.count.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.has_closed.notify_waiters();
+        let mut counts = lock(&self.connections.counts);
+        let Some(count) = counts.get_mut(&self.service) else { return };
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(&self.service);
+            drop(counts);
+            self.connections.has_closed.notify_waiters();
         }
     }
 }

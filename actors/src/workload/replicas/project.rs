@@ -1,6 +1,6 @@
 //! What a node does for a replica whose services restart alone, and that takes a new version without ending.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::Name,
@@ -17,7 +17,7 @@ use crate::{
     ports::{
         driver::ContainerSetup,
         engine::{ContainerPlan, EngineFuture},
-        services::{ProjectHandle, Timing},
+        services::{ProjectHandle, Quiet, Timing},
         sleep,
     },
     workload::{containers, secrets},
@@ -103,15 +103,6 @@ impl Replicas {
             return false;
         }
         let drain = placed.map_or_else(|| wanted.drain_time(), PlacementView::drain_time);
-        let open = Arc::clone(&replica.open);
-        let drain = sleep(&*self.node.clock, drain);
-        let quiet = Box::pin(async move {
-            tokio::select! {
-                biased;
-                () = open.closed() => {}
-                () = drain => {}
-            }
-        });
         let plan = self.plan(view, workload, wanted);
         if !is_outdated {
             if let Err(error) = plan.and_then(|plan| project.set_plan(plan).map_err(|error| error.message)) {
@@ -123,6 +114,7 @@ impl Replicas {
         let mut running = lock(&self.running);
         let present = running.present.get_mut(workload).filter(|replica| replica.epoch == epoch && !replica.is_ending);
         let Some(present) = present else { return false };
+        let quiet = self.quiet(&replica, drain);
         match plan.and_then(|plan| project.renew(plan, quiet).map_err(|error| error.message)) {
             Ok(replaces_main) => present.begin_run(!replaces_main),
             Err(error) => {
@@ -135,8 +127,28 @@ impl Replicas {
         tracing::info!(%workload, epoch = epoch.0, "updating the services of the replica that have changed");
         containers.set_program(&wanted.program);
         present.version = wanted.version;
+        present.avoids_loopback = wanted.avoids_loopback;
         present.program = Arc::new(wanted.program.clone());
         true
+    }
+
+    /// The waits for the connections that the services of a replica have now. Each lasts for `drain` at most.
+    fn quiet(&self, replica: &RunningReplica, drain: Duration) -> Quiet {
+        let mut quiet = Quiet::new();
+        for service in replica.open.services() {
+            let open = Arc::clone(&replica.open);
+            let drained = sleep(&*self.node.clock, drain);
+            let name = service.clone();
+            let waiting = async move {
+                tokio::select! {
+                    biased;
+                    () = open.closed_to(&name) => {}
+                    () = drained => {}
+                }
+            };
+            quiet.insert(service, Box::pin(waiting));
+        }
+        quiet
     }
 
     /// Writes down the version of a replica once no container of an earlier one is left. Until then, the node's next

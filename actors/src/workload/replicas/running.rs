@@ -42,6 +42,8 @@ pub(crate) struct RunningReplica {
     pub(super) port: Option<u16>,
     /// The port of the host on which no other program may listen, by its own version.
     pub(crate) host_port: Option<u16>,
+    /// Whether connections to its containers come from another address than 127.0.0.1, by its own version.
+    pub(super) avoids_loopback: bool,
     /// The links that this process has given its containers.
     pub(super) links: Option<BTreeMap<Name, u16>>,
     pub(super) aliases: BTreeMap<Name, String>,
@@ -62,6 +64,8 @@ pub(crate) struct RunningReplica {
     pub(crate) health: Option<ReplicaHealth>,
     /// Whether a connection to its port may reach another program. It gets none then, whatever the verdict.
     pub(crate) is_port_doubted: bool,
+    /// Why an address of the workload is not served by it during its trial. That holds back its proof.
+    pub(crate) unserved_address: Option<String>,
     /// Whether its latest check was answered with a redirect.
     pub(crate) is_redirected: bool,
     /// What follows its stop, if it was stopped for its health.
@@ -106,6 +110,7 @@ impl RunningReplica {
             port: None,
             drain: replica.drain_time(),
             host_port: replica.host_port,
+            avoids_loopback: replica.avoids_loopback,
             links: Some(replica.links),
             aliases: replica.aliases,
             open: Arc::default(),
@@ -117,6 +122,7 @@ impl RunningReplica {
             serves: false,
             health: None,
             is_port_doubted: false,
+            unserved_address: None,
             is_redirected: false,
             remedy: None,
             reloaded: replica.reloaded,
@@ -142,10 +148,10 @@ impl RunningReplica {
         Self { is_found: true, serves: true, links: None, ..Self::new(node, workload, epoch, replica, since, handle) }
     }
 
-    /// Connects to one of its ports. Those of a process are ports of the host.
-    pub(crate) fn connect(&self, node: &NodeContext, port: u16) -> Pending<TcpStream> {
+    /// Connects to one of its ports. Those of a process are ports of the host. An empty `service` is the main one.
+    pub(crate) fn connect(&self, node: &NodeContext, service: &str, port: u16) -> Pending<TcpStream> {
         match self.handle.containers() {
-            Some(containers) => containers.connect(port),
+            Some(containers) => containers.connect_to(service, port, self.avoids_loopback),
             None => node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()),
         }
     }
@@ -165,6 +171,7 @@ impl RunningReplica {
         if let Some(own) = own {
             self.check = check_of(own, view, workload);
             self.host_port = own.host_port;
+            self.avoids_loopback = own.avoids_loopback;
             self.port = view.placements.get(workload).and_then(|placement| placement.port);
         }
         let newer = wanted.filter(|wanted| wanted.version > self.version);

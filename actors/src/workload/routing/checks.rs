@@ -148,9 +148,10 @@ impl Routing {
         let _turn = self.checks.turns.acquire().await;
         let clock = &*self.node.clock;
         let nobody = BTreeSet::new();
+        let backend = Some(address.backend.id());
         let mut stream = tokio::select! {
             biased;
-            stream = self.connect_for_requests(*own, Tried::Last(&nobody)) => stream.map_err(|error| error.message)?,
+            stream = self.open_stream(*own, Tried::Last(&nobody), backend) => stream.map_err(|error| error.message)?,
             () = sleep(clock, REACHED_WITHIN) => {
                 let what = if own.leads_to_replica() { "no replica is" } else { "the link's target is not" };
                 return Err(format!("{what} reached within {} s", REACHED_WITHIN.as_secs()));

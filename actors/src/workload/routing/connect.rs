@@ -8,10 +8,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use postroad_cluster::{
-    id::{LinkId, Name, NodeId},
+    id::{BackendId, LinkId, Name, NodeId},
     workload::{
         choice::{self, Replica},
-        lease::Epoch,
         view::TargetsView,
     },
 };
@@ -24,7 +23,8 @@ use postroad_transport::{
 use super::{Routing, places::Waiting};
 use crate::{
     ports::sleep,
-    routed_link::{LinkRouter as _, LinkStream, OwnLink, RoutedFlow},
+    routed_link::{LinkStream, OwnLink, RoutedFlow},
+    workload::replicas::Serving,
 };
 
 /// How long the connection to a replica's node may take. The relays need longer to notice that a node is lost (AV-43).
@@ -197,7 +197,11 @@ fn order_replicas(routing: &Routing, own: &OwnLink, replicas: &TargetsView, trie
         }
         allowed.push(Replica {
             node,
-            is_reachable: if node == me { routing.may_serve(&own.name) } else { routing.links.reaches(node) },
+            is_reachable: if node == me {
+                routing.serving(&own.name, own.backend).is_some()
+            } else {
+                routing.links.reaches(node)
+            },
             load: loads.get(&node).copied().unwrap_or_default(),
             was_tried: replicas.failed == Some(node) || tried.puts_last(node),
             chance: routing.node.entropy.next_u64(),
@@ -219,14 +223,15 @@ fn order_by_ranking(mut replicas: Vec<Replica>, ranked: &[NodeId]) -> Vec<NodeId
     replicas.into_iter().map(|replica| replica.node).collect()
 }
 
-/// The reachable node that [`reach`] would try first. If that is this node, the result also has the epoch of the
-/// replica that serves here.
+/// The reachable node that [`reach`] would try first. If that is this node, the result also has the replica that
+/// serves here.
 pub(super) fn first_choice(
     routing: &Routing,
     own: LinkId,
     workload: &Name,
+    backend: BackendId,
     now: MonotonicTime,
-) -> Option<(NodeId, Option<Epoch>)> {
+) -> Option<(NodeId, Option<Serving>)> {
     let me = routing.node.me;
     let accepted = routing.node.snapshot()?;
     if !own.leads_to_replica() {
@@ -237,7 +242,7 @@ pub(super) fn first_choice(
     }
     let Some(replicas) = accepted.content.workloads.targets.get(workload) else {
         let holder = routing.places.get(own).node?;
-        return choose_if_reachable(routing, workload, holder);
+        return choose_if_reachable(routing, workload, backend, holder);
     };
     // This runs for each request, so it does less than `order_replicas`: it tests only the best replica for
     // reachability, and it draws one random number to break all ties.
@@ -259,7 +264,7 @@ pub(super) fn first_choice(
             });
             candidates.min_by_key(|replica| replica.rank(me, now))
         })?;
-        if let Some(chosen) = choose_if_reachable(routing, workload, best.node) {
+        if let Some(chosen) = choose_if_reachable(routing, workload, backend, best.node) {
             return Some(chosen);
         }
         unreachable.push(best.node);
@@ -268,10 +273,15 @@ pub(super) fn first_choice(
 
 /// Returns `node` as the choice if it is reachable. This node is reachable if its replica serves, and another node is
 /// reachable if there is a circuit to it.
-fn choose_if_reachable(routing: &Routing, workload: &Name, node: NodeId) -> Option<(NodeId, Option<Epoch>)> {
+fn choose_if_reachable(
+    routing: &Routing,
+    workload: &Name,
+    backend: BackendId,
+    node: NodeId,
+) -> Option<(NodeId, Option<Serving>)> {
     if node == routing.node.me {
-        let epoch = routing.serving(workload)?;
-        return Some((node, Some(epoch)));
+        let serving = routing.serving(workload, backend)?;
+        return Some((node, Some(serving)));
     }
     if routing.links.reaches(node) { Some((node, None)) } else { None }
 }
@@ -283,7 +293,7 @@ pub(super) async fn reach_target(routing: &Routing, flow: &dyn RoutedFlow, link:
         let tcp = routing.links.connect_to_target(link).await?;
         return Some((node, Reached::Here(tcp)));
     }
-    let stream = flow.open(link, true).await?;
+    let stream = flow.open(link, Some(BackendId::MAIN)).await?;
     Some((node, Reached::There(stream)))
 }
 
@@ -292,11 +302,11 @@ pub(super) async fn reach_target(routing: &Routing, flow: &dyn RoutedFlow, link:
 async fn connect(routing: &Routing, flow: &dyn RoutedFlow, own: &OwnLink, node: NodeId) -> Option<Reached> {
     if node == routing.node.me {
         let address = own.target_address.as_ref()?;
-        let connecting = routing.connect_here(&own.name, address)?;
+        let connecting = routing.connect_to_local(&own.name, address, own.backend)?;
         let tcp = connecting.await.ok()?;
         return Some(Reached::Here(tcp));
     }
     let link = routing.links.link_to(&own.name, node)?;
-    let stream = flow.open(link, own.for_requests).await?;
+    let stream = flow.open(link, own.for_requests.then_some(own.backend)).await?;
     Some(Reached::There(stream))
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
-    id::{LinkId, Name, NodeId},
+    id::{BackendId, LinkId, Name, NodeId},
     workload::{
         choice::{Absences, LOOK_INTERVAL},
         lease::LeasePolicy,
@@ -100,7 +100,8 @@ fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: 
     let reaches = |node| routing.links.reaches(node);
     let used = routing.loads.get(own.id).into_iter().filter(|(node, load)| *node != me && load.open > 0);
     let used = used.map(|(node, _)| (node, reaches(node) || routing.links.awaits(node))).collect_map();
-    let has_other = routing.may_serve(&own.name) || replicas.nodes.iter().any(|node| *node != me && reaches(*node));
+    let serves_here = routing.serving(&own.name, BackendId::MAIN).is_some();
+    let has_other = serves_here || replicas.nodes.iter().any(|node| *node != me && reaches(*node));
     for lost in absences.look(&used, replicas, has_other) {
         routing.links.end_flows(own.id, &|peer| peer == lost);
     }

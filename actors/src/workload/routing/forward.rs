@@ -12,7 +12,7 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::{LinkId, NodeId},
+    id::NodeId,
     workload::{
         online::Outages,
         request::{Miss, RequestAttempts, RequestFailure},
@@ -211,30 +211,30 @@ impl<H: Reusable> Forwarder<H> {
                     Err(_) => drop(pending),
                 }
             }
-            if let Some(answer) = self.judge_try(own, node, answered, is_reused, &mut progress) {
+            if let Some(answer) = self.judge_try(request.route, node, answered, is_reused, &mut progress) {
                 return Forwarded { answer, node: Some(node), tries: progress.attempts.tries };
             }
         }
     }
 
     fn take_idle(&self, request: &Request<'_>) -> Option<Connection<H>> {
-        let HttpRoute { own, workload, .. } = request.route;
+        let HttpRoute { own, workload, backend, .. } = request.route;
         if request.is_http2 {
             let pool = self.http2.as_ref()?;
-            pool.take(*own, workload).map(Connection::Http2)
+            pool.take_for_backend(*own, workload, *backend).map(Connection::Http2)
         } else {
             let pool = self.http1.as_ref()?;
-            pool.take(*own, workload).map(Connection::Stream)
+            pool.take_for_backend(*own, workload, *backend).map(Connection::Stream)
         }
     }
 
-    /// Closes the idle connections to one replica.
-    fn forget_idle(&self, own: LinkId, node: NodeId) {
+    /// Closes the idle connections of a route to one replica.
+    fn forget_idle(&self, route: &HttpRoute, node: NodeId) {
         if let Some(pool) = &self.http1 {
-            pool.forget(own, node);
+            pool.forget_backend(route.own, node, route.backend);
         }
         if let Some(pool) = &self.http2 {
-            pool.forget(own, node);
+            pool.forget_backend(route.own, node, route.backend);
         }
     }
 
@@ -249,7 +249,7 @@ impl<H: Reusable> Forwarder<H> {
             None => Tried::Last(tried),
         };
         let limit = self.wait_limit_in_outage(request);
-        let connecting = std::pin::pin!(self.routing.connect_for_requests(own, tried));
+        let connecting = std::pin::pin!(self.routing.open_stream(own, tried, Some(request.route.backend)));
         let connected = match limit {
             Some(limit) => tokio::select! {
                 biased;
@@ -290,13 +290,14 @@ impl<H: Reusable> Forwarder<H> {
     /// Notes how a try has ended, and decides what the client gets. Returns `None` if another try follows.
     fn judge_try<B, A, E>(
         &self,
-        own: LinkId,
+        route: &HttpRoute,
         node: NodeId,
         answered: Result<(u16, A), Unanswered<B, E>>,
         is_reused: bool,
         progress: &mut Progress<'_, B>,
     ) -> Option<Result<A, Failure<E>>> {
         let routing = &*self.routing;
+        let own = route.own;
         let (miss, reason) = match answered {
             Ok((status, answer)) => {
                 let failure = RequestFailure::of_status(status);
@@ -324,7 +325,7 @@ impl<H: Reusable> Forwarder<H> {
 
         // The connection has ended without an answer.
         if is_reused {
-            self.forget_idle(own, node);
+            self.forget_idle(route, node);
         }
         let now = routing.node.now();
         // A miss that does not count as a try is always followed by another try.

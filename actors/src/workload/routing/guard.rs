@@ -14,8 +14,8 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::Name,
-    workload::{lease::Epoch, request_starts::RequestStarts},
+    id::{BackendId, Name},
+    workload::request_starts::RequestStarts,
 };
 use postroad_transport::{
     flow::REQUEST_REFUSED,
@@ -23,6 +23,7 @@ use postroad_transport::{
 };
 
 use super::Routing;
+use crate::workload::replicas::Serving;
 
 /// The half of a connection on which the replica gets requests.
 struct GuardedWrite {
@@ -31,8 +32,9 @@ struct GuardedWrite {
     starts: RequestStarts,
     routing: Weak<Routing>,
     workload: Name,
-    /// The epoch of the replica that served when the connection was made. A deployment's other slot has another epoch.
-    epoch: Epoch,
+    backend: BackendId,
+    /// The replica that served when the connection was made.
+    serving: Serving,
 }
 
 /// What the parser has found in the bytes of one write.
@@ -42,10 +44,16 @@ struct Scanned {
     begins_request: bool,
 }
 
-/// Wraps a connection to the replica of this epoch. A write then fails if it begins a request while that replica may
-/// not serve.
-pub(super) fn guard(routing: Weak<Routing>, workload: Name, epoch: Epoch, tcp: TcpStream) -> TcpStream {
-    let write = GuardedWrite { write: tcp.write, starts: RequestStarts::default(), routing, workload, epoch };
+/// Wraps a connection to a backend of a replica. A write then fails if it begins a request while that may not serve.
+pub(super) fn guard(
+    routing: Weak<Routing>,
+    workload: Name,
+    backend: BackendId,
+    serving: Serving,
+    tcp: TcpStream,
+) -> TcpStream {
+    let write =
+        GuardedWrite { write: tcp.write, starts: RequestStarts::default(), routing, workload, backend, serving };
     TcpStream { write: Box::new(write), ..tcp }
 }
 
@@ -53,7 +61,7 @@ impl GuardedWrite {
     /// Whether the replica at the end of this connection may get a request now.
     fn replica_serves(&self) -> bool {
         let Some(routing) = self.routing.upgrade() else { return false };
-        routing.serving(&self.workload) == Some(self.epoch)
+        routing.serving(&self.workload, self.backend) == Some(self.serving)
     }
 
     /// Runs a copy of the parser over the first `count` of these bytes.

@@ -1,7 +1,7 @@
 //! What a request keeps of its route, so that it need not hold the node's snapshot.
 
 use postroad_cluster::{
-    id::{LinkId, Name},
+    id::{BackendId, LinkId, Name},
     workload::{
         hsts::Hsts,
         ingress::RoutesView,
@@ -19,6 +19,7 @@ pub struct HttpRoute {
     pub workload: Name,
     /// The link, or for a workload this node's link with itself.
     pub own: LinkId,
+    pub backend: BackendId,
     pub protocol: ReplicaProtocol,
     /// Up to which size the workload wants every body collected first.
     pub request_buffer_bytes: Option<u64>,
@@ -35,6 +36,7 @@ impl HttpRoute {
         Self {
             workload: found.name.clone(),
             own,
+            backend: found.address.backend.id(),
             protocol,
             request_buffer_bytes,
             hsts: found.address.hsts,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::{LinkId, Name, NodeId},
+    id::{BackendId, LinkId, Name, NodeId},
     workload::limits::{IDLE_CONNECTION_TIMEOUT, IDLE_CONNECTIONS_MAX},
 };
 use postroad_core::time::{Clock, MonotonicTime};
@@ -52,8 +52,8 @@ pub struct ReplicaPool<C> {
 type Idle<C> = VecDeque<(MonotonicTime, C)>;
 
 struct State<C> {
-    /// The key is this node's link with itself, which stands for the workload, and the replica's node.
-    idle: BTreeMap<(LinkId, NodeId), Idle<C>>,
+    /// The key is this node's link with itself, which stands for the workload, the replica's node, and the backend.
+    idle: BTreeMap<(LinkId, NodeId, BackendId), Idle<C>>,
     /// Whether a task runs that closes old connections.
     has_sweeper: bool,
 }
@@ -67,13 +67,17 @@ impl<C: Reusable> ReplicaPool<C> {
     /// An idle connection to the replica that is to get the next request, if there is one. The replica's node may still
     /// refuse the request: see [`ReplicaStream::was_refused`].
     pub fn take(&self, own: LinkId, workload: &Name) -> Option<C> {
+        self.take_for_backend(own, workload, BackendId::MAIN)
+    }
+
+    pub(super) fn take_for_backend(&self, own: LinkId, workload: &Name, backend: BackendId) -> Option<C> {
         let routing = &*self.routing;
         let now = routing.node.now();
-        let (node, epoch) = connect::first_choice(routing, own, workload, now)?;
+        let (node, serving) = connect::first_choice(routing, own, workload, backend, now)?;
         loop {
             // A connection that fails one of these tests is dropped, which closes it.
-            let (since, mut connection) = self.pop_newest(own, node)?;
-            if is_recent(since, now) && connection.stream().leads_to(epoch) && connection.is_ready() {
+            let (since, mut connection) = self.pop_newest(own, node, backend)?;
+            if is_recent(since, now) && connection.stream().leads_to(serving) && connection.is_ready() {
                 connection.stream().resume(routing.loads.count(own, node));
                 routing.places.note_connection(own);
                 return Some(connection);
@@ -82,9 +86,9 @@ impl<C: Reusable> ReplicaPool<C> {
     }
 
     /// The newest connection is used first, so that the extra ones from a peak of requests grow old and are closed.
-    fn pop_newest(&self, own: LinkId, node: NodeId) -> Option<(MonotonicTime, C)> {
+    fn pop_newest(&self, own: LinkId, node: NodeId, backend: BackendId) -> Option<(MonotonicTime, C)> {
         let mut state = lock(&self.state);
-        let idle = state.idle.get_mut(&(own, node))?;
+        let idle = state.idle.get_mut(&(own, node, backend))?;
         idle.pop_back()
     }
 
@@ -108,7 +112,11 @@ impl<C: Reusable> ReplicaPool<C> {
 
     /// Closes the idle connections to a replica that has failed or refused a request.
     pub fn forget(&self, own: LinkId, node: NodeId) {
-        let closed = lock(&self.state).idle.remove(&(own, node));
+        self.forget_backend(own, node, BackendId::MAIN);
+    }
+
+    pub(super) fn forget_backend(&self, own: LinkId, node: NodeId, backend: BackendId) {
+        let closed = lock(&self.state).idle.remove(&(own, node, backend));
         drop(closed);
     }
 

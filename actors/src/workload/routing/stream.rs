@@ -10,12 +10,9 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::{LinkId, NodeId},
+    id::{BackendId, LinkId, NodeId},
     refusal::{Refusal, code},
-    workload::{
-        lease::{Epoch, Wanted},
-        request::RequestFailure,
-    },
+    workload::{lease::Wanted, request::RequestFailure},
 };
 use postroad_transport::flow::{FlowCounters, is_request_refused};
 use tokio::{
@@ -32,6 +29,7 @@ pub use super::{connect::Tried, loads::PendingRequest};
 use crate::{
     ports::sleep,
     routed_link::{OwnLink, RoutedFlow},
+    workload::replicas::Serving,
 };
 
 /// How long a request waits for a replica: a takeover lasts some 8 s, and people do not wait for longer than this.
@@ -48,9 +46,10 @@ pub struct ReplicaStream {
     /// The node that runs the replica.
     pub node: NodeId,
     own: LinkId,
+    backend: BackendId,
     ends: Reached,
     /// The replica at the other end, if that is on this node.
-    epoch: Option<Epoch>,
+    local: Option<Serving>,
     /// Completes when the connection has to end: the replica is elsewhere, or this node may not connect to it any more.
     revoked: Pin<Box<OwnedNotified>>,
     counters: Arc<FlowCounters>,
@@ -79,7 +78,7 @@ impl Routing {
     /// # Errors
     /// When no replica accepts for as long as flows wait, or too many flows are open.
     pub async fn connect_to_next_replica(&self, own: LinkId, tried: Tried<'_>) -> Result<ReplicaStream, Refusal> {
-        self.open_stream(own, tried, false).await
+        self.open_stream(own, tried, None).await
     }
 
     /// The same for a connection that a [pool](super::pool) may keep. It has to carry HTTP as
@@ -88,14 +87,20 @@ impl Routing {
     /// # Errors
     /// When no replica accepts for as long as flows wait, or too many flows are open.
     pub async fn connect_for_requests(&self, own: LinkId, tried: Tried<'_>) -> Result<ReplicaStream, Refusal> {
-        self.open_stream(own, tried, true).await
+        self.open_stream(own, tried, Some(BackendId::MAIN)).await
     }
 
-    async fn open_stream(&self, own: LinkId, tried: Tried<'_>, for_requests: bool) -> Result<ReplicaStream, Refusal> {
+    /// With `requests_for`, the connection is for requests to that backend.
+    pub(super) async fn open_stream(
+        &self,
+        own: LinkId,
+        tried: Tried<'_>,
+        requests_for: Option<BackendId>,
+    ) -> Result<ReplicaStream, Refusal> {
         let tries = async {
             loop {
                 // Each try has a flow of its own, because a change of the link's target revokes the earlier ones.
-                let stream = self.try_stream(own, tried, for_requests).await?;
+                let stream = self.try_stream(own, tried, requests_for).await?;
                 if stream.is_some() || own.leads_to_replica() {
                     return Ok::<_, Refusal>(stream);
                 }
@@ -109,6 +114,9 @@ impl Routing {
         };
         stream.ok_or_else(|| {
             absent(&match self.links.own_link(own) {
+                Some(link) if requests_for.is_some_and(|backend| backend != BackendId::MAIN) => {
+                    format!("no replica of {} accepts at the service and the port of this address", link.name)
+                }
                 Some(link) if own.leads_to_replica() => format!("no node runs {} now", link.name),
                 Some(link) => format!("the target of link {} is not reached", link.name),
                 None => NOT_FORWARDED.to_owned(),
@@ -120,27 +128,30 @@ impl Routing {
         &self,
         own: LinkId,
         tried: Tried<'_>,
-        for_requests: bool,
+        requests_for: Option<BackendId>,
     ) -> Result<Option<ReplicaStream>, Refusal> {
-        let link = self.links.own_link(own).map(|link| OwnLink { for_requests, ..link });
+        let for_requests = requests_for.is_some();
+        let backend = requests_for.unwrap_or(BackendId::MAIN);
+        let link = self.links.own_link(own).map(|link| OwnLink { for_requests, backend, ..link });
         let link = link.ok_or_else(|| absent(NOT_FORWARDED))?;
         let counters = Arc::new(FlowCounters::new(self.node.clock.clone()));
         let flow = Arc::clone(&self.links).begin_flow(own, &counters).ok_or_else(|| {
             Refusal::new(code::TOO_MANY, "too many connections are open on this node", "Wait a moment")
         })?;
-        let served_before = self.serving(&link.name);
+        let served_before = self.serving(&link.name, backend);
         let reached = if own.leads_to_replica() {
             connect::reach(self, &*flow, &link, tried).await
         } else {
             connect::reach_target(self, &*flow, own).await
         };
         let Some((node, ends)) = reached else { return Ok(None) };
-        let is_known = |epoch: &Epoch| node == self.node.me && self.serving(&link.name) == Some(*epoch);
+        let is_known = |before: &Serving| node == self.node.me && self.serving(&link.name, backend) == Some(*before);
         Ok(Some(ReplicaStream {
             node,
             own,
+            backend,
             ends,
-            epoch: served_before.filter(is_known),
+            local: served_before.filter(is_known),
             revoked: Box::pin(flow.ended()),
             counters,
             carried: 0,
@@ -231,17 +242,17 @@ impl ReplicaStream {
     }
 
     /// Whether a request on it can reach only a replica that serves. `serving` is the one that does on this node.
-    pub(super) fn leads_to(&self, serving: Option<Epoch>) -> bool {
+    pub(super) fn leads_to(&self, serving: Option<Serving>) -> bool {
         match &self.ends {
-            Reached::Here(_) => self.epoch.is_some() && self.epoch == serving || !self.own.leads_to_replica(),
+            Reached::Here(_) => self.local.is_some() && self.local == serving || !self.own.leads_to_replica(),
             Reached::There(stream) => stream.is_guarded(),
         }
     }
 
     /// Stops counting it as load. Returns where it leads, unless it can take no further request.
-    pub(super) fn make_idle(&mut self) -> Option<(LinkId, NodeId)> {
+    pub(super) fn make_idle(&mut self) -> Option<(LinkId, NodeId, BackendId)> {
         self.counted = None;
-        self.leads_to(self.epoch).then_some((self.own, self.node))
+        self.leads_to(self.local).then_some((self.own, self.node, self.backend))
     }
 
     pub(super) fn resume(&mut self, counted: Counted) {

@@ -62,6 +62,7 @@ fn agreed(wanted: Wanted) -> ClusterState {
         backups: Box::default(),
         restores: Box::default(),
         predecessor: None,
+        avoids_loopback_by_default: false,
         moves_to: None,
         adoption: None,
         reloaded: Version(0),

@@ -141,6 +141,10 @@ pub struct WorkloadStatus {
     /// Where clients reach it, apart from redirects: a URL or a listening address, each with the nodes that have it.
     #[serde(default)]
     pub addresses: Vec<(String, Vec<String>)>,
+    /// Whether connections reach its containers from 127.0.0.1. Nothing for a process, and from nodes of earlier
+    /// releases.
+    #[serde(default)]
+    pub loopback: Option<bool>,
     /// Whether it has a volume or a directory with data, so that it runs only where that is.
     #[serde(default)]
     pub has_data: bool,

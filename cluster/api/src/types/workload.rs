@@ -97,6 +97,10 @@ pub struct WorkloadSpec {
     /// in which an older node would drop it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_earlier_seconds: Option<Vec<u32>>,
+    /// Whether connections reach its containers from 127.0.0.1. By default they do only if it was added below format
+    /// level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loopback: Option<bool>,
 }
 
 /// An older command refuses to change a workload that has a field which it does not know, even an empty one.
@@ -129,7 +133,8 @@ impl WorkloadSpec {
         let Self { program, port, health, check, restart, stop_timeout_seconds, process, secrets, containers, .. } =
             self.clone();
         let Program { command, environment, limits } = program;
-        let program = ProgramSpec { command, environment, limits, settings: process, secrets, containers };
+        let loopback = self.loopback;
+        let program = ProgramSpec { command, environment, limits, settings: process, secrets, containers, loopback };
         Template { program, port, health, check, restart, stop_timeout_seconds }
     }
 
@@ -137,9 +142,21 @@ impl WorkloadSpec {
     #[must_use]
     pub fn with(self, template: Template) -> Self {
         let Template { program, port, health, check, restart, stop_timeout_seconds } = template;
-        let ProgramSpec { command, environment, limits, settings: process, secrets, containers } = program;
+        let ProgramSpec { command, environment, limits, settings: process, secrets, containers, loopback } = program;
         let program = Program { command, environment, limits };
-        Self { program, port, health, stop_timeout_seconds, process, secrets, check, restart, containers, ..self }
+        Self {
+            program,
+            port,
+            health,
+            stop_timeout_seconds,
+            process,
+            secrets,
+            check,
+            restart,
+            containers,
+            loopback,
+            ..self
+        }
     }
 
     /// The kind of its containers; nothing for a process.

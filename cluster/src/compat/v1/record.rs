@@ -82,6 +82,7 @@ impl From<WorkloadRecord> for Record {
             backups: _,
             restores: _,
             predecessor: _,
+            avoids_loopback_by_default: _,
         } = record;
         Self { spec: spec.into(), made, added, changed, replica_version, links_version, lease, former_voters, stopped }
     }
@@ -112,6 +113,7 @@ impl From<Record> for WorkloadRecord {
             backups: Box::default(),
             restores: Box::default(),
             predecessor: None,
+            avoids_loopback_by_default: false,
             reloaded: Version(0),
         }
     }

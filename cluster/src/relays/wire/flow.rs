@@ -4,7 +4,7 @@ use postroad_core::codec::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{Generation, LaneToken, LinkId, NodeId, TunnelId},
+    id::{BackendId, Generation, LaneToken, LinkId, NodeId, TunnelId},
     refusal::{Code, code},
     relays::grant::SignedGrant,
 };
@@ -38,13 +38,27 @@ impl Message for RequestsFrame {
     const TAG: Option<u8> = Some(7);
 }
 
+/// The same for requests to another service or port than the workload's own. Only a cluster of format level 4 has
+/// addresses that name one.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendFrame {
+    pub open: OpenFrame,
+    pub backend: BackendId,
+}
+
+impl Message for BackendFrame {
+    const NAME: &'static str = "backend frame";
+    const TAG: Option<u8> = Some(11);
+}
+
 /// A first frame that holds a grant, with the grant's [`SignedGrant::key_signature`]. Frames have no levels, and so
 /// leave that field out. It is sent only on circuits above format level 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertifiedFrame {
     #[serde(with = "serde_bytes")]
     pub key_signature: Vec<u8>,
-    /// An encoded [`OpenFrame`], [`RequestsFrame`] or [`LinkTestFrame`].
+    /// An encoded [`OpenFrame`], [`RequestsFrame`], `BackendFrame` or [`LinkTestFrame`].
     #[serde(with = "serde_bytes")]
     pub frame: Vec<u8>,
 }

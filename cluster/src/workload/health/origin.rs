@@ -14,12 +14,13 @@ use crate::{
     },
 };
 
-/// The origins of a workload's addresses: exact names first, and then those with TLS. Of an address with a wildcard only
-/// the protocol is known.
+/// The origins of the addresses that lead to the checked service: exact names first, and then those with TLS. Of an
+/// address with a wildcard only the protocol is known.
 fn origins(spec: &WorkloadSpec) -> Vec<String> {
     let is_named = |address: &HttpAddress| address.host.is_some() && !address.is_wildcard();
     let mut all: Vec<HttpAddress> =
         spec.http_consumers().flat_map(|(_, addresses)| addresses.parse().unwrap_or_default()).collect();
+    all.retain(|address| spec.is_main(&address.backend));
     all.retain(|address| address.redirect.is_none() && (is_named(address) || address.is_secure));
     all.stable_sort_by_key(|address| (!is_named(address), !address.is_secure));
     let origin = |address: &HttpAddress| {

@@ -65,6 +65,7 @@ fn workload(voters: impl IntoIterator<Item = u64>) -> WorkloadRecord {
         backups: Box::default(),
         restores: Box::default(),
         predecessor: None,
+        avoids_loopback_by_default: false,
         moves_to: None,
         adoption: None,
         reloaded: Version(0),

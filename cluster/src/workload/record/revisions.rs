@@ -13,6 +13,7 @@ use crate::{
         revision::{History, Revision, Template},
         rollout::{FailureKind, RestartState, Rollout, RolloutState},
         routing::answers::TrialView,
+        spec::ProgramSpec,
     },
 };
 
@@ -66,6 +67,13 @@ impl WorkloadRecord {
     pub fn template_on(&self, node: NodeId) -> Cow<'_, Template> {
         let revision = self.history.revision(self.revision_on(node));
         revision.map_or_else(|| Cow::Owned(Template::of(&self.spec)), |revision| Cow::Borrowed(&revision.template))
+    }
+
+    /// Whether connections to the containers of one of its programs come from another address than 127.0.0.1.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn avoids_loopback(&self, program: &ProgramSpec) -> bool {
+        program.containers.is_some() && program.loopback.map_or(self.avoids_loopback_by_default, |is_on| !is_on)
     }
 
     /// The port at which connections reach the replica on a node.

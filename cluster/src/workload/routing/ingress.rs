@@ -5,12 +5,15 @@ use core::{fmt, net::SocketAddr};
 use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
 
-use super::{hsts::Hsts, request::ReplicaProtocol};
+use super::{backend::Backend, hsts::Hsts, request::ReplicaProtocol};
 use crate::{
     address::{is_dns_name, listen_address},
     id::{LinkId, Name},
     refusal::{Refusal, code},
-    workload::limits::{HTTP_ADDRESS_BYTES_MAX, HTTP_ADDRESSES_MAX, level_1},
+    workload::{
+        container::is_engine_name,
+        limits::{HTTP_ADDRESS_BYTES_MAX, HTTP_ADDRESSES_MAX, level_1},
+    },
 };
 
 /// Where a node accepts the traffic of a workload.
@@ -38,6 +41,9 @@ pub struct HttpAddress {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub redirect: Option<Redirect>,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub backend: Backend,
 }
 
 /// Where the requests of an address are redirected to.
@@ -131,6 +137,11 @@ impl<'a> HttpAddresses<'a> {
         self.0.contains('#')
     }
 
+    /// Whether any of them names a service or a port.
+    pub(crate) fn have_backends(self) -> bool {
+        self.0.contains("#service=") || self.0.contains("#port=")
+    }
+
     pub(crate) fn have_wildcard(self) -> bool {
         self.texts().any(|address| address.split_once("://").is_some_and(|(_, rest)| rest.starts_with("*.")))
     }
@@ -212,7 +223,7 @@ impl Ingress {
 
 impl fmt::Display for HttpAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.url())?;
+        write!(f, "{}{}", self.url(), self.backend)?;
         self.hsts.iter().try_for_each(|hsts| write!(f, "{hsts}"))?;
         self.redirect.iter().try_for_each(|to| write!(f, "#redirect={to}"))
     }
@@ -248,7 +259,8 @@ impl fmt::Display for RoutesView {
 impl HttpAddress {
     /// Reads a URL with its options. Each begins with `#`, which no request can have.
     fn parse(text: &str) -> Result<Self, Refusal> {
-        let hint = "Write for example https://example.org#hsts, https://example.org#hsts=86400,subdomains or \
+        let hint = "Write for example https://example.org#hsts, https://example.org#hsts=86400,subdomains, \
+                    https://api.example.org#service=api#port=8000 or \
                     https://www.example.org#redirect=https://example.org";
         let refuse = |why: &str| invalid(text, why, hint);
         let mut parts = text.split('#');
@@ -272,8 +284,27 @@ impl HttpAddress {
                     let host = to.host.filter(|_| is_exact).ok_or_else(|| refuse("whose redirect has a * or .."))?;
                     address.redirect = Some(Redirect { is_secure: to.is_secure, host, path });
                 }
-                _ => return Err(refuse("which may have only the options #hsts and #redirect=URL, each once")),
+                ("service", Some(service)) if address.backend.service.is_empty() => {
+                    if !is_engine_name(service) {
+                        return Err(refuse("whose #service is not the name of a service"));
+                    }
+                    service.clone_into(&mut address.backend.service);
+                }
+                ("port", Some(digits)) if address.backend.port.is_none() => {
+                    let Ok(port @ 1..) = digits.parse::<u16>() else {
+                        return Err(refuse("whose #port is not a number from 1 to 65535"));
+                    };
+                    address.backend.port = Some(port);
+                }
+                _ => {
+                    return Err(refuse(
+                        "which may have only the options #service, #port, #hsts and #redirect, each once",
+                    ));
+                }
             }
+        }
+        if address.redirect.is_some() && address.backend != Backend::default() {
+            return Err(refuse("but the requests of a redirect reach no service or port"));
         }
         Ok(address)
     }
@@ -301,7 +332,8 @@ impl HttpAddress {
             return Err(refuse("whose host has characters outside ASCII", hint));
         }
         if host.contains(':') {
-            let hint = "Leave the port out: each host has its own, in [http] of its postroad.toml";
+            let hint = "Leave the port out: each host has its own, in [http] of its postroad.toml. For the port of a \
+                        container, end the address with #port=PORT";
             return Err(refuse("which has a port", hint));
         }
         let name = host.strip_prefix("*.").unwrap_or(host);
@@ -317,7 +349,8 @@ impl HttpAddress {
             return Err(refuse("whose path has characters that are not allowed", examples));
         }
         let host = (host != "*").then(|| host.to_ascii_lowercase());
-        Ok(Self { is_secure, host, path: path.trim_end_matches('/').to_owned(), hsts: None, redirect: None })
+        let path = path.trim_end_matches('/').to_owned();
+        Ok(Self { is_secure, host, path, hsts: None, redirect: None, backend: Backend::default() })
     }
 
     /// The address without its options.
@@ -378,6 +411,7 @@ impl HttpAddress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::BackendId;
 
     fn http(text: &str) -> Vec<HttpAddress> {
         Ingress::parse(text).unwrap().http().to_vec()
@@ -448,6 +482,22 @@ mod tests {
     }
 
     #[test]
+    fn an_address_names_a_service_a_port_or_both() {
+        for (options, service, port) in [
+            ("", "", None),
+            ("#service=my_api", "my_api", None),
+            ("#port=9001", "", Some(9001)),
+            ("/v1#port=8000#hsts#service=api", "api", Some(8000)),
+        ] {
+            let read = http(&format!("https://a.org{options}"));
+            assert_eq!(read[0].backend, Backend { service: service.to_owned(), port });
+            assert_eq!(read[0].backend.id() == BackendId::MAIN, options.is_empty());
+            assert_eq!(http(&read[0].to_string()), read);
+        }
+        assert_eq!(http("http://a#service=api#port=8000")[0].backend.id(), BackendId(0xcef3_4ea4_d2a4_bd18));
+    }
+
+    #[test]
     fn others_are_refused_with_the_reason() {
         assert_eq!(Ingress::parse("127.0.0.1:80").unwrap().port().unwrap().port(), 80);
         let too_many = "http://a ".repeat(HTTP_ADDRESSES_MAX + 1);
@@ -475,6 +525,11 @@ mod tests {
             ("https://a.org#hsts=5,subdomains,preload", "at least a year"),
             ("https://a.org#hsts#hsts", "each once"),
             ("https://a.org#top", "only the options"),
+            ("https://a.org#service=", "not the name of a service"),
+            ("https://a.org#service=api:8000", "not the name of a service"),
+            ("https://a.org#port=0", "from 1 to 65535"),
+            ("https://a.org#port=1#port=2", "each once"),
+            ("https://a.org#port=1#redirect=https://b.org", "reach no service"),
             ("https://a.org#redirect=b.org", "neither http:// nor https://"),
             ("https://a.org#redirect=https://*.b.org", "has a *"),
             ("https://a.org/b#redirect=https://a.org/c/../b", "or .."),

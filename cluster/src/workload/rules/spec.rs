@@ -28,6 +28,7 @@ use crate::{
 };
 
 mod before_rollout;
+mod named_services;
 
 /// Where each consumer accepts the traffic of the workload.
 type Ingresses = Vec<(NodeId, Ingress)>;
@@ -43,6 +44,7 @@ pub(super) fn check_with_others(
     data::spec::check(name, spec)?;
     container::check_anchor(records, name, spec)?;
     let ingresses = check(name, spec, cluster)?;
+    named_services::check_addresses(name, records.workloads.get(name).map(|known| &known.spec), spec)?;
     data::spec::check_with_others(records, name, spec, cluster)?;
     check_conflicts(records, name, spec, &ingresses, cluster)
 }
@@ -81,6 +83,7 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     before_rollout::check(name, spec)?;
     spec.program.settings.check()?;
     check_uses(name, &spec.program.secrets, &spec.program.environment)?;
+    named_services::check(name, spec, cluster)?;
     spec.restart.check(name)?;
     if let Some(check) = &spec.check {
         if spec.program.workload_kind().needs_engine() {

@@ -132,7 +132,11 @@ pub fn addresses(page: &Addresses) -> Grid {
         .column("node", |address| node(&address.node))
         .column("leads to", |address| match &address.redirect {
             Some(to) => cell("redirect ").dim().and(to),
-            None => cell(format!("{} ", address.kind)).dim().and(cell(&address.name).to(details(address))),
+            None => cell(format!("{} ", address.kind))
+                .dim()
+                .and(cell(&address.name).to(details(address)))
+                .and(address.service.as_ref().map(|service| cell(format!(", service {service}"))))
+                .and(address.port.map(|port| cell(format!(", port {port}")))),
         })
         .column("certificate", |address| address.certificate.as_ref().and_then(|shown| Some(shown.source?.as_str())))
         .column("expires", |address| {

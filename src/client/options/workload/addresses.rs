@@ -42,7 +42,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "URL",
         Kind::List,
         "An address such as <https://shop.example.org> on every ingress node, in the place of the workload's other \
-         URLs; can be repeated. With https, requests without TLS are redirected",
+         URLs; can be repeated. With https, requests without TLS are redirected. If it ends in #service=NAME or \
+         #port=PORT, its requests go to that service or port of the containers",
         |_| Vec::new(),
         |_, text| check_url(text),
     )
@@ -51,7 +52,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             "url",
             KeyKind::Words,
             "https://shop.example.org",
-            "The address of the workload on every ingress node, or a list of them.",
+            "The address of the workload on every ingress node, or a list of them. One that ends in #service=NAME or \
+             #port=PORT leads to that service or port.",
             "a node that was added gets the address when the file is applied again",
         )
         .read(|text| Ok(text.split_whitespace().map(|url| url.trim_matches(['\'', '"', ',']).to_owned()).collect())),
@@ -62,8 +64,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::List,
         "A node that accepts connections for the workload, and the address that it listens on; can be repeated. With a \
          URL such as <https://example.org/shop>, the node is an HTTP ingress, as configured under [http] in its \
-         postroad.toml; the URL may end in #hsts or #redirect=URL. The addresses given for a node replace all that it \
-         had",
+         postroad.toml; the URL may end in #service=NAME, #port=PORT, #hsts or #redirect=URL. The addresses given for \
+         a node replace all that it had",
         |spec| spec.from.iter().map(|(node, addresses)| format!("{node}={addresses}")).collect(),
         add,
     )

@@ -206,6 +206,29 @@ pub(super) const OPTIONS: &[Entry] = &[
         "Whether the kernel ends the containers when their keeper is killed. If unset, it does.",
         "the tie keeps debuggers off a container's first process",
     )),
+    Entry::new(
+        "loopback",
+        "on|off",
+        Kind::Choice(&["on", "off", ""]),
+        "Whether connections reach the containers from 127.0.0.1, which many programs trust [default: off; on for a \
+         workload from before format level 4]",
+        |spec| one(spec.loopback.map(|is_on| if is_on { "on" } else { "off" })),
+        |spec, text| {
+            spec.loopback = if text.is_empty() { None } else { Some(text == "on") };
+            Ok(())
+        },
+    )
+    .rules(&[Rule::HideChoices])
+    .applies(has_containers)
+    .show(Show::Values("loopback"))
+    .key(Key::new(
+        "loopback",
+        KeyKind::Boolean,
+        "true",
+        "Whether connections reach the containers from 127.0.0.1. If unset, they do only for a workload from before \
+         format level 4.",
+        "many programs grant more to that address than to a visitor",
+    )),
 ];
 
 fn has_containers(spec: &WorkloadSpec) -> bool {

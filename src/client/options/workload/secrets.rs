@@ -21,14 +21,15 @@ pub(super) const OPTIONS: &[Entry] = &[
         "secret-file",
         "NAME[=FILE]",
         Kind::List,
-        "Give each replica a secret as a file, which has the secret's name unless you give another; can be repeated",
+        "Give each replica a secret as a file, which has the secret's name unless you give another; can be repeated. \
+         With SERVICE: before it, only that service of a project gets it",
         |spec| spec.secrets.iter().filter_map(file).collect(),
         |spec, text| {
             let (name, target) = as_file(text);
             add(spec, name, target)
         },
     )
-    .displace(|spec, text| spec.secrets.retain(|used| used.target != as_file(text).1))
+    .displace(|spec, text| spec.secrets.retain(|used| !used.target.overlaps(&as_file(text).1)))
     .rules(&[Rule::NeedsRestart])
     .removal(Removal {
         flag: REMOVAL,
@@ -51,15 +52,16 @@ pub(super) const OPTIONS: &[Entry] = &[
             join: |file, name| format!("{name}={file}"),
         }),
         "#password = \"db-password\"\n",
-        "The files in $CREDENTIALS_DIRECTORY, each with the name of the secret that it holds. Put a file name with a \
-         dot in quotes.",
+        "The files in $CREDENTIALS_DIRECTORY, each with the name of the secret that it holds. Only one service gets a \
+         file that is written as SERVICE:FILE. Put a name with a dot or a colon in quotes.",
         "this file holds no secret values, which postroad secret set stores",
     )),
     Entry::new(
         "secret-env",
         "VARIABLE=NAME",
         Kind::List,
-        "Give each replica a secret as an environment variable; can be repeated",
+        "Give each replica a secret as an environment variable; can be repeated. With SERVICE: before it, only that \
+         service of a project gets it",
         |spec| spec.secrets.iter().filter_map(variable).collect(),
         |spec, text| {
             let (variable, name) =
@@ -67,7 +69,10 @@ pub(super) const OPTIONS: &[Entry] = &[
             add(spec, name, SecretTarget::Variable(variable.to_owned()))
         },
     )
-    .displace(|spec, text| spec.secrets.retain(|used| used.target != SecretTarget::Variable(name_of(text).to_owned())))
+    .displace(|spec, text| {
+        let target = SecretTarget::Variable(name_of(text).to_owned());
+        spec.secrets.retain(|used| !used.target.overlaps(&target));
+    })
     .rules(&[Rule::NeedsRestart])
     .clear(|_, text| text.rsplit('=').next().map(|name| Argument::new(REMOVAL, name)))
     .key(Key::new(
@@ -81,7 +86,8 @@ pub(super) const OPTIONS: &[Entry] = &[
             join: |variable, name| format!("{variable}={name}"),
         }),
         "#PASSWORD = \"db-password\"\n",
-        "The environment variables that hold secrets, each with the name of its secret.",
+        "The environment variables that hold secrets, each with the name of its secret. Only one service gets a \
+         variable that is written as SERVICE:VARIABLE, in quotes.",
         "this file holds no secret values, which postroad secret set stores",
     )),
 ];
@@ -101,10 +107,17 @@ fn variable(SecretUse { name, target, .. }: &SecretUse) -> Option<String> {
     }
 }
 
-/// The secret's name and its file, which has the same name unless the text gives another.
+/// The secret's name and its file, which has the same name unless the text gives another. A service may stand before
+/// either of the two.
 fn as_file(text: &str) -> (&str, SecretTarget) {
-    let (name, file) = text.split_once('=').unwrap_or((text, text));
-    (name, SecretTarget::File(file.to_owned()))
+    let Some((name, file)) = text.split_once('=') else {
+        let name = text.split_once(':').map_or(text, |(_, name)| name);
+        return (name, SecretTarget::File(text.to_owned()));
+    };
+    match name.split_once(':') {
+        Some((service, name)) => (name, SecretTarget::File(format!("{service}:{file}"))),
+        None => (name, SecretTarget::File(file.to_owned())),
+    }
 }
 
 /// Keeps the secrets in the order of their targets, so that the order of the flags makes no new revision.
@@ -129,4 +142,30 @@ fn check(target: &SecretTarget, expected: &str) -> Result<(), String> {
 
 fn show(spec: &WorkloadSpec) -> Vec<Line> {
     spec.secrets.iter().flat_map(|used| line("secret", Some(format!("{} as the {}", used.name, used.target)))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::{self, Given};
+
+    #[test]
+    fn a_secret_for_one_service_takes_the_place_of_that_for_all_and_not_of_another_services() {
+        let mut spec = WorkloadSpec::default();
+        for (flag, value, expected) in [
+            ("secret-env", "KEY=a", "KEY=a"),
+            ("secret-env", "web:KEY=a", "web:KEY=a"),
+            ("secret-env", "api:KEY=b", "api:KEY=b web:KEY=a"),
+            ("secret-env", "KEY=c", "KEY=c"),
+            ("secret-file", "web:tls", "tls=web:tls KEY=c"),
+            ("secret-file", "web:new=tls", "new=web:tls KEY=c"),
+            ("secret-file", "old=api:tls", "old=api:tls new=web:tls KEY=c"),
+        ] {
+            let mut given = Given::default();
+            given.push(flag, value.to_owned());
+            options::apply(OPTIONS, &given, &mut spec).unwrap();
+            let exported = options::export(OPTIONS, &spec);
+            assert_eq!(exported.iter().map(Argument::text).collect::<Vec<_>>().join(" "), expected);
+        }
+    }
 }

@@ -6,12 +6,13 @@
 use std::{
     fs::{self, File},
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4},
     os::{fd::AsFd as _, unix::fs::MetadataExt as _},
     sync::{Arc, Mutex, PoisonError},
     thread,
 };
 
+use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use postroad_transport::network::{TcpListener, TcpStream};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -19,6 +20,16 @@ use tokio::sync::oneshot;
 
 use super::{tcp, tried};
 use crate::system::handover::kept::OWN_NAMESPACE;
+
+/// An address that every namespace has, and that rules for 127.0.0.1 do not match.
+const SECOND_LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+
+/// The two ends of a connection within a namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ends {
+    from: IpAddr,
+    to: IpAddr,
+}
 
 /// A network namespace. It lives at least as long as this value and its sockets.
 #[derive(Debug)]
@@ -28,6 +39,8 @@ pub struct NetworkNamespace {
     id: u64,
     /// The address that has last accepted a connection.
     accepting: Mutex<IpAddr>,
+    /// The result of [`ends_avoiding_loopback`] for its addresses, as they were last read.
+    ends: Mutex<Vec<Ends>>,
 }
 
 impl NetworkNamespace {
@@ -35,7 +48,8 @@ impl NetworkNamespace {
     pub fn new(file: File) -> io::Result<Self> {
         let id = file.metadata()?.ino();
         let is_own = fs::metadata("/proc/thread-self/ns/net")?.ino() == id;
-        Ok(Self { file: (!is_own).then(|| Arc::new(file)), id, accepting: Mutex::new(Ipv4Addr::LOCALHOST.into()) })
+        let accepting = Mutex::new(Ipv4Addr::LOCALHOST.into());
+        Ok(Self { file: (!is_own).then(|| Arc::new(file)), id, accepting, ends: Mutex::default() })
     }
 
     /// No other namespace has this number while this one lives.
@@ -84,6 +98,43 @@ impl NetworkNamespace {
         Err(error)
     }
 
+    /// The same from the namespace's own address, because programs grant more to a peer at 127.0.0.1. Only a program
+    /// that listens on `::1` alone is reached from there.
+    #[doc(hidden)]
+    pub async fn connect_avoiding_loopback(&self, port: u16) -> io::Result<TcpStream> {
+        let known = self.ends.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(tcp) = self.connect_between(&known, port).await {
+            return Ok(tcp);
+        }
+        // On the host's other addresses the port may be another program's.
+        let own = if self.is_own() { Vec::new() } else { self.run(addresses).await? };
+        let ends = ends_avoiding_loopback(&own);
+        if ends != known {
+            self.ends.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&ends);
+            if let Some(tcp) = self.connect_between(&ends, port).await {
+                return Ok(tcp);
+            }
+        }
+        if !self.is_own()
+            && let Ok(from_loopback) = self.connect_to((Ipv6Addr::LOCALHOST, port).into()).await
+        {
+            // The program may have begun just now to listen on all addresses.
+            return Ok(self.connect_between(&ends, port).await.unwrap_or(from_loopback));
+        }
+        Err(tried(&io::ErrorKind::ConnectionRefused.into(), format_args!("connect to TCP port {port}")))
+    }
+
+    /// The connection between the first of these ends that accept one.
+    async fn connect_between(&self, all: &[Ends], port: u16) -> Option<TcpStream> {
+        for &Ends { from, to } in all {
+            let Ok(socket) = self.run(move || bound_socket(from)).await else { continue };
+            if let Ok(tcp) = tcp::connect_socket(socket, (to, port).into()).await {
+                return Some(tcp);
+            }
+        }
+        None
+    }
+
     async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
         tcp::connect_socket(self.run(move || socket(address)).await?, address).await
     }
@@ -109,6 +160,31 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
     Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))
 }
 
+fn bound_socket(from: IpAddr) -> io::Result<Socket> {
+    let address = SocketAddr::new(from, 0);
+    let socket = socket(address)?;
+    // Without this, a port would stay taken for a minute after each connection.
+    setsockopt(&socket, IpBindAddressNoPort, &true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+/// The ends that are tried in a namespace with these addresses, the best first.
+///
+/// A program that listens on all addresses is reached at [`SECOND_LOOPBACK`]. At 127.0.0.1 it may have a listener for
+/// its administration, and some frameworks take a connection whose ends are the same for a local one.
+fn ends_avoiding_loopback(addresses: &[IpAddr]) -> Vec<Ends> {
+    let own: Vec<IpAddr> = addresses.iter().copied().filter(|address| !address.is_loopback()).collect();
+    let source = own.iter().copied().find(IpAddr::is_ipv4);
+    let mut ends = Vec::new();
+    if let Some(from) = source {
+        ends.push(Ends { from, to: SECOND_LOOPBACK });
+    }
+    ends.extend(own.iter().map(|&address| Ends { from: address, to: address }));
+    ends.push(Ends { from: source.unwrap_or(SECOND_LOOPBACK), to: Ipv4Addr::LOCALHOST.into() });
+    ends
+}
+
 /// The addresses of the calling thread's namespace.
 fn addresses() -> io::Result<Vec<IpAddr>> {
     let addresses = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
@@ -118,4 +194,23 @@ fn addresses() -> io::Result<Vec<IpAddr>> {
         address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip())).or(v6)
     });
     Ok(addresses.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_connection_comes_from_the_address_that_programs_trust() {
+        for (addresses, expected) in [
+            ("127.0.0.1 ::1 10.0.0.5", "10.0.0.5>127.0.0.2 10.0.0.5>10.0.0.5 10.0.0.5>127.0.0.1"),
+            ("127.0.0.1 fd00::5", "fd00::5>fd00::5 127.0.0.2>127.0.0.1"),
+            ("127.0.0.1 ::1", "127.0.0.2>127.0.0.1"),
+            ("", "127.0.0.2>127.0.0.1"),
+        ] {
+            let own: Vec<IpAddr> = addresses.split_whitespace().map(|address| address.parse().unwrap()).collect();
+            let ends = ends_avoiding_loopback(&own).into_iter().map(|Ends { from, to }| format!("{from}>{to}"));
+            assert_eq!(ends.collect::<Vec<_>>().join(" "), expected);
+        }
+    }
 }

@@ -99,6 +99,26 @@ impl ContainerNetwork {
             gateway.runtime().spawn_blocking(move || shared.apply());
         }
     }
+
+    /// Connects to the first container of a service that accepts.
+    fn connect_to_service(&self, service: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream> {
+        let mut running = lock(&self.0.wanted).running.clone();
+        running.retain(|container| service.is_empty() || container.service == service);
+        Box::pin(async move {
+            let mut connected = Err(io::Error::new(io::ErrorKind::ConnectionRefused, "its container does not run"));
+            for container in running {
+                connected = match &container.namespace {
+                    Ok(namespace) if avoids_loopback => namespace.connect_avoiding_loopback(port).await,
+                    Ok(namespace) => namespace.connect(port).await,
+                    Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+                };
+                if connected.is_ok() {
+                    break;
+                }
+            }
+            connected
+        })
+    }
 }
 
 impl ReplicaNetwork for ContainerNetwork {
@@ -140,21 +160,11 @@ impl ReplicaNetwork for ContainerNetwork {
     }
 
     fn connect(&self, service: &str, port: u16) -> Pending<TcpStream> {
-        let mut running = lock(&self.0.wanted).running.clone();
-        running.retain(|container| service.is_empty() || container.service == service);
-        Box::pin(async move {
-            let mut failure = io::Error::new(io::ErrorKind::ConnectionRefused, "its container does not run");
-            for container in running {
-                failure = match &container.namespace {
-                    Ok(namespace) => match namespace.connect(port).await {
-                        Ok(tcp) => return Ok(tcp),
-                        Err(error) => error,
-                    },
-                    Err(error) => io::Error::new(error.kind(), error.to_string()),
-                };
-            }
-            Err(failure)
-        })
+        self.connect_to_service(service, port, false)
+    }
+
+    fn connect_avoiding_loopback(&self, service: &str, port: u16) -> Pending<TcpStream> {
+        self.connect_to_service(service, port, true)
     }
 
     fn set_links(&self, links: ReplicaLinks) {

@@ -164,6 +164,23 @@ impl Services {
         self.wanted(service).filter_map(|container| container.health.as_ref())
     }
 
+    /// Whether a container of a service other than the main one may get a request. The workload's check does not judge
+    /// it, so its own does.
+    pub(in super::super) fn takes_requests(&self, container: &Container) -> bool {
+        let is_healthy = container.health.as_ref().is_none_or(|health| health.is_healthy == Some(true));
+        let stays = self.is_wanted(container) && self.life(container) != Life::Healing;
+        container.pid().is_some() && is_healthy && stays && !self.timing.awaits_command
+    }
+
+    /// Whether a container of a service is still to be stopped or removed.
+    pub(in super::super) fn is_outgoing(&self, service: &str) -> bool {
+        self.containers.iter().any(|container| container.service == service && self.is_in_the_way(container))
+    }
+
+    pub(in super::super) fn blames_version(&self, service: &str) -> bool {
+        self.service_records.get(service).is_some_and(ServiceRecord::blames_version)
+    }
+
     /// What is wrong with a service now.
     pub(super) fn trouble(&self, service: &Service) -> Option<String> {
         let fault = self.service_records.get(&service.name).and_then(|record| record.fault.clone());

@@ -290,6 +290,26 @@ fn an_update_replaces_only_what_has_changed() {
 }
 
 #[test]
+fn a_service_takes_requests_by_its_own_state() {
+    type Change = fn(&mut Bench);
+    let cases: [(&str, Change, bool); 7] = [
+        ("the main service is replaced", |bench| _ = bench.renew(changed(shop(), &["web"])), true),
+        ("the main service has exited", |bench| _ = bench.exit("web", 1).steps(), true),
+        ("it is replaced", |bench| _ = bench.renew(changed(shop(), &["worker"])), false),
+        ("it has exited", |bench| _ = bench.exit("worker", 1), false),
+        ("it is starting", |bench| bench.newest("worker").health = Some(health(None)), false),
+        ("it is unhealthy", |bench| _ = bench.check("worker", false), false),
+        ("the command before the rollout is due", |bench| bench.services.timing.awaits_command = true, false),
+    ];
+    for (case, change, expected) in cases {
+        let mut bench = Bench::running();
+        change(&mut bench);
+        let worker = bench.newest("worker").clone();
+        assert_eq!(bench.services.takes_requests(&worker), expected, "{case}");
+    }
+}
+
+#[test]
 fn a_rollback_runs_no_migration_again_and_waits_for_no_service_that_it_has_not_changed() {
     let (mut bench, next) = (Bench::running(), changed(shop(), &["migrate", "web"]));
     for removed in ["migrate+web", "web"] {

@@ -8,7 +8,10 @@ use std::{
 };
 
 use data_encoding::{BASE64, HEXLOWER};
-use postroad_actors::ports::engine::{EngineError, Gate};
+use postroad_actors::ports::{
+    engine::{EngineError, Gate},
+    replica::SecretPlace,
+};
 use serde_json::{Value, json};
 
 use super::project::scale;
@@ -29,7 +32,7 @@ const FILES: &str = "files";
 /// What the Compose tool creates a replica from.
 pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, EngineError> {
     let program = &setup.plan.program;
-    let environment = setup.environment()?;
+    let all_files = files(project, setup);
     let main = program.containers.as_ref().map_or("", |containers| containers.service.as_str());
     let mut services = Object::new();
     let mut volumes = Object::new();
@@ -37,7 +40,7 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
         let mut service = stored.clone();
         service.insert("image".to_owned(), json!(setup.image(name)?));
         service.insert("restart".to_owned(), json!("no"));
-        let variables = environment.iter().map(|(name, value)| (name.clone(), json!(value)));
+        let variables = setup.environment(name)?.into_iter().map(|(name, value)| (name, json!(value)));
         object_at(&mut service, "environment").extend(variables);
         setup.add_labels(object_at(&mut service, "labels"));
         if let Some(Value::Object(hosts)) = service.get("extra_hosts") {
@@ -70,9 +73,12 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
                 let bind = json!({ "create_host_path": false });
                 json!({ "type": "bind", "source": source, "target": target, "read_only": true, "bind": bind })
             };
-            let files = files(project, setup).iter().filter(|file| file.service == *name);
+            let files = all_files.iter().filter(|file| file.service == *name);
             let volumes = list_at(&mut service, "volumes");
-            volumes.push(mount(SECRETS, &format!("{GATE_MOUNT}/{SECRETS}")));
+            // Either way the service has a mount of the gate, without which it could start after its replica's end.
+            if setup.epoch == TRIAL || secret_files(setup, name).is_empty() {
+                volumes.push(mount(SECRETS, &format!("{GATE_MOUNT}/{SECRETS}")));
+            }
             volumes.extend(files.map(|file| mount(&format!("{FILES}/{}", file_name(file)), &file.target)));
         }
         services.insert(name.clone(), service.into());
@@ -90,9 +96,38 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
     Ok(model)
 }
 
-/// The files that a replica's gate holds. A trial has none, because its gate is on a disk.
-pub(crate) fn files<'a>(project: &'a Project, setup: &Setup<'_>) -> &'a [ProjectFile] {
-    if setup.epoch == TRIAL { &[] } else { &project.files }
+/// The files that a replica's gate holds for single services. A trial has none, because its gate is on a disk.
+pub(crate) fn files(project: &Project, setup: &Setup<'_>) -> Vec<ProjectFile> {
+    if setup.epoch == TRIAL {
+        return Vec::new();
+    }
+    project.services.keys().flat_map(|service| service_files(project, setup, service)).collect()
+}
+
+/// The project's own secrets and configs for a service, and then the workload's secret files.
+pub(super) fn service_files(project: &Project, setup: &Setup<'_>, service: &str) -> Vec<ProjectFile> {
+    let own = project.files.iter().filter(|file| file.service == service).cloned();
+    own.chain(secret_files(setup, service)).collect()
+}
+
+/// All secret files of a service that has one to itself. It mounts them one by one, because no file can be mounted into
+/// the read-only directory that the other services share.
+fn secret_files(setup: &Setup<'_>, service: &str) -> Vec<ProjectFile> {
+    let mut files = Vec::new();
+    let mut has_own = false;
+    for secret in setup.secrets(service) {
+        let SecretPlace::File(name) = &secret.place else { continue };
+        has_own |= secret.service.is_some();
+        files.push(ProjectFile {
+            service: service.to_owned(),
+            target: format!("{GATE_MOUNT}/{SECRETS}/{name}"),
+            content: BASE64.encode(&secret.value),
+            user: 0,
+            group: 0,
+            mode: 0o444,
+        });
+    }
+    if has_own { files } else { Vec::new() }
 }
 
 /// Names a file by a digest of its content and settings. So an update that changes the file makes a new one, and leaves

@@ -49,7 +49,7 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
         shape.retain(|key, _| key != "depends_on" && key != "scale");
         object_at(&mut shape, "deploy").remove("replicas");
         let networks: Value = members(&service["networks"]).map(|(key, _)| model["networks"][key].clone()).collect();
-        let files: Vec<_> = project.files.iter().filter(|file| file.service == *name).collect();
+        let files = replica::service_files(&project, &setup, name);
         let settings = postroad_trust::sha256(&[json!([shape, networks, files]).to_string().as_bytes()]);
         // These depend on whether the original is on this host.
         shape.retain(|key, _| key != "hostname" && key != "ports");

@@ -6,12 +6,13 @@ use data_encoding::BASE64;
 use postroad_actors::ports::{
     engine::{Container, ContainerHealth, ContainerState, Gate},
     original::{Description, Origin},
+    replica::{ReplicaSecret, SecretPlace},
 };
-use postroad_cluster::workload::container::ContainerKind;
+use postroad_cluster::workload::container::{ContainerKind, PinnedImage};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Tool, drift, project, replica, running, shell, start::due};
+use super::{Tool, drift, project, replica, running, services, shell, start::due};
 use crate::workload::docker::{
     definition::{
         contents::{Contents, Project},
@@ -133,6 +134,54 @@ fn the_project_of_an_epoch_is_fenced_and_has_no_fixed_names() {
     assert_eq!(trial["networks"]["default"]["name"], "shop_default", "a host can have that subnet only once");
     assert_eq!(project.networks["shop_default"].as_ref().unwrap().ranges, [json!({ "Subnet": "10.5.0.0/24" })]);
     assert_eq!(project.networks["back"], None);
+}
+
+fn secret(service: Option<&str>, place: SecretPlace, value: &str) -> ReplicaSecret {
+    ReplicaSecret { place, value: value.into(), service: service.map(str::to_owned) }
+}
+
+#[test]
+fn a_secret_that_names_its_service_reaches_no_other() {
+    let project = read(&[]).1;
+    let mut replica = Replica::new(ContainerKind::Compose, &["cache", "migrate", "web"]);
+    replica.plan.secrets = vec![
+        secret(None, SecretPlace::File("shared".to_owned()), "all"),
+        secret(Some("cache"), SecretPlace::File("own".to_owned()), "mine"),
+        secret(Some("web"), SecretPlace::Variable("KEY".to_owned()), "sesame"),
+    ];
+    let model = replica::model(&project, &replica.setup()).unwrap();
+    for (service, variable, targets) in [
+        ("cache", Value::Null, &["/run/postroad/secrets/shared", "/run/postroad/secrets/own"][..]),
+        ("migrate", Value::Null, &["/run/postroad/secrets"]),
+        ("web", json!("sesame"), &["/run/postroad/secrets", "/run/secrets/key", "/etc/tok", "/motd"]),
+    ] {
+        let found = &model["services"][service];
+        let mounted: Vec<&Value> = found["volumes"].as_array().unwrap().iter().map(|mount| &mount["target"]).collect();
+        assert_eq!(json!(mounted), json!(targets), "{service}");
+        assert_eq!(found["environment"]["KEY"], variable, "{service}");
+    }
+}
+
+#[test]
+fn a_secret_that_names_its_service_changes_the_digest_of_no_other() {
+    let names = ["cache", "migrate", "web"];
+    let mut plan = Replica::new(ContainerKind::Compose, &names).plan;
+    plan.definition = Contents::Project(read(&[]).1).encode();
+    let images = names.map(|name| (name.to_owned(), PinnedImage::default()));
+    plan.program.containers.as_mut().unwrap().images = images.into();
+    let mut before = services::services(&plan).unwrap();
+    for (place, value) in [
+        (SecretPlace::Variable("KEY".to_owned()), "one"),
+        (SecretPlace::Variable("KEY".to_owned()), "two"),
+        (SecretPlace::File("key".to_owned()), "one"),
+        (SecretPlace::File("key".to_owned()), "two"),
+    ] {
+        plan.secrets = vec![secret(Some("web"), place, value)];
+        let after = services::services(&plan).unwrap();
+        let changed = after.iter().filter(|service| !before.contains(service)).map(|service| service.name.as_str());
+        assert_eq!(changed.collect::<Vec<_>>(), ["web"], "{:?}", plan.secrets);
+        before = after;
+    }
 }
 
 #[test]

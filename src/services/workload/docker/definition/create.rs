@@ -130,10 +130,10 @@ pub(crate) async fn project(
     Ok(created)
 }
 
-/// Writes the project's own secrets and configs into the gate.
+/// Writes the files that single services get into the gate.
 pub(crate) fn fill_gate(project: &Project, setup: &Setup<'_>) -> Result<(), EngineError> {
     let Some(gate) = setup.gate else { return Ok(()) };
-    replica::fill_gate(replica::files(project, setup), gate).map_err(|error| {
+    replica::fill_gate(&replica::files(project, setup), gate).map_err(|error| {
         EngineError::refused(format!("could not write the project's files to {}: {error}", gate.directory))
     })
 }

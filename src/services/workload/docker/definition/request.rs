@@ -24,7 +24,7 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
     let mut host = cloned.host.clone();
     let settings = &program.settings;
     let mut environment = cloned.environment.clone();
-    environment.extend(setup.environment()?.into_iter().map(|(name, value)| (name, Some(value))));
+    environment.extend(setup.environment(ONLY_SERVICE)?.into_iter().map(|(name, value)| (name, Some(value))));
     let line =
         |(name, value): (String, Option<String>)| value.map_or_else(|| name.clone(), |value| format!("{name}={value}"));
     let user = match (&settings.user, &settings.group) {

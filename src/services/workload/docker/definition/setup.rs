@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use data_encoding::HEXLOWER;
 use postroad_actors::ports::{
     engine::{ContainerPlan, EngineError, EngineInfo, Gate},
-    replica::SecretPlace,
+    replica::{ReplicaSecret, SecretPlace},
 };
 use postroad_cluster::workload::{
     container::mount::{HostUse, MountKind},
@@ -101,21 +101,23 @@ impl Setup<'_> {
         (has_data && !is_shared).then(|| id.unwrap_or_else(made).chars().take(SHORT_ID).collect())
     }
 
-    pub(crate) fn has_secret_files(&self) -> bool {
-        self.plan.secrets.iter().any(|secret| matches!(secret.place, SecretPlace::File(_)))
+    /// The secrets that a service gets: those of all services, and its own.
+    pub(crate) fn secrets(&self, service: &str) -> Vec<&ReplicaSecret> {
+        self.plan.secrets.iter().filter(|secret| secret.service.as_deref().is_none_or(|only| only == service)).collect()
     }
 
-    /// The variables that override those of the definition and of the image.
-    pub(crate) fn environment(&self) -> Result<BTreeMap<String, String>, EngineError> {
+    /// The variables of a service that override those of the definition and of the image.
+    pub(crate) fn environment(&self, service: &str) -> Result<BTreeMap<String, String>, EngineError> {
         let mut environment = self.plan.program.environment.clone();
-        for secret in &self.plan.secrets {
+        let secrets = self.secrets(service);
+        for secret in &secrets {
             let SecretPlace::Variable(name) = &secret.place else { continue };
             let value = str::from_utf8(&secret.value).ok().filter(|value| !value.contains('\0')).ok_or_else(|| {
                 EngineError::refused(format!("the secret for the variable {name} is not text. Use --secret-file"))
             })?;
             environment.insert(name.clone(), value.to_owned());
         }
-        if self.has_secret_files() {
+        if secrets.iter().any(|secret| matches!(secret.place, SecretPlace::File(_))) {
             environment.insert(DIRECTORY_VARIABLE.to_owned(), format!("{GATE_MOUNT}/{SECRETS}"));
         }
         environment.insert(EPOCH_VARIABLE.to_owned(), self.epoch.0.to_string());

@@ -208,7 +208,7 @@ fn av52_a_request_has_its_epoch_and_its_fence() {
     program.environment.insert("COLOR".to_owned(), "green".to_owned());
     program.limits = Limits { memory_bytes: Some(1 << 30), cpu_percent: Some(50), tasks: Some(9) };
     (program.settings.group, program.settings.stop_signal) = (Some("www".to_owned()), Some(ProcessSignal::Quit));
-    let secret = |place| ReplicaSecret { place, value: b"new".to_vec() };
+    let secret = |place| ReplicaSecret { place, value: b"new".to_vec(), service: None };
     replica.plan.secrets =
         [SecretPlace::Variable("PASSWORD".to_owned()), SecretPlace::File("key".to_owned())].map(secret).into();
     let expected = json!({

@@ -3,7 +3,7 @@
 use super::*;
 use crate::workload::{
     container::mount::{HostUse, Mount, MountKind},
-    secret::limits::VALUE_BYTES_MAX,
+    secret::{SecretAction, SecretTarget, SecretUse, limits::VALUE_BYTES_MAX},
 };
 
 fn containers(spec: &mut WorkloadSpec) -> &mut ContainerSpec {
@@ -68,6 +68,70 @@ fn containers_that_no_engine_could_run_are_refused() {
     let process = Box::new(WorkloadSpec { program: program("one"), ..project() });
     let update = WorkloadAction::Put { name: api(), spec: process, changed: Some(cluster.record().changed) };
     assert!(cluster.apply(update).unwrap_err().message.contains("cannot become a process"));
+}
+
+/// A workload with these addresses at node 3, and with the secret `key` in each of these variables.
+fn naming(mut spec: WorkloadSpec, addresses: &str, variables: &[&str]) -> WorkloadSpec {
+    spec.consumers.insert(NodeId(3), addresses.to_owned());
+    for variable in variables {
+        let target = SecretTarget::Variable((*variable).to_owned());
+        spec.program.secrets.push(SecretUse::newest("key".parse().unwrap(), target));
+    }
+    spec
+}
+
+#[test]
+fn addresses_and_secrets_name_only_services_that_are_there_and_need_level_4() {
+    let single = || spec(Policy::STRICT, &[]);
+    let process = || WorkloadSpec { program: program("one"), ..single() };
+    for (level, wanted, refusal) in [
+        (4, naming(project(), "http://a http://b#service=cache#port=81", &["web:KEY", "cache:KEY"]), ""),
+        (4, naming(single(), "http://a#port=81", &[]), ""),
+        (3, naming(project(), "http://a#service=cache", &[]), "too low"),
+        (3, naming(project(), "http://a", &["web:KEY"]), "too low"),
+        (4, naming(project(), "http://a#service=db", &[]), "has no service db"),
+        (4, naming(project(), "http://a", &["db:KEY"]), "has no service db"),
+        (4, naming(project(), "http://a", &["KEY", "web:KEY"]), "twice"),
+        (4, naming(project(), "http://a", &[":KEY"]), "invalid variable name"),
+        (4, naming(single(), "http://a#service=web", &[]), "has no service web"),
+        (4, naming(process(), "http://a#port=81", &[]), "is a process"),
+    ] {
+        let mut cluster = Cluster::empty(Level(level), 3);
+        let secret = SecretAction::Set { name: "key".parse().unwrap(), sealed: sealed(2), is_text: true };
+        cluster.apply(WorkloadAction::Secret(secret)).unwrap();
+        let is_project = wanted.program.workload_kind().has_services();
+        let action = if is_project { define(wanted, None, sealed(1)) } else { put("api", wanted) };
+        let said = cluster.apply(action.clone()).err().map(|refusal| refusal.message).unwrap_or_default();
+        assert!(said.contains(refusal) && said.is_empty() == refusal.is_empty(), "{said}: {action:?}");
+    }
+}
+
+#[test]
+fn a_host_learns_which_services_the_addresses_name_and_its_check_names_the_main_one() {
+    let mut cluster = Cluster::empty(Level(4), 3);
+    let wanted = WorkloadSpec { health: Some("/up".to_owned()), ..project() };
+    let wanted = naming(wanted, "https://cache.test#service=cache#port=81 http://web.test#service=web", &[]);
+    cluster.apply(define(wanted, None, sealed(1))).unwrap();
+    let view = cluster.view(1);
+    let (_, replica) = view.replicas().next().unwrap();
+    let backends: Vec<String> = replica.backends.iter().map(ToString::to_string).collect();
+    assert_eq!(backends, ["#service=cache#port=81", "#service=web"]);
+    assert!(format!("{:?}", replica.check).contains("http://web.test"), "{:?}", replica.check);
+}
+
+#[test]
+fn only_a_workload_from_before_level_4_keeps_its_visitors_on_loopback_unasked() {
+    for (added_at, chosen, expected) in
+        [(3, None, false), (3, Some(false), true), (4, None, true), (4, Some(true), false)]
+    {
+        let mut cluster = Cluster::empty(Level(added_at), 3);
+        cluster.apply(put("api", spec(Policy::STRICT, &[1, 2]))).unwrap();
+        cluster.info.level = Level(4);
+        cluster.edit(|spec| spec.program.loopback = chosen);
+        let record = cluster.record();
+        assert_eq!(record.avoids_loopback(&record.spec.program), expected, "{added_at} {chosen:?}");
+        assert_eq!(record.history.newest, 1 + u32::from(chosen.is_some()), "a choice is tried as a revision");
+    }
 }
 
 #[test]

@@ -1,0 +1,110 @@
+//! Which replica of this node gets a connection to a backend, and the connection itself.
+//!
+//! The workload's check decides for the main service. Any other service of a project serves by its own state, so it
+//! goes on while the main one is replaced or is unhealthy.
+
+use std::sync::atomic::Ordering;
+
+use postroad_cluster::{
+    id::{BackendId, Name},
+    workload::{backend::Backend, lease::Epoch},
+};
+use postroad_runtime::locks::lock;
+use postroad_transport::network::{Pending, TcpStream};
+
+use super::{Replicas, RunningReplica, running::wanted, slots::Slots};
+
+/// What a connection was made to. A reused connection gets a request only while this is the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Serving {
+    /// A deployment's other slot has another epoch.
+    epoch: Epoch,
+    /// A project changes this without a new epoch.
+    avoids_loopback: bool,
+}
+
+impl RunningReplica {
+    /// Whether a service other than the main one may get a request now.
+    pub(in crate::workload) fn takes_requests(&self, service: &str) -> bool {
+        !self.is_ending && self.project().map_or(self.serves, |project| project.takes_requests(service))
+    }
+}
+
+impl Replicas {
+    /// The backend of this number, if one of the workload's addresses names it.
+    fn backend(&self, workload: &Name, id: BackendId) -> Option<Backend> {
+        if id == BackendId::MAIN {
+            return Some(Backend::default());
+        }
+        let accepted = self.node.snapshot()?;
+        let named = &wanted(&accepted.content.workloads, workload)?.backends;
+        named.iter().find(|backend| backend.id() == id).cloned()
+    }
+
+    fn find_serving<'a>(&self, slots: &'a Slots, workload: &Name, service: &str) -> Option<&'a RunningReplica> {
+        if self.is_stopping.load(Ordering::SeqCst) {
+            return None;
+        }
+        match slots.present.get(workload) {
+            Some(replica) if !replica.program.is_main_service(service) => {
+                replica.takes_requests(service).then_some(replica)
+            }
+            Some(_) | None => slots.serving(workload),
+        }
+    }
+
+    /// The replica to which [`Replicas::connect`] leads now.
+    pub(in crate::workload) fn serving(&self, workload: &Name, id: BackendId) -> Option<Serving> {
+        let backend = self.backend(workload, id)?;
+        let running = lock(&self.running);
+        let replica = self.find_serving(&running, workload, &backend.service)?;
+        Some(Serving { epoch: replica.epoch, avoids_loopback: replica.avoids_loopback })
+    }
+
+    /// Connects to a backend, unless no replica serves it now. `port` is the workload's by the snapshot.
+    pub(in crate::workload) fn connect(&self, workload: &Name, id: BackendId, port: u16) -> Option<Pending<TcpStream>> {
+        let backend = self.backend(workload, id)?;
+        // The connection is counted under the lock, so a stop either waits for it or keeps it from being made.
+        let running = lock(&self.running);
+        let replica = self.find_serving(&running, workload, &backend.service)?.clone();
+        let service = if replica.program.is_main_service(&backend.service) { "" } else { backend.service.as_str() };
+        let open = replica.open.count(service);
+        drop(running);
+        let own_port = if replica.handle.containers().is_some() { backend.port.or(replica.port) } else { None };
+        let connecting = replica.connect(&self.node, service, own_port.unwrap_or(port));
+        Some(Box::pin(async move { Ok(open.attach(connecting.await?)) }))
+    }
+
+    /// Counts a connection that the node's last worker has made to a replica, as one to its main service.
+    pub(in crate::workload) fn count_again(&self, workload: &Name, tcp: TcpStream) -> TcpStream {
+        match self.shown(workload) {
+            Some(replica) => replica.open.count("").attach(tcp),
+            None => tcp,
+        }
+    }
+
+    /// The services and ports of the workload's addresses that a replica has to show working before it proves its
+    /// revision. A project answers only for the services that this revision has started.
+    pub(in crate::workload) fn backends_on_trial(
+        &self,
+        workload: &Name,
+        replica: &RunningReplica,
+    ) -> Vec<(String, u16)> {
+        let mut all = Vec::new();
+        let Some(accepted) = self.node.snapshot() else { return all };
+        let Some(view) = wanted(&accepted.content.workloads, workload) else { return all };
+        let Some(containers) = &replica.program.containers else { return all };
+        if view.version != replica.version || view.prove_after_seconds.is_none() {
+            return all;
+        }
+        for backend in &view.backends {
+            let service = if backend.service.is_empty() { &containers.service } else { &backend.service };
+            if let Some(port) = backend.port.or(view.port)
+                && replica.project().is_none_or(|project| project.is_on_trial(service))
+            {
+                all.push((service.clone(), port));
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,66 @@
+//! What the addresses and the secrets of a workload may say of its services and ports.
+
+use postroad_core::level::Level;
+
+use crate::{
+    capability::ClusterInfo,
+    id::Name,
+    printable::some,
+    refusal::Refusal,
+    workload::{record::WorkloadSpec, rules::refusals::invalid},
+};
+
+/// Refuses services and ports that the cluster's level or the kind of the workload does not have, and a secret for a
+/// service that is not there.
+pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+    if !spec.names_services() {
+        return Ok(());
+    }
+    // Control nodes of earlier releases refuse this entry too.
+    cluster.check_level(Level(4))?;
+    if !spec.program.workload_kind().needs_engine() {
+        let found = format!("{name} is a process, which has no services and only one port");
+        return invalid(found, "Name no service for its secrets, and leave #service and #port out of its addresses");
+    }
+    for used in &spec.program.secrets {
+        if let Some(service) = used.target.service()
+            && !has_service(spec, service)
+        {
+            let found = format!("{name} has no service {service}, which is to get the secret {}", used.name);
+            return invalid(found, format!("{}, or take the secret away: --no-secret {}", advice(spec), used.name));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a change after which an address leads to a service that is not there. An automatic rollback can leave such
+/// an address, and that one holds up no later change.
+pub(super) fn check_addresses(name: &Name, before: Option<&WorkloadSpec>, spec: &WorkloadSpec) -> Result<(), Refusal> {
+    let known = before.map(absent_services).unwrap_or_default();
+    match absent_services(spec).into_iter().find(|service| !known.contains(service)) {
+        Some(service) => invalid(
+            format!("{name} has no service {service}, to which one of its addresses leads"),
+            format!("{}, or give --url without that address", advice(spec)),
+        ),
+        None => Ok(()),
+    }
+}
+
+/// The services that addresses name, and that the workload lacks.
+fn absent_services(spec: &WorkloadSpec) -> Vec<String> {
+    let named = spec.backends().into_iter().map(|backend| backend.service);
+    named.filter(|service| !service.is_empty() && !has_service(spec, service)).collect()
+}
+
+fn has_service(spec: &WorkloadSpec, service: &str) -> bool {
+    spec.program.containers.as_ref().is_some_and(|containers| containers.images.contains_key(service))
+}
+
+fn advice(spec: &WorkloadSpec) -> String {
+    match &spec.program.containers {
+        Some(containers) if spec.program.workload_kind().has_services() => {
+            format!("Name one of {}", some(containers.images.keys()))
+        }
+        _ => "Name no service for a single container".to_owned(),
+    }
+}
