@@ -4,3 +4,4 @@ mod life;
 mod like_compose;
 mod real_programs;
 mod visitors;
+mod wordpress;
