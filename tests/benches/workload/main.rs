@@ -1,8 +1,11 @@
 //! How long the clients of a workload wait when the node that runs it dies, and when only the program does.
 //! It also measures what bad and good updates cost them.
 //!
-//! `cargo bench --bench workload` takes some 25 minutes. `-- quick` has a few kills and takes one minute, and
-//! `-- deploys` has only the updates and takes four. Goals: 9 s and 1 s, and a rollback within 5 s of the failed check.
+//! `cargo bench --bench workload` takes some 45 minutes. `-- quick` has a few kills and takes one minute, and
+//! `-- deploys` has only the updates. Goals: 9 s and 1 s, and a rollback within 5 s of the failed check.
+//!
+//! `-- project` has only the second part of `deploys`, with a Compose project on one host. It needs Docker, and takes
+//! some 20 minutes, or half with `quick`. Goals: no failed request, and no wait of more than 0.2 s in a good deploy.
 //!
 //! `-- containers` has only containers, needs Docker, and takes some ten minutes, or half with `quick`. Goals: 10 s
 //! plus the container's start, and 2 s; no lost request in a switch; about the size of the new layers; and 5 MB a
@@ -14,6 +17,7 @@
 
 mod containers;
 mod data;
+mod project;
 
 use std::{
     fs,
@@ -117,6 +121,9 @@ fn main() {
     if is_named("containers") {
         return containers::run(if is_named("quick") { CONTAINER_ROUNDS_QUICK } else { CONTAINER_ROUNDS });
     }
+    if is_named("project") {
+        return project::run(is_named("quick"));
+    }
     if is_named("quick") {
         accidents(KILLS_QUICK);
     } else if !is_named("deploys") {
@@ -124,6 +131,7 @@ fn main() {
     }
     if is_named("deploys") || !is_named("quick") {
         updates();
+        project::run(is_named("quick"));
     }
     if !is_named("deploys") && !is_named("quick") {
         containers::run(CONTAINER_ROUNDS);

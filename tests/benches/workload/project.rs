@@ -1,0 +1,269 @@
+//! What the deploys of a Compose project on one host cost its visitors. Its web service needs 15 s to start, and runs
+//! beside PostgreSQL.
+
+mod visitors;
+
+use std::{collections::BTreeMap, env, fs, thread::sleep, time::Duration};
+
+use postroad_test_support::{
+    bench::report::{Report, Table},
+    debian::debian_root,
+    engines::{EngineBed, engine::compose_tool, image::Image},
+    programs,
+    releases::Release,
+    skip::note,
+};
+use serde_json::{Value, json};
+
+use self::visitors::Visit;
+
+const WAIT_GOAL_SECONDS: f64 = 0.2;
+
+/// Both times are shorter than their defaults. The start period outlasts the first interval of a `healthcheck`.
+const SETTINGS: &str = "--on ams-1 --port 80 --prove-after 10 --health-start-period 45";
+
+/// The requests go on for this long after the command, so that they also meet the end of the old container.
+const AFTERWARDS: Duration = Duration::from_secs(15);
+
+/// It stores the body of a POST, reads the table for a GET, and answers with its version.
+const APPLICATION: &str = "import functools, psycopg2, time
+VERSION = open('/version', 'rb').read()
+time.sleep(86400 if VERSION == b'stuck' else 15)
+@functools.cache
+def cursor():
+    connection = psycopg2.connect(host='db', user='postgres')
+    connection.autocommit = True
+    return connection.cursor()
+def application(request, respond):
+    if request['REQUEST_METHOD'] == 'POST':
+        cursor().execute('insert into notes values (%s)', [request['wsgi.input'].read().decode()])
+    else:
+        cursor().execute('select count(*) from notes')
+    respond('200 OK', [('Content-Length', str(len(VERSION)))])
+    return [VERSION]
+";
+
+/// With `--preload`, gunicorn listens only once the application has started.
+const GUNICORN: &str = "exec gunicorn --preload --workers 2 --bind 0.0.0.0:80 shop";
+
+const POSTGRES: &str = "export PATH=$(echo /usr/lib/postgresql/*/bin):$PATH; chown postgres /data; chmod 700 /data
+as='setpriv --reuid postgres --regid postgres --clear-groups'
+if [ ! -e /data/PG_VERSION ]; then
+    $as initdb -D /data
+    echo 'host all all all trust' >>/data/pg_hba.conf
+    echo 'create table notes (note text)' | $as postgres --single -D /data postgres
+fi
+exec $as postgres -D /data -h '*' -k /tmp";
+
+/// It resolves `web` once, at its start.
+const NGINX: &str = "daemon off;
+events {}
+http { access_log off; server { listen 80; location / { proxy_pass http://web; } } }
+";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// The requests go to `web`.
+    Plain,
+    /// `web` also has a `healthcheck`, with the default interval.
+    Healthcheck,
+    /// The requests go to the project's own nginx.
+    Nginx,
+}
+
+impl Layout {
+    const ALL: [Self; 3] = [Self::Plain, Self::Healthcheck, Self::Nginx];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "plain",
+            Self::Healthcheck => "healthcheck",
+            Self::Nginx => "nginx",
+        }
+    }
+}
+
+/// A deploy, and the state in which its rollout should end.
+struct Change {
+    name: &'static str,
+    version: &'static str,
+    state: &'static str,
+}
+
+const CHANGES: [Change; 2] = [
+    Change { name: "good", version: "2", state: "done" },
+    Change { name: "never starts", version: "stuck", state: "rolled-back" },
+];
+
+/// One workload of the project.
+struct Shop<'a> {
+    bed: &'a EngineBed,
+    name: String,
+    layout: Layout,
+    starts_first: bool,
+}
+
+impl Shop<'_> {
+    fn site(&self) -> String {
+        format!("{}.test", self.name)
+    }
+
+    /// Writes the project's file with this version of `web`, and returns its path.
+    fn write(&self, version: &str) -> String {
+        let mut services = json!({
+            "db": {
+                "image": "postgres:15",
+                "restart": "unless-stopped",
+                "volumes": ["database:/data"],
+                "healthcheck": { "test": "pg_isready -h 127.0.0.1", "interval": "5s", "start_period": "2m" },
+            },
+            "web": {
+                "image": format!("shop:{version}"),
+                "restart": "unless-stopped",
+                "depends_on": { "db": { "condition": "service_healthy" } },
+            },
+        });
+        if self.starts_first {
+            services["web"]["deploy"] = json!({ "update_config": { "order": "start-first" } });
+        }
+        if self.layout == Layout::Healthcheck {
+            let check = "import urllib.request; urllib.request.urlopen('http://127.0.0.1/')";
+            services["web"]["healthcheck"] = json!({ "test": ["CMD", "python3", "-c", check] });
+        }
+        if self.layout == Layout::Nginx {
+            services["nginx"] = json!({ "image": "nginx:1", "restart": "unless-stopped", "depends_on": ["web"] });
+        }
+        let directory = self.bed.hosts.path(&self.name);
+        let path = directory.join("compose.yaml");
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(&path, json!({ "services": services, "volumes": { "database": {} } }).to_string()).unwrap();
+        path.display().to_string()
+    }
+
+    #[track_caller]
+    fn say(&self, verb: &str, flags: &str) {
+        self.bed.hosts.say(0, &format!("workload {verb} {} {flags}", self.name)).done();
+    }
+
+    fn add(&self) {
+        let service = if self.layout == Layout::Nginx { "nginx" } else { "web" };
+        let file = self.write("1");
+        self.say("add", &format!("--compose {file} --service {service} --url http://{} {SETTINGS}", self.site()));
+        self.say("wait", "--timeout 300");
+        self.bed.eventually("the first version answers", || {
+            let site = self.site();
+            self.bed.hosts.networks().on(0, move || visitors::fetch(&site, "POST")).is_ok()
+        });
+    }
+
+    /// Returns the state in which the rollout has ended, and what the visitors have seen.
+    fn deploy(&self, change: &Change) -> (String, Vec<Visit>) {
+        let line = format!("workload set {} --compose {} --timeout 300", self.name, self.write(change.version));
+        let (said, visits) = visitors::during(self.bed.hosts.networks(), &self.site(), || {
+            let said = self.bed.hosts.say(0, &line);
+            sleep(AFTERWARDS);
+            said
+        });
+        let Some(state) = said.json["data"]["rollout"]["state"].as_str() else {
+            panic!("{line} has begun no rollout: {}", said.text);
+        };
+        // A deploy that does nothing would meet every goal.
+        if self.starts_first {
+            let serving = visits.iter().rev().find_map(|visit| visit.page.as_deref().ok());
+            assert_eq!((state, serving), (change.state, Some("2")), "{line}: {}\n{}", said.text, self.bed.logs());
+        }
+        (state.to_owned(), visits)
+    }
+}
+
+/// One host, which is the ingress and has all images.
+fn start_host(release: Release) -> Option<EngineBed> {
+    programs::find(&["mmdebstrap"])?;
+    compose_tool()?;
+    let mut bed = EngineBed::new(1)?;
+    bed.hosts.programs[0] = release.program();
+    bed.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
+    bed.start_fleet();
+
+    let debian = |name: &str, packages: &str| Image::of_root(name, fs::read(debian_root(packages)).unwrap());
+    bed.load(&debian("postgres:15", "postgresql").script(POSTGRES).set("StopSignal", json!("SIGINT")));
+    let nginx = debian("nginx:1", "nginx").layer(&[("/site.conf", NGINX)]);
+    bed.load(&nginx.script("exec nginx -c /site.conf").set("StopSignal", json!("SIGQUIT")));
+    let python = debian("python:3", "gunicorn,python3-psycopg2").script(GUNICORN);
+    for version in ["1", "2", "stuck"] {
+        let files = [("/shop.py", APPLICATION), ("/version", version)];
+        bed.load(&python.renamed(&format!("shop:{version}")).layer(&files));
+    }
+    Some(bed)
+}
+
+/// How often each method has failed in each way.
+fn count_failures(visits: &[Visit]) -> BTreeMap<String, usize> {
+    let mut failures: BTreeMap<String, usize> = BTreeMap::new();
+    for visit in visits {
+        if let Err(error) = &visit.page {
+            *failures.entry(format!("{}: {error}", visit.method)).or_default() += 1;
+        }
+    }
+    failures
+}
+
+/// Makes both deploys in each layout, and prints their table.
+fn measure(report: &mut Report, bed: &EngineBed, part: &str, title: &str, starts_first: bool) {
+    let mut table = Table::new(["layout and deploy", "requests", "longest wait", "at", "failed", "rollout"]);
+    let mut rows = Vec::new();
+    let mut longest_wait = 0.0_f64;
+    let mut failed_by_change = [0; CHANGES.len()];
+    for layout in Layout::ALL {
+        let shop = Shop { bed, name: format!("{part}-{}", layout.name()), layout, starts_first };
+        shop.add();
+        for (index, change) in CHANGES.iter().enumerate() {
+            let (state, visits) = shop.deploy(change);
+            let slowest = visits.iter().max_by_key(|visit| visit.wait).expect("the requests outlast the command");
+            let wait = slowest.wait.as_secs_f64();
+            let failures = count_failures(&visits);
+            let failed: usize = failures.values().sum();
+            failed_by_change[index] += failed;
+            if change.state == "done" {
+                longest_wait = longest_wait.max(wait);
+            }
+            rows.push(json!({
+                "layout": layout.name(), "deploy": change.name, "requests": visits.len(),
+                "longest_wait_seconds": wait, "failed": failed, "failures": failures, "rollout": state,
+            }));
+            table.row([
+                format!("{}, {}", layout.name(), change.name),
+                visits.len().to_string(),
+                format!("{wait:.2} s"),
+                format!("{:.1} s", slowest.began.as_secs_f64()),
+                failed.to_string(),
+                state,
+            ]);
+        }
+        shop.say("stop", "");
+    }
+    report.part(part, &format!("\nDeploys of a project on one host, {title}"), &table, Value::Array(rows));
+    if starts_first {
+        let [in_good, in_stuck] = failed_by_change;
+        report.goal("the longest wait in a good deploy", longest_wait, WAIT_GOAL_SECONDS, " s");
+        report.goal("failed requests in good deploys", in_good as f64, 0.0, "");
+        report.goal("failed requests in deploys that never start", in_stuck as f64, 0.0, "");
+    }
+}
+
+/// A quick run has only the deploys that have goals.
+pub(crate) fn run(is_quick: bool) {
+    let Some(bed) = start_host(Release::This) else { return };
+    let mut report = Report::default();
+    measure(&mut report, &bed, "with-key", "with `order: start-first`", true);
+    if !is_quick {
+        measure(&mut report, &bed, "without-key", "without the key", false);
+        drop(bed);
+        if env::var_os("POSTROAD_RELEASES").is_none() {
+            note("POSTROAD_RELEASES names no directory with the program of the previous release");
+        } else if let Some(bed) = start_host(Release::PREVIOUS) {
+            measure(&mut report, &bed, "previous", "with the previous release", false);
+        }
+    }
+    report.finish();
+}

@@ -1,0 +1,70 @@
+//! Steady GET and POST requests through the ingress of a bed's first host, with the time that each has waited.
+
+use std::{
+    io::{self, Read as _, Write as _},
+    net::TcpStream,
+    sync::mpsc::{self, Receiver, RecvTimeoutError},
+    thread,
+    time::{Duration, Instant},
+};
+
+use postroad_test_support::{hosts::PATIENCE, networks::Networks};
+
+/// A quarter of the longest wait that the goal allows, so that a gap of that length meets both methods.
+const ASK_EVERY: Duration = Duration::from_millis(50);
+
+pub(super) struct Visit {
+    pub(super) method: &'static str,
+    /// The time from the beginning of the requests to this one.
+    pub(super) began: Duration,
+    pub(super) wait: Duration,
+    /// The body of a good answer, or what came instead.
+    pub(super) page: Result<String, String>,
+}
+
+/// Does something under requests for the name `site`. Returns its result, and the requests in their order.
+pub(super) fn during<T>(networks: Networks, site: &str, work: impl FnOnce() -> T) -> (T, Vec<Visit>) {
+    let site = site.to_owned();
+    // The requests end when the sender is dropped, and so also after a panic.
+    let (sender, receiver) = mpsc::channel();
+    let visitors = thread::spawn(move || networks.on(0, move || visit_steadily(&site, &receiver)));
+    let result = work();
+    drop(sender);
+    (result, visitors.join().unwrap())
+}
+
+/// Each request has a thread, because visitors do not wait until those before them are answered.
+fn visit_steadily(site: &str, end: &Receiver<()>) -> Vec<Visit> {
+    let start = Instant::now();
+    let mut requests = Vec::new();
+    while end.recv_timeout(ASK_EVERY) == Err(RecvTimeoutError::Timeout) {
+        let method = if requests.len().is_multiple_of(2) { "GET" } else { "POST" };
+        let site = site.to_owned();
+        requests.push(thread::spawn(move || {
+            let sent = Instant::now();
+            let page = fetch(&site, method);
+            Visit { method, began: sent.duration_since(start), wait: sent.elapsed(), page }
+        }));
+    }
+    requests.into_iter().map(|request| request.join().unwrap()).collect()
+}
+
+/// One request on a new connection. The calling thread must be in the host's network.
+pub(super) fn fetch(site: &str, method: &str) -> Result<String, String> {
+    let answer = exchange(site, method).map_err(|error| error.to_string())?;
+    match answer.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
+        _ => Err(answer.lines().next().unwrap_or("no answer").to_owned()),
+    }
+}
+
+fn exchange(site: &str, method: &str) -> io::Result<String> {
+    let body = if method == "POST" { "a note" } else { "" };
+    let headers = format!("Host: {site}\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let mut stream = TcpStream::connect(("127.0.0.1", 80))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(format!("{method} / HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}
