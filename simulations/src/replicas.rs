@@ -39,7 +39,7 @@ use tokio::sync::{Notify, mpsc};
 pub use self::one_off::SeenOneOff;
 use self::visit::{Arrival, lease_end_after};
 pub use self::{
-    containers::{EngineFault, SimEngines},
+    containers::{EngineFault, SimEngines, SimService},
     program::{Defect, SimProgram},
 };
 use crate::{

@@ -64,12 +64,19 @@ pub trait ContainerHandle: Send + Sync {
     fn connect(&self, port: u16) -> Pending<TcpStream>;
 
     /// The same for any service, where an empty name stands for that one. With `avoids_loopback`, the connection comes
-    /// from another address than 127.0.0.1.
+    /// from another address than 127.0.0.1. While a service has containers of two versions, a check reaches only those
+    /// of the replica's own.
     #[doc(hidden)]
-    fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream>;
+    fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool, is_check: bool) -> Pending<TcpStream>;
 
     /// Runs a command in the container of a service, by default of the one that has the workload's port.
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput>;
+
+    /// Runs the command of a health check there, in a container of the replica's own version.
+    #[doc(hidden)]
+    fn exec_check(&self, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
+        self.exec(None, command, timeout)
+    }
 
     /// Changes the links of the running containers (AV-17).
     fn set_links(&self, links: ReplicaLinks);

@@ -1,7 +1,7 @@
 //! The port to a host's container engine. Nothing that an engine says proves that a replica has stopped: only the
 //! [`Fence`](super::fence::Fence) does.
 
-use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::Name,
@@ -22,7 +22,7 @@ use super::{
     original::{Description, OriginalQuery, StorageTask},
     output::OutputFuture,
     secret::ReplicaSecret,
-    services::{Need, ProjectEngine},
+    services::{Announcement, Endpoint, Need, ProjectEngine},
 };
 
 /// A call to the engine. It completes within a bounded time, and nothing is sent until it is polled.
@@ -149,10 +149,29 @@ pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
     /// Connects to a port inside a service's container. The caller bounds the wait.
     fn connect(&self, service: &str, port: u16) -> Pending<TcpStream>;
 
-    /// The same from another address than 127.0.0.1, where the network has such addresses.
+    /// The same among the containers that `is_chosen` takes by their service and their id. With `avoids_loopback`, the
+    /// connection comes from another address than 127.0.0.1.
     #[doc(hidden)]
-    fn connect_avoiding_loopback(&self, service: &str, port: u16) -> Pending<TcpStream> {
+    fn connect_among(
+        &self,
+        service: &str,
+        port: u16,
+        _avoids_loopback: bool,
+        _is_chosen: &dyn Fn(&str, &str) -> bool,
+    ) -> Pending<TcpStream> {
         self.connect(service, port)
+    }
+
+    /// The TCP ports on which a container listens, without those that the kernel has chosen.
+    #[doc(hidden)]
+    fn listening_ports(&self, _container: &Container) -> BTreeSet<u16> {
+        BTreeSet::new()
+    }
+
+    /// Tells the containers of a project where its services are. It fails if a proxy has not taken that over.
+    #[doc(hidden)]
+    fn announce(&self, _announcement: Announcement) -> EngineFuture<()> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// The links that the containers reach by name from now on, whether they run already or not.
@@ -365,6 +384,9 @@ pub struct Container {
     pub project: String,
     #[doc(hidden)]
     pub number: u32,
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub endpoints: Vec<Endpoint>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

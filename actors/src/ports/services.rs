@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     future::{Future, ready},
+    net::IpAddr,
     pin::Pin,
     sync::Arc,
     time::Duration,
@@ -11,8 +12,15 @@ use std::{
 
 use postroad_cluster::{
     id::Name,
-    workload::{data::DataRoot, lease::Epoch, record::ProgramSpec, report::ServiceReport, restart::RestartBackoff},
+    workload::{
+        data::DataRoot,
+        lease::Epoch,
+        record::ProgramSpec,
+        report::{OverlapStage, ServiceReport},
+        restart::RestartBackoff,
+    },
 };
+use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
 use super::engine::{Container, ContainerPlan, ContainerState, EngineError, EngineFuture, Gate, WakeFuture};
@@ -125,6 +133,67 @@ pub struct ProjectNotes {
     /// The settings of the services that still have an original.
     pub adopted: BTreeMap<String, String>,
     pub finished: Finished,
+    pub overlaps: BTreeMap<String, Overlap>,
+    pub announced: Announced,
+}
+
+/// A service that has containers of two versions. The sets have the ids of containers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overlap {
+    /// The outdated containers that serve until their successors are ready, and stand by during the trial.
+    pub former: BTreeSet<String>,
+    /// Those that get no connections any more, and stop when their drain is over.
+    pub draining: BTreeSet<String>,
+    /// Whether the containers of the replica's present version get the connections.
+    pub is_switched: bool,
+    /// When the connections were last led to other containers.
+    pub since: MonotonicTime,
+}
+
+/// What the version of a replica says about overlaps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OverlapRules {
+    /// Whether the cluster's format level allows any.
+    pub is_allowed: bool,
+    /// The services for which the workload's mode asks for one. The main service may have an empty name here.
+    pub available: BTreeSet<String>,
+    /// Whether the old containers of the main service serve, and at the port of this version.
+    pub may_keep_main: bool,
+    /// Whether the workload's check says anything about a port of the main service.
+    pub has_port: bool,
+    /// How long an old container stands by.
+    pub trial: Duration,
+    /// How long a container has for its open connections.
+    pub drain: Duration,
+}
+
+/// The place of a container in one network.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Endpoint {
+    pub network: String,
+    pub addresses: Vec<IpAddr>,
+    pub aliases: Vec<String>,
+}
+
+/// What the containers of a project have been told of each other.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Announced {
+    /// Where the names of each service lead, or have led when it last ran.
+    pub addresses: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The ids of the containers to which their names lead, although containers of another version have them too.
+    pub pinned: BTreeSet<String>,
+    /// The runs that know those names, by the ids of their containers.
+    pub runs: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Announcement {
+    pub content: Announced,
+    pub running: Vec<Container>,
+    /// The ids of the containers whose proxies have to resolve their names again.
+    pub reloaded: BTreeSet<String>,
 }
 
 /// A service that stays stopped until somebody starts it, or its settings change.
@@ -155,6 +224,10 @@ pub struct Service {
     pub grace: Option<Duration>,
     /// How long after its start its own health check has a verdict at the latest.
     pub verdict_within: Duration,
+    /// Whether it overlaps in an update, because its own key asks for that.
+    pub starts_first: bool,
+    /// Whether it overlaps if the workload's mode asks for that.
+    pub may_overlap: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -232,11 +305,11 @@ pub trait ProjectHandle: Send + Sync {
     fn has_plan(&self) -> bool;
 
     /// Tells a replica that was found what it runs.
-    fn set_plan(&self, plan: ContainerPlan) -> Result<(), EngineError>;
+    fn set_plan(&self, plan: ContainerPlan, rules: OverlapRules) -> Result<(), EngineError>;
 
     /// Replaces the services that differ in this plan, and returns whether the main service is among them. Nothing
     /// stops before each of those is quiet.
-    fn renew(&self, plan: ContainerPlan, quiet: Quiet) -> Result<bool, EngineError>;
+    fn renew(&self, plan: ContainerPlan, rules: OverlapRules, quiet: Quiet) -> Result<bool, EngineError>;
 
     /// Whether a service other than the main one may get a request now.
     fn takes_requests(&self, service: &str) -> bool;
@@ -244,7 +317,18 @@ pub trait ProjectHandle: Send + Sync {
     /// Whether the replica's present version has started a service, and answers for it.
     fn is_on_trial(&self, service: &str) -> bool;
 
-    /// Restarts the main service.
+    /// Whether the main service overlaps, and has a container that gets connections whatever the checks say.
+    fn is_bridged(&self) -> bool;
+
+    /// A connection may be reused only while this stays the same. It is nothing while a proxy of the project reloads,
+    /// since the proxy may then close a connection just when a request is sent.
+    fn generation(&self) -> Option<u64>;
+
+    /// The workload's health check has passed.
+    fn note_passed(&self);
+
+    /// The workload's health check has failed for good. This restarts the main service, unless the new version of
+    /// another service is to blame.
     fn heal(&self);
 
     fn standing(&self) -> Standing;
@@ -285,6 +369,7 @@ pub struct Standing {
     pub may_prove: bool,
     /// A service that somebody has stopped. While there is one, no failed check counts.
     pub stopped_by_hand: Option<String>,
+    pub overlap: Option<OverlapStage>,
     pub services: Vec<ServiceReport>,
 }
 

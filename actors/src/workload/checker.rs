@@ -65,7 +65,7 @@ fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
 
 async fn run(replica: &RunningReplica, command: Vec<String>, timeout: Duration) -> Result<(), Miss> {
     match replica.handle.containers() {
-        Some(containers) => container_health::of_command(&containers.exec(None, command, timeout).await?, timeout),
+        Some(containers) => container_health::of_command(&containers.exec_check(command, timeout).await?, timeout),
         None => replica.handle.check(command, timeout).await.map_err(Miss::Failed),
     }
 }
@@ -127,6 +127,11 @@ impl CheckerHandler {
                 }
                 if result.is_err() && !is_repeated && workloads.replicas.was_paused(&workload, began) {
                     return handler.check(epoch, same.clone(), timeout, true, &back);
+                }
+                if let Some(project) = replica.project()
+                    && result.is_ok()
+                {
+                    project.note_passed();
                 }
                 let _ = back.send(ended(&replica, result));
             };

@@ -6,7 +6,8 @@
 //! - `life`: the task that runs a replica. Its stages are `subject`, `room`, `launch` or `project_loop`, and `ending`
 //! - `observer`: inspects containers, and records their output
 //! - `project_loop`: keeps the services of a project running; `services`: its decisions; `project`: what the node asks
-//!   of it; `project_state`: what the two share; `project_notes`: what it keeps on the disk
+//!   of it; `project_state`: what the two share; `project_notes`: what it keeps on the disk;
+//!   `project_overlaps`: what it does for services that have containers of two versions
 //! - `newcomers`: containers that somebody has started in the place of ours
 //! - `one_off`: a container that runs one command
 //! - `original`: what happens to an adopted container or project apart from being a replica
@@ -22,6 +23,7 @@ mod original;
 mod project;
 mod project_loop;
 mod project_notes;
+mod project_overlaps;
 mod project_state;
 mod replica;
 mod replica_state;

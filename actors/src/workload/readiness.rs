@@ -34,7 +34,7 @@ pub(super) async fn check(
 ) {
     let what = http.map_or_else(|| format!("port {port}"), |http| format!("GET {}", http.path));
     let asking = async {
-        let connected = replica.connect(node, "", port).await;
+        let connected = replica.connect_for_check(node, "", port).await;
         let mut tcp =
             connected.map_err(|error| format!("127.0.0.1:{port} accepts no connection ({})", error.kind()))?;
         let Some(http) = http else { return Ok((tcp, Ok(Pass::Plain))) };
@@ -74,7 +74,7 @@ pub(super) async fn find_unserved(
         if replica.program.is_main_service(&service) || replica.takes_requests(&service) {
             tcp = tokio::select! {
                 biased;
-                connected = replica.connect(node, &service, port) => connected.ok(),
+                connected = replica.connect_for_check(node, &service, port) => connected.ok(),
                 () = sleep(&*node.clock, timeout) => None,
             };
         }

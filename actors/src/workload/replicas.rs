@@ -295,7 +295,13 @@ impl Replicas {
         let replica = self.get(workload).filter(|replica| !replica.is_ending)?;
         let reloaded = replica.reloaded;
         let is_redirected = replica.is_redirected;
-        let mut health = replica.with_services(ReplicaHealth { reloaded, is_redirected, ..replica.health.clone()? });
+        let checked = match replica.health.clone() {
+            Some(checked) => checked,
+            // Its checks begin again or have ended, and its old containers serve meanwhile.
+            None if replica.is_bridged() => ReplicaHealth { version: replica.version, ..ReplicaHealth::default() },
+            None => return None,
+        };
+        let mut health = replica.with_services(ReplicaHealth { reloaded, is_redirected, ..checked });
         if let Some(why) = replica.unserved_address {
             health.has_proved = false;
             health.failed_check.get_or_insert(why);
@@ -343,9 +349,10 @@ impl Replicas {
     /// Stops a replica that has failed its health check.
     pub(super) fn stop_unhealthy(&self, workload: &Name, replica: &RunningReplica, reason: &str, remedy: Remedy) {
         if let Some(project) = replica.project()
-            && remedy == Remedy::Restart
+            && (remedy == Remedy::Restart || project.is_bridged())
         {
-            // The other services go on. An update that has come meanwhile has made the verdict void.
+            // The other services go on, and so do old containers that serve. An update that has come meanwhile has
+            // made the verdict void.
             if self.get(workload).is_some_and(|present| (present.epoch, present.run) == (replica.epoch, replica.run)) {
                 project.heal();
                 self.check_anew(workload, replica.epoch);

@@ -167,25 +167,23 @@ impl Routing {
     fn serving(&self, name: &Name, backend: BackendId) -> Option<Serving> {
         // Published states lag, and an unhealthy replica must lose its work at once.
         let serving = self.local.serving(name, backend)?;
-        self.is_placed(name, backend).then_some(serving)
+        self.is_placed(name).then_some(serving)
     }
 
-    fn is_placed(&self, name: &Name, backend: BackendId) -> bool {
+    fn is_placed(&self, name: &Name) -> bool {
         let registry = &self.node.registry;
         let placement = addresses::placement(registry, name).and_then(|placement| placement.published());
         let claimant = || addresses::claimant(registry, name).and_then(|claimant| claimant.published());
-        // A placement serves by the health of the main service, which says nothing of the other services.
-        let is_other = backend != BackendId::MAIN;
-        placement.is_some_and(|(placement, _)| {
-            placement.serves() || is_other && matches!(placement.phase, Phase::Running(_))
-        }) || claimant().is_some_and(|(claimant, _)| claimant.may_serve(self.node.now()))
+        // The replica itself knows whether it serves. A project can serve before any check of its version has passed.
+        placement.is_some_and(|(placement, _)| placement.serves() || matches!(placement.phase, Phase::Running(_)))
+            || claimant().is_some_and(|(claimant, _)| claimant.may_serve(self.node.now()))
     }
 
     /// Connects to a backend of the replica on this node, unless that may get no connection now. `address` has the
     /// workload's own port.
     fn connect_to_local(&self, name: &Name, address: &str, backend: BackendId) -> Option<Pending<TcpStream>> {
         let port = address.parse::<SocketAddr>().ok()?.port();
-        if !self.is_placed(name, backend) {
+        if !self.is_placed(name) {
             return None;
         }
         self.local.connect(name, backend, port)

@@ -44,6 +44,8 @@ mod load;
 mod media;
 mod node;
 mod original;
+#[doc(hidden)]
+pub mod overlap;
 pub mod recovery;
 mod relay;
 mod release;

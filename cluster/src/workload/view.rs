@@ -219,6 +219,10 @@ pub struct ReplicaView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub avoids_loopback: bool,
+    /// The services of a project that are at a URL in available mode. The main service may have an empty name here.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub available_services: BTreeSet<String>,
 }
 
 impl ReplicaView {
@@ -404,5 +408,10 @@ fn replica(record: &WorkloadRecord, node: NodeId, level: Level) -> ReplicaView {
         port: if level >= Level(4) { record.port_on(node) } else { None },
         backends: record.spec.backends(),
         avoids_loopback: record.avoids_loopback(&template.program),
+        available_services: if level >= Level(4) && template.program.workload_kind().has_services() {
+            record.spec.policy.available_services(record.spec.consumers.values())
+        } else {
+            BTreeSet::new()
+        },
     }
 }

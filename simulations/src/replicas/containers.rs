@@ -18,7 +18,7 @@ use postroad_actors::{
 use postroad_cluster::{
     id::Name,
     workload::{
-        container::{ContainerKind, ContainerSpec, ONLY_SERVICE, PinnedImage, original::OriginalContainer},
+        container::{ContainerKind, ContainerSpec, ONLY_SERVICE, PinnedImage},
         lease::Epoch,
         record::ProgramSpec,
     },
@@ -31,6 +31,7 @@ use tokio::{
 };
 
 use self::fence::SimKeeper;
+pub use self::service::SimService;
 use super::{
     Defect, SeenReplica, SimProgram, lock,
     visit::{Arrival, Visit},
@@ -46,6 +47,7 @@ mod fence;
 mod one_off;
 mod operator;
 mod project;
+mod service;
 
 const NO_RESTART: &str = "no";
 
@@ -139,6 +141,9 @@ struct SimContainer {
     has_escaped: bool,
     /// Why its latest run has ended.
     cause: ExitCause,
+    service: SimService,
+    /// For a proxy: the process to which it passes its connections.
+    resolved: Option<u32>,
 }
 
 /// The engine and the fence of a host, as one run of its node reaches them.
@@ -258,16 +263,19 @@ impl Truth {
         let name = epoch.map_or_else(|| workload.to_string(), |epoch| format!("{workload}-{}", epoch.0));
         let (service, restart_policy) = (service.to_owned(), NO_RESTART.to_owned());
         let image = program.containers.as_ref().map(|spec| spec.images[&service].digest.clone()).unwrap_or_default();
+        let own = SimService::read(program, &service);
         let container = SimContainer {
             seen: Container { id: id.clone(), name, service, restart_policy, ..Container::default() },
             workload: workload.clone(),
             epoch,
-            command: SimProgram::command_of(program),
+            command: own.command.clone().unwrap_or_else(|| SimProgram::command_of(program)),
             image,
             started: Instant::now(),
             is_leased: false,
             has_escaped: false,
             cause: ExitCause::Own,
+            service: own,
+            resolved: None,
         };
         self.machine(host).containers.insert(id.clone(), container);
         id
@@ -327,14 +335,18 @@ impl SimEngines {
         (container.seen.state, container.started) = (ContainerState::Running { pid }, Instant::now());
         container.has_escaped = machine.has_escapes;
         container.seen.run = pid.to_string();
+        container.seen.endpoints = service::endpoints(pid);
         container.cause = ExitCause::Own;
+        let starts_first = container.service.starts_first;
         let (workload, epoch, is_leased) = (container.workload.clone(), container.epoch, container.is_leased);
         let service = container.seen.service.clone();
         let program = SimProgram::of(&container.command);
         machine.events += 1;
+        machine.resolve(id, &BTreeSet::new());
         truth.data.start(host, &workload);
         let is_beside = |(on, other): &(Host, &SimContainer)| {
-            let is_apart = *on != host || other.seen.service == service || truth.epoch_of(host, other) != epoch;
+            let is_twin = other.seen.service == service && !starts_first;
+            let is_apart = *on != host || is_twin || truth.epoch_of(host, other) != epoch;
             let is_other = (*on, other.epoch) != (host, epoch) && is_apart;
             let is_command = *on == host && [epoch, other.epoch].into_iter().flatten().any(is_one_off);
             other.workload == workload && is_other && !is_command && (is_leased || other.is_leased)
@@ -392,27 +404,6 @@ impl SimEngines {
             machine.keepers.clear();
             truth.shut_down(host, 255);
         });
-    }
-
-    /// Starts containers that always restart, as their owner would, and returns them for an adoption.
-    #[must_use]
-    pub fn run_original(&self, host: Host, name: &Name, program: &ProgramSpec) -> Vec<OriginalContainer> {
-        self.build(host, program);
-        let run = |service: &String| {
-            self.change(|truth| {
-                let (id, restart_policy) = (truth.create(host, name, None, program, service), "always".to_owned());
-                let containers = &mut truth.machine(host).containers;
-                containers.entry(id.clone()).and_modify(|it| it.seen.restart_policy.clone_from(&restart_policy));
-                self.begin(truth, host, &id);
-                OriginalContainer { id, service: service.clone(), restart_policy }
-            })
-        };
-        program.containers.iter().flat_map(|spec| spec.images.keys()).map(run).collect()
-    }
-
-    /// Puts the images of a program on a host, without Postroad.
-    pub fn build(&self, host: Host, program: &ProgramSpec) {
-        self.change(|truth| truth.machine(host).images.extend(digests(program).map(|digest| (digest, true))));
     }
 
     /// Removes the images of a program from the registry.

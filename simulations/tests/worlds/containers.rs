@@ -35,6 +35,7 @@ mod adoption;
 mod backends;
 mod before_rollout;
 mod life;
+mod overlaps;
 mod reloads;
 mod services;
 mod stops;

@@ -111,7 +111,7 @@ async fn set(world: &World, next: &SimProgram) {
 }
 
 /// The answer to one request, as far as it came.
-async fn ask(network: SimNetwork) -> Option<String> {
+pub(crate) async fn ask(network: SimNetwork) -> Option<String> {
     let mut tcp = network.tcp_connect(SocketAddr::new(host(EDGE).ip(), INGRESS)).await.ok()?;
     poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"GET / HTTP/1.1\r\n\r\n")])).await.ok()?;
     let (mut answer, mut bytes) = (String::new(), [0; 256]);

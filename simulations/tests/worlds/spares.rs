@@ -83,7 +83,7 @@ async fn set(world: &World, edit: impl FnOnce(&mut WorkloadSpec)) {
     change(world, WorkloadAction::Put { name: api(), spec: Box::new(spec), changed: Some(known.changed) }).await;
 }
 
-fn shown(world: &World) -> WorkloadStatus {
+pub(crate) fn shown(world: &World) -> WorkloadStatus {
     let (ams, seen) = (world.hosts[AMS].node.as_ref().unwrap(), ProblemAges::default());
     status(ams.components(), leader_facts(ams.control(), &seen), &[], &seen).workloads.remove(0)
 }

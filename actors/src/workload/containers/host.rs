@@ -49,6 +49,8 @@ pub(super) struct KnownOriginal {
     pub(super) newcomers: BTreeSet<String>,
     /// When the original itself was last stopped for having been started again.
     pub(super) stopped_again: Option<MonotonicTime>,
+    /// Whether a part of it was started again in order to give it back.
+    pub(super) was_restarted: bool,
     /// The entry that added the workload whose original was given back.
     pub(super) given_back: Option<Version>,
 }

@@ -20,7 +20,7 @@ use crate::ports::{
     driver::ContainerHandle as _,
     engine::{Container, ContainerState, EngineError, EngineErrorKind, ReplicaId, Selection},
     replica::ReplicaHandle as _,
-    services::{Condition, Need},
+    services::{Announcement, Condition, Need},
 };
 
 /// The restart policy with which the engine leaves a stopped container alone.
@@ -248,13 +248,32 @@ async fn give_back(
     host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;
     restore_policies(host, &view.original).await?;
     if starts {
+        if containers.iter().any(may_run) && !containers.iter().all(may_run) {
+            host.known(workload, |known| known.was_restarted = true);
+        }
         start_in_order(host, &view.original).await?;
+        reload_proxies(host, workload, &view.original).await?;
     }
     host.known(workload, |known| {
         known.given_back = Some(view.added);
         known.unprotected = None;
     });
     Ok(OriginalState::GivenBack)
+}
+
+/// Has the proxies of an original resolve their names again, if they have run on beside clones with other addresses.
+async fn reload_proxies(host: &Host, workload: &Name, original: &Original) -> Result<(), EngineError> {
+    if !host.known(workload, |known| known.was_restarted) {
+        return Ok(());
+    }
+    let running = inspect(host, original).await?;
+    let reloaded = running.iter().map(|container| container.id.clone()).collect_set();
+    let network = host.engine.network(&ReplicaId::lasting(workload.clone()));
+    if let Err(error) = network.announce(Announcement { running, reloaded, ..Announcement::default() }).await {
+        tracing::warn!(%workload, %error, "a service of the original may not know where the others are");
+    }
+    host.known(workload, |known| known.was_restarted = false);
+    Ok(())
 }
 
 /// Starts what has stopped, in the order of `depends_on`. It fails for now while a health check has no verdict.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::ports::{
     engine::{ContainerPlan, EngineError},
-    services::{ProjectHandle, Quiet, Service, Standing},
+    services::{OverlapRules, ProjectHandle, Quiet, Service, Standing},
 };
 
 impl Replica {
@@ -62,17 +62,23 @@ impl ProjectHandle for Replica {
         self.state().project.as_ref().is_some_and(|project| project.plan.is_some())
     }
 
-    fn set_plan(&self, plan: ContainerPlan) -> Result<(), EngineError> {
+    fn set_plan(&self, plan: ContainerPlan, rules: OverlapRules) -> Result<(), EngineError> {
         let services = self.planned_services(&plan)?;
         let now = self.clock.now();
-        self.request(|project| project.resume(now, plan, services));
+        self.request(|project| {
+            project.services.rules = rules;
+            project.resume(now, plan, services);
+        });
         Ok(())
     }
 
-    fn renew(&self, plan: ContainerPlan, quiet: Quiet) -> Result<bool, EngineError> {
+    fn renew(&self, plan: ContainerPlan, rules: OverlapRules, quiet: Quiet) -> Result<bool, EngineError> {
         let services = self.planned_services(&plan)?;
         let now = self.clock.now();
-        Ok(self.request(|project| project.renew(now, plan, services, quiet)))
+        Ok(self.request(|project| {
+            project.services.rules = rules;
+            project.renew(now, plan, services, quiet)
+        }))
     }
 
     fn takes_requests(&self, service: &str) -> bool {
@@ -87,8 +93,25 @@ impl ProjectHandle for Replica {
         self.state().project.as_ref().is_some_and(|project| project.services.blames_version(service))
     }
 
+    fn is_bridged(&self) -> bool {
+        let state = self.state();
+        state.project.as_ref().is_some_and(|project| project.services.is_bridged(&state.main_service))
+    }
+
+    fn generation(&self) -> Option<u64> {
+        self.state().project.as_ref()?.services.generation()
+    }
+
+    fn note_passed(&self) {
+        // Most checks change nothing, and must not make the loop ask the engine.
+        let is_awaited = self.state().project.as_ref().is_some_and(|project| project.services.awaits_pass());
+        if is_awaited {
+            self.request(|project| project.services.note_passed());
+        }
+    }
+
     fn heal(&self) {
-        self.request(|project| project.services.heal());
+        self.request(|project| project.services.heal(self.clock.now()));
     }
 
     fn standing(&self) -> Standing {

@@ -25,6 +25,7 @@ use super::{
     observer::Observer,
     original::SEAL_WITHIN,
     project_notes::Stored,
+    project_overlaps::{announce, look_at_ports},
     replica::Replica,
     replica_state::State,
     services::Step,
@@ -195,6 +196,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     async fn take_turn(&mut self) -> Result<Turn, EngineError> {
         let host = self.host;
         self.replica.with_project(|project| project.is_launching = false);
+        self.stored.read_overlaps(self.replica).await?;
         let containers = self.inspect_and_hold().await?;
         let now = host.clock.now();
         let is_told_to_stop = self.replica.state().is_told_to_stop;
@@ -217,6 +219,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
 
         self.stored.read(self.replica, &containers).await?;
         let causes = self.ask_exit_causes(&containers).await?;
+        look_at_ports(self.replica, &containers);
         let Some((step, plan)) = self.choose_step(containers.clone(), &causes) else {
             return Ok(Turn::RestUntil(MonotonicTime::NEVER));
         };
@@ -241,6 +244,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
                 }
                 return Ok(Turn::RestUntil(until));
             }
+            Step::Announce(announcement) => announce(host, self.replica, announcement).await,
             Step::Stop(stops) => self.stop(stops).await?,
             Step::Seal(id) => self.seal(&id).await?,
             Step::Remove(ids) => self.remove(ids).await?,

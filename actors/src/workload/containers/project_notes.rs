@@ -34,6 +34,15 @@ impl Stored {
         Self { engine, notes: None, records: BTreeMap::new() }
     }
 
+    /// Tells the services of their overlaps, before the first inspection makes their containers reachable.
+    pub(super) async fn read_overlaps(&self, replica: &Replica) -> Result<(), EngineError> {
+        if self.notes.is_none() {
+            let notes = self.engine.read_notes(replica.id.workload.clone()).await?;
+            replica.with_project(|project| project.services.recall_overlaps(&notes, replica.id.epoch));
+        }
+        Ok(())
+    }
+
     /// Tells the services what they have not been told yet. The record in the data is found only through the plan.
     pub(super) async fn read(&mut self, replica: &Replica, containers: &[Container]) -> Result<(), EngineError> {
         let workload = &replica.id.workload;

@@ -99,13 +99,16 @@ impl Project {
         mut quiet: Quiet,
     ) -> bool {
         let replaces_main = self.services.renew(now, services, named_main(&plan));
+        let is_bridged = self.services.is_bridged(named_main(&plan));
         self.plan = Some(Arc::new(plan));
-        quiet.retain(|service, _| if service.is_empty() { replaces_main } else { self.services.is_outgoing(service) });
+        let stops_main = replaces_main && !is_bridged;
+        quiet.retain(|service, _| if service.is_empty() { stops_main } else { self.services.is_outgoing(service) });
         self.quiet = quiet;
         // The node would take news of the earlier version for news of this one.
         if let Some(news) = &mut self.news {
             news.failure = None;
             news.is_renewed = false;
+            news.has_main_ended &= !is_bridged;
         }
         replaces_main
     }

@@ -16,7 +16,7 @@ use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
 use tokio::sync::Notify;
 
-use super::{project_state::is_to_last, replica_state::State};
+use super::{project_state::is_to_last, replica_state::State, services::Choice};
 use crate::ports::{
     command::{CommandFuture, CommandRequest, StartedCommand},
     driver::ContainerHandle,
@@ -139,8 +139,20 @@ impl Replica {
         if self.is_lasting() { ReplicaId::lasting(self.id.workload.clone()) } else { self.id.clone() }
     }
 
-    fn running_container(&self, service: Option<&str>) -> Result<String, EngineError> {
-        self.state().running_container(service)
+    fn running_container(&self, service: Option<&str>, choice: Choice) -> Result<String, EngineError> {
+        self.state().running_container(service, choice)
+    }
+
+    fn exec_in(
+        &self,
+        container: Result<String, EngineError>,
+        command: Vec<String>,
+        timeout: Duration,
+    ) -> EngineFuture<ExecOutput> {
+        match container {
+            Ok(container) => self.engine.exec(container, command, timeout),
+            Err(error) => Box::pin(ready(Err(error))),
+        }
     }
 }
 
@@ -163,7 +175,7 @@ impl ReplicaHandle for Replica {
     }
 
     fn start_command(&self, request: CommandRequest) -> CommandFuture<StartedCommand> {
-        let starting = match self.running_container(request.service.as_deref()) {
+        let starting = match self.running_container(request.service.as_deref(), Choice::Front) {
             Ok(container) => self.engine.start_command(container, request),
             Err(error) => return Box::pin(ready(Err(error.message))),
         };
@@ -176,7 +188,7 @@ impl ReplicaHandle for Replica {
     }
 
     fn reload(&self, signal: ProcessSignal) -> OutcomeFuture {
-        let container = self.running_container(None);
+        let container = self.running_container(None, Choice::Newest);
         let keeper = self.keeper();
         Box::pin(async move {
             let container = container.map_err(|error| error.message)?;
@@ -226,7 +238,9 @@ impl ContainerHandle for Replica {
 
     fn inspect(&self) -> EngineFuture<Vec<Container>> {
         let state = self.state();
-        let ids: Vec<String> = state.containers.iter().map(|container| container.id.clone()).collect();
+        let is_newest = |container: &&Container| state.is_chosen(Choice::Newest, &container.service, &container.id);
+        let ids: Vec<String> =
+            state.containers.iter().filter(is_newest).map(|container| container.id.clone()).collect();
         let has_started = state.has_started();
         drop(state);
         if !ids.is_empty() {
@@ -240,23 +254,39 @@ impl ContainerHandle for Replica {
     }
 
     fn connect(&self, port: u16) -> Pending<TcpStream> {
-        self.connect_to("", port, false)
+        self.connect_to("", port, false, false)
     }
 
-    fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream> {
-        let service = if service.is_empty() { self.state().main_service.clone() } else { service.to_owned() };
-        if avoids_loopback {
-            self.network.connect_avoiding_loopback(&service, port)
-        } else {
-            self.network.connect(&service, port)
+    fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool, is_check: bool) -> Pending<TcpStream> {
+        let state = self.state();
+        let service = if service.is_empty() { state.main_service.as_str() } else { service };
+        let connect = |choice: Choice| {
+            let is_chosen = |its_service: &str, id: &str| state.is_chosen(choice, its_service, id);
+            self.network.connect_among(service, port, avoids_loopback, &is_chosen)
+        };
+        if is_check {
+            return connect(Choice::Newest);
         }
+        let front = connect(Choice::Front);
+        if !state.project.as_ref().is_some_and(|project| project.services.has_overlaps()) {
+            return front;
+        }
+        // So the crash of a container on trial costs no connection, however late the engine tells of it.
+        let standing_by = connect(Choice::StandingBy);
+        Box::pin(async move {
+            match front.await {
+                Ok(tcp) => Ok(tcp),
+                Err(_) => standing_by.await,
+            }
+        })
     }
 
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
-        match self.running_container(service.as_deref()) {
-            Ok(container) => self.engine.exec(container, command, timeout),
-            Err(error) => Box::pin(ready(Err(error))),
-        }
+        self.exec_in(self.running_container(service.as_deref(), Choice::Front), command, timeout)
+    }
+
+    fn exec_check(&self, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
+        self.exec_in(self.running_container(None, Choice::Newest), command, timeout)
     }
 
     fn set_links(&self, links: ReplicaLinks) {

@@ -14,7 +14,7 @@ use std::{mem::discriminant, sync::Arc};
 
 use postroad_cluster::workload::lease::keeper::{Deadline, Order};
 
-use super::project_state::Project;
+use super::{project_state::Project, services::Choice};
 use crate::ports::{
     engine::{Container, EngineError, EngineErrorKind},
     fence::{FenceHandle, FoundFence},
@@ -184,10 +184,17 @@ impl State {
         }
     }
 
+    /// Whether a container, by its service and its id, is among those that are meant. Only a project has a choice.
+    pub(super) fn is_chosen(&self, choice: Choice, service: &str, id: &str) -> bool {
+        self.project.as_ref().is_none_or(|project| project.services.is_chosen(choice, service, id))
+    }
+
     /// The id of the running container of a service, by default of the main service.
-    pub(super) fn running_container(&self, service: Option<&str>) -> Result<String, EngineError> {
+    pub(super) fn running_container(&self, service: Option<&str>, choice: Choice) -> Result<String, EngineError> {
         let wanted = service.unwrap_or(&self.main_service);
-        let running: Vec<&Container> = self.containers.iter().filter(|container| container.pid().is_some()).collect();
+        let mut running: Vec<&Container> =
+            self.containers.iter().filter(|container| container.pid().is_some()).collect();
+        running.retain(|container| self.is_chosen(choice, &container.service, &container.id));
         if let Some(container) = running.iter().find(|container| container.service == wanted) {
             return Ok(container.id.clone());
         }

@@ -7,7 +7,7 @@
 //! | from | transition | to |
 //! |---|---|---|
 //! | any | `resume`: a replica that was found is told its plan | `Resuming` |
-//! | `Resuming` | `accept_found_containers`: the engine has described the containers | `Steady` |
+//! | `Resuming` | `accept_found_containers`: the engine has described them | `Steady`; in an overlap, `Settling` |
 //! | any | `renew`: the replica takes another version | `Replacing` |
 //! | `Replacing` | `finish_replacing`: no outdated container is left, and no new one is lacking | `Settling` |
 //! | `Settling` | `finish_settling`: each new service has shown whether it works | `Steady` |
@@ -17,17 +17,22 @@
 //! - `observe`: takes in the engine's list of containers, and finds those that must go
 //! - `exits`: what an exit, a refusal or the verdict of a health check means for a service
 //! - `stops`: the runs that have not ended by themselves, and the services that stay stopped
+//! - `overlap`: the services that start beside their old containers; `switch`: which of those get the connections;
+//!   `announcing`: how the other services learn of that
 //! - `notes`: what outlasts the node's process and the replica
 //! - `steps`: the next step
 //! - `standing`: what a service waits for, and how far the project is
 
+mod announcing;
 mod exits;
 mod notes;
 mod observe;
+mod overlap;
 mod records;
 mod standing;
 mod steps;
 mod stops;
+mod switch;
 #[cfg(test)]
 mod tests;
 
@@ -38,12 +43,12 @@ use std::{
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-pub(super) use self::notes::data_directories;
 use self::records::{ContainerRecord, Fate, Life, Progress, ServiceRecord};
+pub(super) use self::{notes::data_directories, overlap::Choice};
 use crate::ports::{
     engine::{Container, ContainerState},
     fence::{HeldProject, StopRule},
-    services::{Finished, News, Part, Service, Stopped, Timing},
+    services::{Announced, Announcement, Finished, News, Overlap, OverlapRules, Part, Service, Stopped, Timing},
 };
 
 /// How long the engine gives a container to stop, if its service names no time.
@@ -79,6 +84,17 @@ pub(super) struct Services {
     stopped: BTreeMap<String, Stopped>,
     finished: Finished,
     recall: notes::Recall,
+    /// Those of the plan.
+    pub(super) rules: OverlapRules,
+    /// By the name of the service.
+    overlaps: BTreeMap<String, Overlap>,
+    /// The ports on which the containers listen whose services wait for a switch, by their ids.
+    pub(super) listening: BTreeMap<String, BTreeSet<u16>>,
+    announced: Announced,
+    /// Grows whenever connections are led to other containers, or a proxy has reloaded.
+    generation: u64,
+    /// Whether the present step may make a proxy reload.
+    is_reloading: bool,
     /// Whether any container has run in this replica.
     has_run: bool,
     /// When the replica or its latest update began.
@@ -105,6 +121,8 @@ enum Phase {
 /// What the project's loop does next. It handles the containers of one step side by side.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// Tells the containers where the services are.
+    Announce(Announcement),
     /// Stops containers, each of which is killed after its time.
     Stop(Vec<(String, Duration)>),
     /// Makes sure that an original has ended and cannot start, before a clone gets its data.
@@ -121,6 +139,10 @@ pub(super) enum Step {
 /// Whether a container may have processes. A state that Postroad does not know counts as running.
 pub(super) const fn may_run(container: &Container) -> bool {
     matches!(container.state, ContainerState::Running { .. } | ContainerState::Other(_))
+}
+
+fn lacks_name(container: &Container) -> bool {
+    !container.wanted_name.is_empty() && container.name != container.wanted_name
 }
 
 /// The service that the workload has named, or else the only one that is meant to keep running.
@@ -177,32 +199,38 @@ impl Services {
 
     /// Takes another version, and returns whether its main service is replaced.
     pub(super) fn renew(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) -> bool {
-        let unwell = self.all.iter().filter(|service| self.trouble(service).is_some());
+        // A service whose old containers stand by was well before the trouble of their successors.
+        let is_unwell = |service: &&Service| self.trouble(service).is_some() && !self.has_formers(&service.name);
+        let unwell = self.all.iter().filter(is_unwell);
         let unwell: BTreeSet<String> = unwell.map(|service| service.name.clone()).collect_set();
         let was_renewing = self.is_renewing();
         self.service_records.retain(|name, _| settings_in(&self.all, name) == settings_in(&all, name));
         self.set_plan(now, all, main);
+        self.phase = Phase::Replacing;
+        self.set_outdated_aside(now);
         self.mark_unwanted();
         for service in &self.all {
             let keeps_container = self.wanted(&service.name).next().is_some();
+            let has_formers = self.has_formers(&service.name);
             let Some(record) = self.service_records.get_mut(&service.name) else { continue };
+            record.is_rejected = false;
             if !keeps_container && !record.progress.is_done() {
                 let is_excused = unwell.contains(&service.name);
                 *record = ServiceRecord { is_on_trial: true, is_excused, ..ServiceRecord::default() };
-            } else if !was_renewing {
+            } else if !was_renewing && !has_formers {
                 // An update that interrupts another one also answers for the services which that one has started.
                 record.is_on_trial = false;
             }
         }
-        self.phase = Phase::Replacing;
         self.news.failure = None;
         let Some(main) = &self.main else { return false };
         self.service_records.get(main).is_none_or(|record| record.is_on_trial)
     }
 
     /// Has the clones stop and go, so that the originals can be given back.
-    pub(super) const fn leave(&mut self) {
+    pub(super) fn leave(&mut self) {
         self.phase = Phase::Leaving;
+        self.overlaps.clear();
     }
 
     fn set_plan(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) {
@@ -251,7 +279,7 @@ impl Services {
 
     /// Whether an original runs, or may run again.
     pub(super) fn has_original(&self) -> bool {
-        let is_in_use = |container: &Container| may_run(container) || self.is_wanted(container);
+        let is_in_use = |container: &Container| may_run(container) || self.fate(container) == Fate::Wanted;
         self.containers.iter().any(|container| self.is_original(container) && is_in_use(container))
     }
 
@@ -345,8 +373,9 @@ impl Services {
         self.container_records.get(&container.id).map(|record| record.fate).unwrap_or_default()
     }
 
+    /// Whether a container belongs to the present version. One that stands by does not, although its fate is open.
     fn is_wanted(&self, container: &Container) -> bool {
-        self.fate(container) == Fate::Wanted
+        self.fate(container) == Fate::Wanted && !self.is_former(container)
     }
 
     /// Whether a container must still be stopped, removed or sealed before another can take its place.

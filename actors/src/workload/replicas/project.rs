@@ -10,6 +10,7 @@ use postroad_cluster::{
         view::{PlacementView, ReplicaView, WorkloadView},
     },
 };
+use postroad_core::level::Level;
 use postroad_runtime::locks::lock;
 
 use super::{Asked, Replicas, RunningReplica, running};
@@ -17,7 +18,7 @@ use crate::{
     ports::{
         driver::ContainerSetup,
         engine::{ContainerPlan, EngineFuture},
-        services::{ProjectHandle, Quiet, Timing},
+        services::{OverlapRules, ProjectHandle, Quiet, Timing},
         sleep,
     },
     workload::{containers, secrets},
@@ -28,10 +29,19 @@ impl RunningReplica {
         self.handle.containers()?.project()
     }
 
+    pub(super) fn is_bridged(&self) -> bool {
+        self.project().is_some_and(ProjectHandle::is_bridged)
+    }
+
+    /// Whether its main service may get connections: by the checker's verdict, or because it overlaps.
+    pub(super) fn takes_work(&self) -> bool {
+        self.serves || self.is_bridged()
+    }
+
     /// Restarts the replica's health checks. With `keeps_work`, which means that its main service is untouched, it goes
     /// on serving meanwhile.
     fn begin_run(&mut self, keeps_work: bool) {
-        self.serves &= keeps_work;
+        self.serves = keeps_work;
         self.run = self.run.wrapping_add(1);
         self.is_found = self.serves;
         self.health = None;
@@ -50,6 +60,7 @@ impl RunningReplica {
             has_proved: health.has_proved && standing.may_prove,
             failed_check: health.failed_check.or(standing.renewal),
             services: standing.services,
+            overlap: if self.takes_work() { standing.overlap } else { None },
             ..health
         }
     }
@@ -79,6 +90,25 @@ impl Replicas {
         Ok(ContainerPlan { secrets: secrets::open(&self.node, &wanted.program)?, ..plan })
     }
 
+    fn overlap_rules(
+        &self,
+        replica: &RunningReplica,
+        wanted: &ReplicaView,
+        placed: Option<&PlacementView>,
+    ) -> OverlapRules {
+        let has_other_port = replica.port.zip(wanted.port).is_some_and(|(own, other)| own != other);
+        let seconds = |seconds: u32| Duration::from_secs(seconds.into());
+        OverlapRules {
+            // The previous release would take the old and the new containers of a service for one version.
+            is_allowed: self.node.snapshot().is_some_and(|accepted| accepted.content.level >= Level(4)),
+            available: wanted.available_services.clone(),
+            may_keep_main: replica.takes_work() && !has_other_port,
+            has_port: wanted.port.is_some(),
+            trial: seconds(wanted.prove_after_seconds.unwrap_or(0)),
+            drain: placed.map_or_else(|| wanted.drain_time(), |placed| seconds(placed.drain_seconds)),
+        }
+    }
+
     /// Has the engine write a Compose file for what this node is to run, and returns its path.
     pub(in crate::workload) fn export(&self, workload: &Name) -> Result<EngineFuture<String>, String> {
         let accepted = self.node.snapshot().ok_or("this node has no snapshot yet")?;
@@ -104,8 +134,9 @@ impl Replicas {
         }
         let drain = placed.map_or_else(|| wanted.drain_time(), PlacementView::drain_time);
         let plan = self.plan(view, workload, wanted);
+        let rules = self.overlap_rules(&replica, wanted, placed);
         if !is_outdated {
-            if let Err(error) = plan.and_then(|plan| project.set_plan(plan).map_err(|error| error.message)) {
+            if let Err(error) = plan.and_then(|plan| project.set_plan(plan, rules).map_err(|error| error.message)) {
                 tracing::warn!(%workload, error, "its services cannot be restarted");
             }
             return false;
@@ -115,8 +146,10 @@ impl Replicas {
         let present = running.present.get_mut(workload).filter(|replica| replica.epoch == epoch && !replica.is_ending);
         let Some(present) = present else { return false };
         let quiet = self.quiet(&replica, drain);
-        match plan.and_then(|plan| project.renew(plan, quiet).map_err(|error| error.message)) {
-            Ok(replaces_main) => present.begin_run(!replaces_main),
+        // After a rollback the old containers go on serving, although the checks of their successors have not passed.
+        let took_work = present.takes_work();
+        match plan.and_then(|plan| project.renew(plan, rules, quiet).map_err(|error| error.message)) {
+            Ok(replaces_main) => present.begin_run(took_work && !replaces_main),
             Err(error) => {
                 drop(running);
                 tracing::warn!(%workload, error, "the services cannot be updated, so the whole replica is replaced");

@@ -38,7 +38,8 @@ pub(crate) struct RunningReplica {
     pub(crate) program: Arc<ProgramSpec>,
     /// The health check of its own version.
     pub(super) check: Option<CheckPlan>,
-    /// The port of its own version, if it has no lease. The two slots of a deployment may differ in that.
+    /// The port of its own version, in which the two slots of a deployment may differ. Below format level 4, that is
+    /// known only without a lease.
     pub(super) port: Option<u16>,
     /// The port of the host on which no other program may listen, by its own version.
     pub(crate) host_port: Option<u16>,
@@ -151,7 +152,15 @@ impl RunningReplica {
     /// Connects to one of its ports. Those of a process are ports of the host. An empty `service` is the main one.
     pub(crate) fn connect(&self, node: &NodeContext, service: &str, port: u16) -> Pending<TcpStream> {
         match self.handle.containers() {
-            Some(containers) => containers.connect_to(service, port, self.avoids_loopback),
+            Some(containers) => containers.connect_to(service, port, self.avoids_loopback, false),
+            None => node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()),
+        }
+    }
+
+    /// The same for a health check, which no container of an earlier version may answer.
+    pub(crate) fn connect_for_check(&self, node: &NodeContext, service: &str, port: u16) -> Pending<TcpStream> {
+        match self.handle.containers() {
+            Some(containers) => containers.connect_to(service, port, self.avoids_loopback, true),
             None => node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()),
         }
     }
@@ -172,7 +181,7 @@ impl RunningReplica {
             self.check = check_of(own, view, workload);
             self.host_port = own.host_port;
             self.avoids_loopback = own.avoids_loopback;
-            self.port = view.placements.get(workload).and_then(|placement| placement.port);
+            self.port = view.placements.get(workload).map_or(own.port, |placement| placement.port);
         }
         let newer = wanted.filter(|wanted| wanted.version > self.version);
         let strict = view.workloads.get(workload).filter(|item| item.replica.is_some());

@@ -13,6 +13,7 @@ use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
 
 use super::{Replicas, RunningReplica, running::wanted, slots::Slots};
+use crate::ports::services::ProjectHandle;
 
 /// What a connection was made to. A reused connection gets a request only while this is the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,15 @@ pub(crate) struct Serving {
     epoch: Epoch,
     /// A project changes this without a new epoch.
     avoids_loopback: bool,
+    /// See [`ProjectHandle::generation`].
+    generation: Option<u64>,
+}
+
+impl Serving {
+    /// Whether a connection that was made to this may get a further request. `now` is what serves now.
+    pub(crate) fn allows_reuse(self, now: Option<Self>) -> bool {
+        self.generation.is_some() && now == Some(self)
+    }
 }
 
 impl RunningReplica {
@@ -58,7 +68,8 @@ impl Replicas {
         let backend = self.backend(workload, id)?;
         let running = lock(&self.running);
         let replica = self.find_serving(&running, workload, &backend.service)?;
-        Some(Serving { epoch: replica.epoch, avoids_loopback: replica.avoids_loopback })
+        let generation = replica.project().map_or(Some(0), ProjectHandle::generation);
+        Some(Serving { epoch: replica.epoch, avoids_loopback: replica.avoids_loopback, generation })
     }
 
     /// Connects to a backend, unless no replica serves it now. `port` is the workload's by the snapshot.

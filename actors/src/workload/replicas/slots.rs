@@ -31,7 +31,7 @@ impl Slots {
 
     /// The replica that gets new connections.
     pub(super) fn serving(&self, workload: &Name) -> Option<&RunningReplica> {
-        self.both(workload).find(|replica| replica.serves && !replica.is_ending && !replica.is_port_doubted)
+        self.both(workload).find(|replica| replica.takes_work() && !replica.is_ending && !replica.is_port_doubted)
     }
 
     /// The replica that people mean: the one that serves, or else the newest.

@@ -61,7 +61,7 @@ impl GuardedWrite {
     /// Whether the replica at the end of this connection may get a request now.
     fn replica_serves(&self) -> bool {
         let Some(routing) = self.routing.upgrade() else { return false };
-        routing.serving(&self.workload, self.backend) == Some(self.serving)
+        self.serving.allows_reuse(routing.serving(&self.workload, self.backend))
     }
 
     /// Runs a copy of the parser over the first `count` of these bytes.

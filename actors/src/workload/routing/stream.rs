@@ -244,7 +244,9 @@ impl ReplicaStream {
     /// Whether a request on it can reach only a replica that serves. `serving` is the one that does on this node.
     pub(super) fn leads_to(&self, serving: Option<Serving>) -> bool {
         match &self.ends {
-            Reached::Here(_) => self.local.is_some() && self.local == serving || !self.own.leads_to_replica(),
+            Reached::Here(_) => {
+                self.local.is_some_and(|local| local.allows_reuse(serving)) || !self.own.leads_to_replica()
+            }
             Reached::There(stream) => stream.is_guarded(),
         }
     }

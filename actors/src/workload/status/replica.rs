@@ -8,7 +8,7 @@ use postroad_cluster::{
     workload::{
         limits::{END_BYTES_MAX, SERVICES_MAX},
         record::WorkloadRecord,
-        report::{ReplicaCondition, ServiceReport},
+        report::{OverlapStage, ReplicaCondition, ServiceReport},
         view::RunningReport,
     },
 };
@@ -39,6 +39,7 @@ impl View<'_> {
         } else if is_unready || condition.is_some_and(|condition| !condition.is_healthy()) {
             replica.obstacle = Some(why_unhealthy(record, node, &replica));
         }
+        self.show_overlap(name, record, node, &mut replica);
         Some(replica)
     }
 
@@ -64,7 +65,25 @@ impl View<'_> {
         };
         replica.is_old = report.serves && !is_leaving && !record.runs_current(node, report.version);
         replica.revision = revision(record, node, report.version);
+        self.show_overlap(name, record, node, &mut replica);
         Some(replica)
+    }
+
+    /// A project serves while one of its services overlaps, although its new version does not count as healthy then.
+    fn show_overlap(&self, name: &Name, record: &WorkloadRecord, node: NodeId, replica: &mut ReplicaStatus) {
+        let Some(health) = self.condition(name, node).and_then(|condition| condition.running.as_ref()) else { return };
+        let Some(stage) = health.overlap else { return };
+        if replica.is_stopping() {
+            return;
+        }
+        replica.obstacle = None;
+        if stage == OverlapStage::OldServes {
+            replica.next_slot = Some(why_unhealthy(record, node, replica));
+            replica.revision = None;
+        }
+        if health.healthy_since.is_none() {
+            replica.failed_check = None;
+        }
     }
 
     /// Nodes report conditions from format level 2 on.

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::overlap::ServiceTraits;
+
 /// What a project's definition was made from. It is kept with the definition, and changes no container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,6 +24,10 @@ pub struct Origin {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_names: Option<BTreeMap<String, String>>,
+    /// Whether `start-first` in its files counts. Release 0.3.0 has ignored that key, so its workloads need a consent.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub follows_start_first: bool,
 }
 
 /// How a definition differs from a workload's.
@@ -33,6 +39,10 @@ pub struct Comparison {
     pub differences: Vec<Difference>,
     /// That of the workload's definition.
     pub origin: Origin,
+    /// The services of the other definition, or else of the workload's. Nothing below format level 4, where none
+    /// overlaps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub services: Option<BTreeMap<String, ServiceTraits>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

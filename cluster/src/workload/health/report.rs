@@ -53,6 +53,21 @@ pub struct ReplicaHealth {
     pub is_redirected: bool,
     #[serde(default, with = "Since::<3>")]
     pub services: Vec<ServiceReport>,
+    /// Set while a service is replaced without a gap. The replica gets connections then, also if it is not healthy.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub overlap: Option<OverlapStage>,
+}
+
+/// How far the services are that start beside their old containers.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OverlapStage {
+    /// An old container gets the connections, because its successor is not ready.
+    OldServes,
+    /// The wanted containers get them, and the others stand by or are being stopped.
+    NewServes,
 }
 
 /// A service of a Compose project in one replica.

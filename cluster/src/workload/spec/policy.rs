@@ -1,12 +1,17 @@
 //! How many replicas a workload has, and how they are replaced.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::mode::{Mode, Scheduling};
 use crate::{
     refusal::{Refusal, code},
-    workload::limits::{
-        DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX, REPLICAS_MAX,
+    workload::{
+        limits::{
+            DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX, REPLICAS_MAX,
+        },
+        routing::ingress::HttpAddresses,
     },
 };
 
@@ -87,6 +92,24 @@ impl Policy {
             Mode::Available => 1,
             Mode::Strict | Mode::Replicated => self.max_surge,
         }
+    }
+
+    /// The services of a project for which the mode asks that they overlap in an update: in available mode, those to
+    /// which the consumers' URLs lead. The main service may have an empty name here.
+    #[doc(hidden)]
+    pub fn available_services<'a>(&self, consumers: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
+        let mut services = BTreeSet::new();
+        if self.mode() != Mode::Available {
+            return services;
+        }
+        for addresses in consumers.filter_map(|text| HttpAddresses::new(text)) {
+            for address in addresses.parse_each().unwrap_or_default() {
+                if address.redirect.is_none() {
+                    services.insert(address.backend.service);
+                }
+            }
+        }
+        services
     }
 
     /// Refuses a policy that cannot be met. `nodes` is the number of nodes that the workload lists, if it lists any.

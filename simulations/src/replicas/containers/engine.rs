@@ -1,6 +1,7 @@
 //! A simulated engine. Like a real one, it carries out a request even after its client has given up or died.
 
 use std::{
+    collections::BTreeSet,
     future::{pending, ready},
     io,
     net::SocketAddr,
@@ -17,7 +18,7 @@ use postroad_actors::ports::{
     links::{ImagePeers, PeerStream, ReplicaLinks},
     original::{Description, OriginalQuery},
     replica::{OutputFuture, OutputPart},
-    services::{ExitCause, ProjectEngine},
+    services::{Announcement, ExitCause, ProjectEngine},
 };
 use postroad_cluster::{
     id::Name,
@@ -41,6 +42,8 @@ const START_TAKES: Duration = Duration::from_millis(300);
 
 /// Longer than a fast lease lasts.
 const LATE_START_TAKES: Duration = Duration::from_secs(11);
+
+const RELOAD_TAKES: Duration = Duration::from_millis(400);
 
 const PULL_TAKES: Duration = Duration::from_secs(1);
 
@@ -385,17 +388,31 @@ impl ReplicaNetwork for Namespaces {
     }
 
     fn connect(&self, service: &str, port: u16) -> Pending<TcpStream> {
+        self.connect_among(service, port, false, &|_, _| true)
+    }
+
+    fn connect_among(
+        &self,
+        service: &str,
+        port: u16,
+        _avoids_loopback: bool,
+        is_chosen: &dyn Fn(&str, &str) -> bool,
+    ) -> Pending<TcpStream> {
         let this = self.access.clone();
-        let entered =
-            lock(&self.entered).iter().find(|it| it.service == service && it.pid().is_some()).map(|it| it.id.clone());
+        let mut entered = lock(&self.entered).clone();
+        entered.retain(|container| {
+            container.service == service && container.pid().is_some() && is_chosen(service, &container.id)
+        });
         Box::pin(async move {
-            let (id, host) = (entered.unwrap_or_default(), this.host);
-            let (program, number) = {
+            let host = this.host;
+            let (answering, number) = {
                 let mut truth = this.engines.truth();
-                let running = truth.machine(host).containers.get(&id).filter(|container| container.runs());
-                (running.map(|container| SimProgram::of(&container.command)), truth.next_number())
+                let number = truth.next_number();
+                let machine: &Machine = truth.machine(host);
+                let found = entered.iter().find_map(|container| machine.answering(&container.id, port));
+                (found.map(|container| (container.seen.id.clone(), SimProgram::of(&container.command))), number)
             };
-            let program = program.filter(|it| it.port == Some(port)).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (id, program) = answering.ok_or(io::ErrorKind::ConnectionRefused)?;
             let address = SocketAddr::new(host.ip(), PRIVATE_PORTS + (number % 10_000) as u16);
             let listener = this.network.tcp_listen(address)?;
             let (near, far) = (this.network.tcp_connect(address).await?, listener.accept().await?);
@@ -410,6 +427,28 @@ impl ReplicaNetwork for Namespaces {
                 }
             });
             Ok(near)
+        })
+    }
+
+    fn listening_ports(&self, container: &Container) -> BTreeSet<u16> {
+        let mut truth = self.access.engines.truth();
+        let found = truth.machine(self.access.host).containers.get(&container.id);
+        found.and_then(SimContainer::listening_port).into_iter().collect()
+    }
+
+    fn announce(&self, announcement: Announcement) -> EngineFuture<()> {
+        let this = self.access.clone();
+        Box::pin(async move {
+            let Announcement { content, reloaded, .. } = announcement;
+            if !reloaded.is_empty() {
+                sleep(RELOAD_TAKES).await;
+            }
+            if this.network.is_current() {
+                for id in &reloaded {
+                    this.engines.truth().machine(this.host).resolve(id, &content.pinned);
+                }
+            }
+            Ok(())
         })
     }
 

@@ -1,9 +1,12 @@
 //! What an operator, or an accident, does to the containers of a simulated host behind the node's back.
 
 use postroad_actors::ports::services::ExitCause;
-use postroad_cluster::{id::Name, workload::record::ProgramSpec};
+use postroad_cluster::{
+    id::Name,
+    workload::{container::original::OriginalContainer, record::ProgramSpec},
+};
 
-use super::{Machine, SEED, SERVICES, SimEngines, Truth};
+use super::{Machine, SEED, SERVICES, SimEngines, Truth, digests};
 use crate::network::Host;
 
 impl Truth {
@@ -25,6 +28,27 @@ impl Truth {
 }
 
 impl SimEngines {
+    /// Starts containers that always restart, as their owner would, and returns them for an adoption.
+    #[must_use]
+    pub fn run_original(&self, host: Host, name: &Name, program: &ProgramSpec) -> Vec<OriginalContainer> {
+        self.build(host, program);
+        let run = |service: &String| {
+            self.change(|truth| {
+                let (id, restart_policy) = (truth.create(host, name, None, program, service), "always".to_owned());
+                let containers = &mut truth.machine(host).containers;
+                containers.entry(id.clone()).and_modify(|it| it.seen.restart_policy.clone_from(&restart_policy));
+                self.begin(truth, host, &id);
+                OriginalContainer { id, service: service.clone(), restart_policy }
+            })
+        };
+        program.containers.iter().flat_map(|spec| spec.images.keys()).map(run).collect()
+    }
+
+    /// Puts the images of a program on a host, without Postroad.
+    pub fn build(&self, host: Host, program: &ProgramSpec) {
+        self.change(|truth| truth.machine(host).images.extend(digests(program).map(|digest| (digest, true))));
+    }
+
     /// Adds a service to a project that does its work and exits with 0.
     pub fn add_seed(program: &mut ProgramSpec) {
         if let Some(containers) = &mut program.containers {

@@ -9,14 +9,15 @@ use postroad_actors::ports::{
 use postroad_cluster::{id::Name, workload::data::DataRoot};
 
 use super::{
-    Access, SERVICES, SimContainer, SimEngines, Truth, digests,
+    Access, SERVICES, SimContainer, SimEngines, SimService, Truth, digests,
     engine::{Request, container, missing},
+    service::variables,
 };
 use crate::network::Host;
 
 fn settings(plan: &ContainerPlan, service: &str) -> String {
     let image = plan.program.containers.as_ref().map(|spec| &spec.images[service].digest);
-    format!("{image:?} {:?}", plan.program.environment)
+    format!("{image:?} {:?}", variables(&plan.program, service))
 }
 
 impl SimEngines {
@@ -55,13 +56,19 @@ impl SimEngines {
 impl ProjectEngine for Access {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
         let need = Need { service: SERVICES[1].to_owned(), condition: Condition::Started, is_required: true };
-        let service = |name: &String| Service {
-            name: name.clone(),
-            settings: settings(plan, name),
-            work: settings(plan, name),
-            scale: 1,
-            needs: if name == SERVICES[0] { vec![need.clone()] } else { Vec::new() },
-            ..Service::default()
+        let service = |name: &String| {
+            let own = SimService::read(&plan.program, name);
+            let mut mounts = plan.program.containers.iter().flat_map(|spec| &spec.mounts);
+            Service {
+                name: name.clone(),
+                settings: settings(plan, name),
+                work: settings(plan, name),
+                scale: 1 + own.further,
+                needs: if name == SERVICES[0] { vec![need.clone()] } else { Vec::new() },
+                starts_first: own.starts_first,
+                may_overlap: mounts.all(|mount| mount.service != *name),
+                ..Service::default()
+            }
         };
         Ok(plan.program.containers.iter().flat_map(|spec| spec.images.keys()).map(service).collect())
     }
@@ -76,17 +83,27 @@ impl ProjectEngine for Access {
                 return Err(missing("image"));
             }
             let listed = if site.is_lasting { ReplicaId::lasting(workload.clone()) } else { replica };
-            for service in part.counts.keys() {
-                let is_own = |other: &SimContainer| other.is_listed_as(&listed) && other.seen.service == *service;
+            let lacking =
+                part.numbers.iter().flat_map(|(service, numbers)| numbers.iter().map(move |number| (service, *number)));
+            for (service, number) in lacking {
+                let wanted = settings(&plan, service);
+                let is_own = |other: &SimContainer| {
+                    let seen = &other.seen;
+                    other.is_listed_as(&listed)
+                        && seen.service == *service
+                        && seen.number == number
+                        && seen.settings == wanted
+                };
                 if truth.machine(host).containers.values().any(is_own) {
                     continue;
                 }
                 let id = truth.create(host, workload, Some(site.epoch), &plan.program, service);
                 let seen = &mut container(truth.machine(host), &id)?.seen;
-                seen.settings = settings(&plan, service);
+                seen.settings = wanted;
+                seen.number = number;
                 seen.lasting_gate.clone_from(&site.gate.cgroup_parent);
                 seen.project = workload.to_string();
-                seen.wanted_name = format!("{workload}-{service}-1");
+                seen.wanted_name = format!("{workload}-{service}-{number}");
             }
             Ok(())
         })

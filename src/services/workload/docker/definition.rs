@@ -22,13 +22,18 @@ pub(super) mod subnets;
 pub(super) mod tests;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 
 use data_encoding::HEXLOWER;
 use postroad_actors::ports::engine::Definition;
+use postroad_api::types::{
+    WorkloadSpec,
+    overlap::{Gap, find_gaps, read_traits},
+};
 use postroad_cluster::workload::{container::mount::HostUse, secret::limits::VALUE_BYTES_MAX};
+use serde_json::{Value, json};
 
 use self::contents::{Contents, Object, member};
 use super::{
@@ -73,6 +78,35 @@ pub fn service_with_port(definition: &Definition, port: u16) -> Option<String> {
                 .any(|exposed| text(exposed).trim_end_matches("/tcp").parse() == Ok(port))
     };
     project.services.into_iter().find(|(_, service)| has_port(service)).map(|(name, _)| name)
+}
+
+/// Each service of a project that keeps running, with the reason for its gap in an update, or with nothing if its new
+/// containers start beside the old ones. The mounts and the ports of `spec` must be settled. `has_original` says that
+/// the project runs on the host on which it was adopted. On Podman, and below format level 4, every service has a gap.
+#[doc(hidden)]
+pub fn gaps(definition: &Definition, spec: &WorkloadSpec, has_original: bool) -> BTreeMap<String, Option<Gap>> {
+    let Ok(Contents::Project(project)) = Contents::decode(definition) else { return BTreeMap::new() };
+    find_gaps(&read_traits(&json!(project.services)), spec, has_original)
+}
+
+/// The definition of a project whose `start-first` is ignored, with the services that have that key. Nothing if none
+/// has it.
+#[doc(hidden)]
+pub fn without_start_first(definition: &Definition) -> Option<(Definition, Vec<String>)> {
+    let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
+    let mut services = Vec::new();
+    for (name, service) in &mut project.services {
+        if let Some(Value::Object(deploy)) = service.get_mut("deploy")
+            && deploy.remove("update_config").is_some()
+        {
+            services.push(name.clone());
+        }
+    }
+    if services.is_empty() {
+        return None;
+    }
+    project.origin.follows_start_first = false;
+    Some((Contents::Project(project).encode()?, services))
 }
 
 /// The first of these addresses of a host that a project would publish a TCP port on.

@@ -1,10 +1,10 @@
 //! Finds containers, and reads their states from what any version of the engine says.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use postroad_actors::ports::{
     engine::{Container, ContainerHealth, ContainerState, EngineError, EngineErrorKind, ReplicaId, Selection},
-    services::{Condition, Need},
+    services::{Condition, Endpoint, Need},
 };
 use postroad_core::collect::StableSort;
 use serde_json::Value;
@@ -126,7 +126,22 @@ fn read(inspected: &Value, now: OffsetDateTime) -> Container {
         wanted_name: if is_clone { text(&config["Labels"][NAME]).to_owned() } else { String::new() },
         project: text(&config["Labels"][COMPOSE_PROJECT]).to_owned(),
         number: text(&config["Labels"][COMPOSE_NUMBER]).parse().unwrap_or_default(),
+        endpoints: endpoints(&inspected["NetworkSettings"]["Networks"]),
     }
+}
+
+/// The networks in which a container has an address, without the default bridge, which resolves no names.
+fn endpoints(networks: &Value) -> Vec<Endpoint> {
+    let mut all = Vec::new();
+    for (network, endpoint) in networks.as_object().into_iter().flatten() {
+        let keys = ["IPAddress", "GlobalIPv6Address"];
+        let addresses: Vec<IpAddr> = keys.into_iter().filter_map(|key| text(&endpoint[key]).parse().ok()).collect();
+        if !addresses.is_empty() && network != "bridge" {
+            let aliases = items(&endpoint["Aliases"]).iter().map(|alias| text(alias).to_owned()).collect();
+            all.push(Endpoint { network: network.clone(), addresses, aliases });
+        }
+    }
+    all
 }
 
 /// Compose writes `db:service_healthy:false`, and its earlier versions leave out the later parts.

@@ -3,11 +3,14 @@
 //!
 //! - `process`: the namespace of a container's process, also of one that is only starting
 //! - `listeners`: a listener for each link in each namespace
-//! - `hosts`: the names of links in a container that runs already
+//! - `hosts`: the names of links in a container that runs already; `pins`: those of services that overlap
+//! - `proxies`: has the project's own proxies resolve their names again
 
 mod hosts;
 mod listeners;
+mod pins;
 mod process;
+mod proxies;
 
 use std::{
     collections::BTreeSet,
@@ -22,13 +25,15 @@ use std::{
 };
 
 use postroad_actors::ports::{
-    engine::{Container, ContainerState, Gate, ReplicaNetwork},
+    engine::{Container, ContainerState, EngineError, EngineFuture, Gate, ReplicaNetwork},
     links::ReplicaLinks,
+    services::Announcement,
 };
 use postroad_cluster::id::Name;
 use postroad_host::system::net::NetworkNamespace;
 use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
+use tokio::task::spawn_blocking;
 
 use self::listeners::Listeners;
 
@@ -99,26 +104,6 @@ impl ContainerNetwork {
             gateway.runtime().spawn_blocking(move || shared.apply());
         }
     }
-
-    /// Connects to the first container of a service that accepts.
-    fn connect_to_service(&self, service: &str, port: u16, avoids_loopback: bool) -> Pending<TcpStream> {
-        let mut running = lock(&self.0.wanted).running.clone();
-        running.retain(|container| service.is_empty() || container.service == service);
-        Box::pin(async move {
-            let mut connected = Err(io::Error::new(io::ErrorKind::ConnectionRefused, "its container does not run"));
-            for container in running {
-                connected = match &container.namespace {
-                    Ok(namespace) if avoids_loopback => namespace.connect_avoiding_loopback(port).await,
-                    Ok(namespace) => namespace.connect(port).await,
-                    Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
-                };
-                if connected.is_ok() {
-                    break;
-                }
-            }
-            connected
-        })
-    }
 }
 
 impl ReplicaNetwork for ContainerNetwork {
@@ -160,11 +145,46 @@ impl ReplicaNetwork for ContainerNetwork {
     }
 
     fn connect(&self, service: &str, port: u16) -> Pending<TcpStream> {
-        self.connect_to_service(service, port, false)
+        self.connect_among(service, port, false, &|_, _| true)
     }
 
-    fn connect_avoiding_loopback(&self, service: &str, port: u16) -> Pending<TcpStream> {
-        self.connect_to_service(service, port, true)
+    /// Connects to the first of those containers that accepts.
+    fn connect_among(
+        &self,
+        service: &str,
+        port: u16,
+        avoids_loopback: bool,
+        is_chosen: &dyn Fn(&str, &str) -> bool,
+    ) -> Pending<TcpStream> {
+        let mut running = lock(&self.0.wanted).running.clone();
+        running.retain(|container| service.is_empty() || container.service == service);
+        running.retain(|container| is_chosen(&container.service, &container.id));
+        Box::pin(async move {
+            let mut connected = Err(io::Error::new(io::ErrorKind::ConnectionRefused, "its container does not run"));
+            for container in running {
+                connected = match &container.namespace {
+                    Ok(namespace) if avoids_loopback => namespace.connect_avoiding_loopback(port).await,
+                    Ok(namespace) => namespace.connect(port).await,
+                    Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+                };
+                if connected.is_ok() {
+                    break;
+                }
+            }
+            connected
+        })
+    }
+
+    fn listening_ports(&self, container: &Container) -> BTreeSet<u16> {
+        container.pid().map(process::listening_ports).unwrap_or_default()
+    }
+
+    fn announce(&self, announcement: Announcement) -> EngineFuture<()> {
+        let shared = Arc::clone(&self.0);
+        Box::pin(async move {
+            let announced = spawn_blocking(move || shared.announce(&announcement)).await;
+            announced.unwrap_or_else(|lost| Err(lost.to_string())).map_err(EngineError::refused)
+        })
     }
 
     fn set_links(&self, links: ReplicaLinks) {
@@ -207,6 +227,24 @@ impl Running {
 }
 
 impl Shared {
+    /// Pins the names, and then has the proxies reload. One container's failure keeps no other from its turn.
+    fn announce(&self, announcement: &Announcement) -> Result<(), String> {
+        let Announcement { content, running, reloaded } = announcement;
+        let mut outcome = Ok(());
+        // The names of links go into the same files.
+        let writing = lock(&self.listeners);
+        let pinned: Vec<&Container> =
+            running.iter().filter(|container| content.pinned.contains(&container.id)).collect();
+        for container in running {
+            outcome = outcome.and(pins::write(container, &pinned));
+        }
+        drop(writing);
+        for container in running.iter().filter(|container| reloaded.contains(&container.id)) {
+            outcome = outcome.and(proxies::reload(container));
+        }
+        outcome
+    }
+
     /// Opens and closes listeners until they are as wanted. What fails is tried again by the next call.
     fn apply(&self) {
         let mut listeners = lock(&self.listeners);

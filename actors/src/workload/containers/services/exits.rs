@@ -182,7 +182,7 @@ impl Services {
 
     /// Records a fault. It is also a failure if the version has started the service and the service was well before.
     /// Any fault of the main service is a failure, unless that was unwell before and has not exited.
-    fn note_fault(&mut self, service: &str, fault: String) {
+    pub(super) fn note_fault(&mut self, service: &str, fault: String) {
         let is_main = self.is_main(service);
         let record = self.service_records.entry(service.to_owned()).or_default();
         let has_exited = record.failures > 0 || record.progress.is_done();
@@ -215,7 +215,7 @@ impl Services {
         self.service_records.get(service).is_some_and(|record| record.fault.is_some())
     }
 
-    fn service_record(&mut self, service: &str) -> &mut ServiceRecord {
+    pub(super) fn service_record(&mut self, service: &str) -> &mut ServiceRecord {
         self.service_records.entry(service.to_owned()).or_default()
     }
 
@@ -246,13 +246,13 @@ impl Services {
         record.not_before = now.saturating_add(backoff.wait(record.failures).max(REFUSED_PAUSE_MIN));
     }
 
-    /// Has the running containers of the main service stop and start again.
-    pub(in super::super) fn heal(&mut self) {
-        if self.stopped_by_hand().is_some() {
+    /// Has the running containers of the main service stop and start again, after the workload's check has failed.
+    pub(in super::super) fn heal(&mut self, now: MonotonicTime) {
+        if self.stopped_by_hand().is_some() || self.fall_back(now) {
             return;
         }
         for container in &self.containers {
-            if self.is_main(&container.service) && container.pid().is_some() {
+            if self.is_main(&container.service) && container.pid().is_some() && self.is_wanted(container) {
                 self.container_records.entry(container.id.clone()).or_default().life = Life::Healing;
             }
         }

@@ -18,7 +18,7 @@ use postroad_cluster::workload::{
 };
 use postroad_core::collect::Collect;
 
-use super::{Phase, Services, stops::has_exited};
+use super::{Phase, Services, records::Fate, stops::has_exited};
 use crate::ports::{
     engine::Container,
     services::{Finished, ProjectNotes},
@@ -52,6 +52,15 @@ pub(in super::super) fn data_directories(mounts: &[Mount]) -> BTreeSet<DataRoot>
 }
 
 impl Services {
+    /// Takes in what the host's notes say of overlaps. That comes first, so that no connection is made to a container
+    /// which is not ready.
+    pub(in super::super) fn recall_overlaps(&mut self, notes: &ProjectNotes, epoch: Epoch) {
+        if notes.epoch == epoch {
+            self.overlaps.clone_from(&notes.overlaps);
+            self.announced.clone_from(&notes.announced);
+        }
+    }
+
     /// Takes in the host's notes, with the first list of containers in which the keeper holds all that run.
     pub(in super::super) fn recall_notes(&mut self, notes: ProjectNotes, epoch: Epoch, containers: &[Container]) {
         let has_own_notes = notes.epoch == epoch;
@@ -167,12 +176,14 @@ impl Services {
             originals: self.originals.clone(),
             replaced: self.originals.clone(),
             finished: self.finished.clone(),
+            overlaps: self.overlaps.clone(),
+            announced: self.announced.clone(),
             ..ProjectNotes::default()
         };
         notes.finished.retain(|_, history| !history.is_empty());
         for container in &self.containers {
             let Some(record) = self.container_records.get(&container.id) else { continue };
-            if self.is_original(container) && self.is_wanted(container) {
+            if self.is_original(container) && record.fate == Fate::Wanted {
                 notes.replaced.remove(&container.id);
                 notes.adopted.insert(container.service.clone(), record.settings.clone());
             }

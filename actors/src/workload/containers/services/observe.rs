@@ -10,7 +10,7 @@ use super::{
 };
 use crate::ports::{
     engine::{Container, ContainerState},
-    services::ExitCause,
+    services::{ExitCause, Service},
 };
 
 /// How soon a container asks again for a name that was taken.
@@ -33,9 +33,11 @@ impl Services {
         if self.phase == Phase::Resuming {
             self.accept_found_containers();
         }
+        self.set_outdated_aside(now);
         // First, so that the exit of an outdated container is no failure.
         self.mark_unwanted();
         self.note_exit_causes(causes);
+        self.drop_ended_from_overlaps();
         self.lift_ended_stops();
         for container in self.containers.clone() {
             self.note_state(now, &container);
@@ -45,6 +47,7 @@ impl Services {
         if self.phase == Phase::Replacing {
             self.finish_replacing();
         }
+        self.advance_overlaps(now);
         self.note_failed_waits(now);
         if self.phase == Phase::Settling {
             self.finish_settling(now);
@@ -72,7 +75,10 @@ impl Services {
         self.container_records.retain(|id, _| containers.iter().any(|container| container.id == *id));
         for container in &containers {
             let grace = self.service(&container.service).and_then(|service| service.grace);
-            let new = self.first_record(container, &containers);
+            let mut new = self.first_record(container, &containers);
+            if self.is_draining(container) {
+                new.fate.discard();
+            }
             let record = self.container_records.entry(container.id.clone()).or_insert(new);
             record.grace = record.grace.or(grace);
             if matches!(record.life, Life::Ended { .. }) && record.run != container.run {
@@ -100,11 +106,11 @@ impl Services {
     /// Counts the containers of a replica that was found as up to date. Their digests prove nothing, because the
     /// release that has created them may compute other digests than this one.
     fn accept_found_containers(&mut self) {
-        self.phase = Phase::Steady;
+        self.phase = if self.overlaps.is_empty() { Phase::Steady } else { Phase::Settling };
         for container in &self.containers {
             let Some(service) = self.all.iter().find(|service| service.name == container.service) else { continue };
             // One that waits for its start may be left from a replica of another version.
-            if self.is_lasting() && container.state == ContainerState::Created {
+            if self.is_former(container) || (self.is_lasting() && container.state == ContainerState::Created) {
                 continue;
             }
             if let Some(record) = self.container_records.get_mut(&container.id) {
@@ -160,18 +166,29 @@ impl Services {
 
     fn must_go(&self, container: &Container) -> bool {
         let Some(service) = self.service(&container.service) else { return true };
-        let record = self.container_records.get(&container.id);
-        let is_outdated = record.is_none_or(|record| record.settings != service.settings);
         let is_surplus = self.wanted(&service.name).skip(service.scale).any(|other| other.id == container.id);
         let has_other_gate = !self.is_original(container) && container.lasting_gate != self.lasting_gate;
-        if is_outdated || is_surplus || has_other_gate {
+        if self.is_outdated(container, service) || is_surplus || has_other_gate {
             return true;
         }
         if self.phase == Phase::Leaving {
             return !self.is_original(container);
         }
-        // A container is replaced along with those of the services that it follows.
-        self.containers.iter().any(|other| service.follows.contains(&other.service) && self.is_being_replaced(other))
+        self.containers.iter().any(|other| self.is_being_replaced(other) && self.goes_along(service, other))
+    }
+
+    pub(super) fn is_outdated(&self, container: &Container, service: &Service) -> bool {
+        self.container_records.get(&container.id).is_none_or(|record| record.settings != service.settings)
+    }
+
+    /// Whether a service is replaced along with another one. That would be a gap, which neither an overlap of the other
+    /// one calls for, nor a one-off before a service that overlaps itself.
+    fn goes_along(&self, service: &Service, other: &Container) -> bool {
+        if !service.follows.contains(&other.service) || self.overlaps.contains_key(&other.service) {
+            return false;
+        }
+        let overlaps = self.is_to_overlap(service) || self.overlaps.contains_key(&service.name);
+        !overlaps || self.service(&other.service).is_none_or(|followed| !followed.is_one_off)
     }
 
     fn is_being_replaced(&self, container: &Container) -> bool {

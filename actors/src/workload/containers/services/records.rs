@@ -11,7 +11,8 @@
 //! | `Ended` | somebody has started it, and it has exited unseen | `Unseen` |
 //! | any | it has not ended by itself, and so counts as never started (`stops`) | `Unseen` |
 //!
-//! Its [`Fate`] is what is to become of it. No container becomes wanted again:
+//! Its [`Fate`] is what is to become of it. No container becomes wanted again, so an outdated one keeps that fate for
+//! as long as a rollback may return to it (`overlap`):
 //!
 //! | from | transition | to |
 //! |---|---|---|
@@ -134,6 +135,12 @@ pub(super) struct ServiceRecord {
     pub(super) not_before: MonotonicTime,
     /// What has gone wrong. It is cleared when the service is well again.
     pub(super) fault: Option<String>,
+    /// Whether its new containers have passed the workload's check beside the old ones.
+    pub(super) has_passed: bool,
+    /// Since when its new containers have had the time to become ready beside the old ones.
+    pub(super) unready_since: Option<MonotonicTime>,
+    /// Whether the project has failed with its new containers, so that they get no connections again in this version.
+    pub(super) is_rejected: bool,
 }
 
 impl ServiceRecord {

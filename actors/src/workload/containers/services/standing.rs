@@ -20,6 +20,9 @@ use crate::ports::{
 /// How long services may wait for each other. It allows for a migration, and ends before a rollout counts as stalled.
 pub(super) const ORDER_MAX: Duration = Duration::from_mins(10);
 
+/// What an update waits for when no service holds it up.
+pub(super) const OUTDATED_STOP: &str = "its outdated services are being stopped";
+
 impl Services {
     /// Whether an entry of `depends_on` is met. An error says what the other service has done that makes waiting
     /// useless.
@@ -160,7 +163,7 @@ impl Services {
     }
 
     /// The state of each health check that the containers of a service have themselves.
-    fn health_checks<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ContainerHealth> {
+    pub(super) fn health_checks<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ContainerHealth> {
         self.wanted(service).filter_map(|container| container.health.as_ref())
     }
 
@@ -168,7 +171,7 @@ impl Services {
     /// it, so its own does.
     pub(in super::super) fn takes_requests(&self, container: &Container) -> bool {
         let is_healthy = container.health.as_ref().is_none_or(|health| health.is_healthy == Some(true));
-        let stays = self.is_wanted(container) && self.life(container) != Life::Healing;
+        let stays = self.is_former(container) || (self.is_wanted(container) && self.life(container) != Life::Healing);
         container.pid().is_some() && is_healthy && stays && !self.timing.awaits_command
     }
 
@@ -179,6 +182,11 @@ impl Services {
 
     pub(in super::super) fn blames_version(&self, service: &str) -> bool {
         self.service_records.get(service).is_some_and(ServiceRecord::blames_version)
+    }
+
+    /// Whether a service has a fault for which the present version is to blame.
+    pub(super) fn is_failing(&self) -> bool {
+        self.service_records.values().any(|record| record.blames_version() && record.fault.is_some())
     }
 
     /// What is wrong with a service now.
@@ -228,6 +236,7 @@ impl Services {
         } else {
             untroubled_state(service, record, running).to_owned()
         };
+        state.push_str(self.overlap_clause(name));
         if let Some(container) = self.wanted(name).find(|container| self.rename_at(container).is_some()) {
             state = format!("{state}{}{}", ServiceReport::NAME_IS_TAKEN, container.wanted_name);
         }
@@ -261,6 +270,7 @@ impl Services {
             return Standing {
                 main: self.main.clone(),
                 stopped_by_hand: self.stopped_by_hand(),
+                overlap: self.overlap_stage(),
                 ..Standing::default()
             };
         }
@@ -268,17 +278,22 @@ impl Services {
         let mut checked = self.all.iter().filter(|service| self.main.is_none() || self.is_main(&service.name));
         let holdup = checked.find_map(|service| self.delay(now, service));
         let unsettled = self.unsettled(now);
-        let is_failing = self.service_records.values().any(|record| record.blames_version() && record.fault.is_some());
-        let may_prove = unsettled.is_none() && !self.is_renewing() && !is_failing;
-        let renewal = unsettled.unwrap_or_else(|| "its outdated services are being stopped".to_owned());
+        // The proof waits for each overlap, so that the new containers have their names when the rollout ends.
+        let may_prove = unsettled.is_none() && !self.is_renewing() && !self.is_failing() && self.overlaps.is_empty();
+        let overlap_wait = self.all.iter().find_map(|service| self.overlap_wait(service));
+        let mut renewal = None;
+        if self.is_renewing() || overlap_wait.is_some() {
+            renewal = Some(unsettled.or(overlap_wait).unwrap_or_else(|| OUTDATED_STOP.to_owned()));
+        }
         let with_bounds = self.all.iter().zip(self.start_bounds());
         Standing {
             main: self.main.clone(),
             holdup,
             is_main_starting: self.is_main_starting(),
-            renewal: self.is_renewing().then_some(renewal),
+            renewal,
             may_prove,
             stopped_by_hand: self.stopped_by_hand(),
+            overlap: self.overlap_stage(),
             services: with_bounds.filter_map(|(service, bound)| self.report(now, service, bound)).collect(),
         }
     }

@@ -1,28 +1,35 @@
 //! Chooses the next step for the containers of a project. The first of these that is due wins:
 //!
-//! 1. Stop the containers that are unwanted or healing.
-//! 2. Remove the unwanted clones, and then seal each unwanted original.
-//! 3. Create the containers that are lacking.
-//! 4. Give the clones their names.
-//! 5. Start the containers whose turn has come.
-//! 6. Rest until a pause or a time limit ends.
+//! 1. Tell the containers where the services are, if an overlap has changed that.
+//! 2. Stop the containers that are unwanted and have drained, or that are healing.
+//! 3. Remove the unwanted clones, and then seal each unwanted original.
+//! 4. Create the containers that are lacking.
+//! 5. Give the clones their names.
+//! 6. Start the containers whose turn has come.
+//! 7. Rest until a pause or a time limit ends.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{GRACE_DEFAULT, Phase, Services, Step, may_run, records::Life, standing::ORDER_MAX};
+use super::{GRACE_DEFAULT, Phase, Services, Step, lacks_name, may_run, records::Life, standing::ORDER_MAX};
 use crate::ports::{
     engine::{Container, ContainerState},
     services::Part,
 };
+
+/// How often an overlap is looked at. No event says that a container has begun to listen.
+const OVERLAP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Services {
     pub(in super::super) fn next_step(&self, now: MonotonicTime) -> Step {
         if !self.may_decide() || self.phase == Phase::Resuming {
             return Step::Rest(MonotonicTime::NEVER);
         }
-        if let Some(step) = self.due_stop() {
+        if let Some(announcement) = self.due_announcement() {
+            return Step::Announce(announcement);
+        }
+        if let Some(step) = self.due_stop(now) {
             return step;
         }
         if let Some(step) = self.due_removal() {
@@ -44,8 +51,8 @@ impl Services {
     }
 
     /// A container stops only after the containers that need it.
-    fn due_stop(&self) -> Option<Step> {
-        let due: Vec<&Container> = self.containers.iter().filter(|container| self.must_stop(container)).collect();
+    fn due_stop(&self, now: MonotonicTime) -> Option<Step> {
+        let due: Vec<&Container> = self.containers.iter().filter(|container| self.must_stop(now, container)).collect();
         if due.is_empty() {
             return None;
         }
@@ -65,12 +72,18 @@ impl Services {
         Some(Step::Stop(stops))
     }
 
-    fn must_stop(&self, container: &Container) -> bool {
-        may_run(container) && (!self.is_wanted(container) || self.life(container) == Life::Healing)
+    fn must_stop(&self, now: MonotonicTime, container: &Container) -> bool {
+        if !may_run(container) {
+            return false;
+        }
+        if self.is_wanted(container) {
+            return self.life(container) == Life::Healing || self.are_formers_stopped(&container.service);
+        }
+        self.is_in_the_way(container) && self.has_drained(now, container)
     }
 
     fn due_removal(&self) -> Option<Step> {
-        let due = self.containers.iter().filter(|container| self.is_in_the_way(container));
+        let due = self.containers.iter().filter(|container| self.is_in_the_way(container) && !may_run(container));
         let ids = due.map(|container| container.id.clone());
         let (originals, clones): (Vec<String>, Vec<String>) = ids.partition(|id| self.originals.contains(id));
         if !clones.is_empty() {
@@ -87,12 +100,13 @@ impl Services {
                 (!record.progress.is_done() || record.may_get_idle_container) && now >= record.not_before
             });
             let lacking = service.scale.saturating_sub(self.wanted(name).count());
-            if is_due && lacking > 0 {
+            // A service never has containers of three versions.
+            if is_due && lacking > 0 && !self.is_outgoing(name) {
                 let originals = self.wanted(name).filter(|container| self.is_original(container)).count();
                 part.counts.insert(name.clone(), service.scale - originals);
                 let is_free = |number: &u32| self.wanted(name).all(|container| container.number != *number);
                 part.numbers.insert(name.clone(), (1..=u32::MAX).filter(is_free).take(lacking).collect());
-            } else if let Some(container) = self.wanted(name).next() {
+            } else if let Some(container) = self.wanted(name).chain(self.formers(name)).next() {
                 part.others.insert(name.clone(), container.id.clone());
             }
         }
@@ -102,8 +116,8 @@ impl Services {
     fn due_rename(&self, now: MonotonicTime) -> Option<Step> {
         let mut due = Vec::new();
         for container in &self.containers {
-            let lacks_name = !container.wanted_name.is_empty() && container.name != container.wanted_name;
-            if lacks_name && self.is_wanted(container) && self.rename_at(container).is_none_or(|at| now >= at) {
+            let is_due = lacks_name(container) && self.rename_at(container).is_none_or(|at| now >= at);
+            if is_due && self.is_wanted(container) && !self.has_other_version(&container.service) {
                 due.push(container.clone());
             }
         }
@@ -143,7 +157,8 @@ impl Services {
         let limits = self.containers.iter().filter_map(|container| self.time_limit(container));
         let pauses = self.service_records.values().map(|record| record.not_before);
         let renames = self.containers.iter().filter_map(|container| self.rename_at(container));
-        limits.chain(pauses).chain(renames).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER)
+        let earliest = limits.chain(pauses).chain(renames).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER);
+        if self.overlaps.is_empty() { earliest } else { earliest.min(now.saturating_add(OVERLAP_INTERVAL)) }
     }
 
     /// When the present state of a container has lasted long enough to mean something.

@@ -8,13 +8,19 @@
 //! | `docker stop` or `docker kill` | it is started or changed; with the policy `always`, also until a shutdown |
 //! | a shutdown, with the policy `no` | it is started or changed |
 //!
+//! During an overlap, the old containers have the service's names. So a stop of those stops their successors too, until
+//! one of them is started again.
+//!
 //! Both also end with a replica that the node has told to stop, or whose containers do not outlast it (`notes`).
 
 use std::collections::BTreeMap;
 
 use postroad_cluster::workload::report::ServiceReport;
 
-use super::{Services, Step, records::Life};
+use super::{
+    Services, Step,
+    records::{Fate, Life},
+};
 use crate::ports::{
     engine::{Container, ContainerState},
     services::{ExitCause, RestartPolicy, Stopped},
@@ -34,13 +40,17 @@ impl Services {
             let record = self.container_records.get(&container.id);
             let is_known =
                 record.is_some_and(|record| matches!(record.life, Life::Ended { .. }) && record.run == container.run);
-            has_exited(container) && self.is_wanted(container) && !is_known && !self.is_interrupted(container)
+            has_exited(container)
+                && self.fate(container) == Fate::Wanted
+                && !is_known
+                && !self.is_interrupted(container)
         };
         containers.iter().filter(is_new).cloned().collect()
     }
 
-    /// Notes the runs that a step is about to end. The engine could not tell that stop from a person's.
+    /// Notes what a step is about to do. The engine could not tell its stop of a container from a person's.
     pub(in super::super) fn note_step(&mut self, step: &Step) {
+        self.is_reloading = matches!(step, Step::Announce(announcement) if !announcement.reloaded.is_empty());
         let Step::Stop(stops) = step else { return };
         for container in &self.containers {
             if stops.iter().any(|(id, _)| *id == container.id) {
@@ -74,6 +84,9 @@ impl Services {
     pub(super) fn note_exit_causes(&mut self, causes: &BTreeMap<String, ExitCause>) {
         for container in self.containers.clone() {
             let cause = causes.get(&container.id).copied().unwrap_or_default();
+            if cause == ExitCause::Hand && self.is_former(&container) {
+                self.keep_former_stopped(&container);
+            }
             if cause == ExitCause::Own || !self.is_wanted(&container) {
                 continue;
             }
@@ -117,6 +130,14 @@ impl Services {
         self.stopped.insert(name.to_owned(), stopped);
     }
 
+    /// The stop has the old settings, so it ends with the start of the container, and outlasts a rollback.
+    fn keep_former_stopped(&mut self, container: &Container) {
+        self.interrupted.insert(container.id.clone(), container.run.clone());
+        let Some(record) = self.container_records.get(&container.id) else { return };
+        let stopped = Stopped { settings: record.settings.clone(), is_by_hand: true };
+        self.stopped.entry(container.service.clone()).or_insert(stopped);
+    }
+
     /// Forgets the stops of the services that have changed, or whose containers have all been started since.
     pub(super) fn lift_ended_stops(&mut self) {
         for (name, stopped) in self.stopped.clone() {
@@ -124,7 +145,7 @@ impl Services {
             let holds = self
                 .service(&name)
                 .is_some_and(|service| service.settings == stopped.settings && started < service.scale);
-            if !holds {
+            if !holds && !self.are_formers_stopped(&name) {
                 self.stopped.remove(&name);
             }
         }
@@ -142,7 +163,7 @@ impl Services {
         } else {
             "has the restart policy no, and stays stopped after a shutdown"
         };
-        Some(match self.wanted(name).find(|container| container.pid().is_none()) {
+        Some(match self.formers(name).chain(self.wanted(name)).find(|container| container.pid().is_none()) {
             Some(container) => format!("the service {name} {why}; to start it: docker start {}", container.name),
             None => format!("the service {name} {why}"),
         })

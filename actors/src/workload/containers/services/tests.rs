@@ -1,6 +1,9 @@
 //! The decisions about services, on an engine that carries out each step at once.
 
 mod life;
+mod overlap;
+
+use std::net::Ipv4Addr;
 
 use postroad_cluster::workload::restart::RestartBackoff;
 
@@ -8,7 +11,7 @@ use super::records::Uptime;
 use super::*;
 use crate::ports::{
     engine::ContainerHealth,
-    services::{Condition, ExitCause, Holdup, Need, RestartPolicy},
+    services::{Condition, Endpoint, ExitCause, Holdup, Need, RestartPolicy},
 };
 
 /// A container's id is its service and a number.
@@ -22,6 +25,8 @@ struct Bench {
     causes: BTreeMap<String, ExitCause>,
     /// The name of a container that is none of the project's.
     taken_name: String,
+    /// Why a proxy does not reload, if it does not.
+    reload_failure: Option<String>,
 }
 
 fn service(name: &str, needs: &[(&str, Condition)]) -> Service {
@@ -139,6 +144,9 @@ impl Bench {
             container.state = state.clone();
             if container.pid().is_some() {
                 container.run.push('+');
+                let number = container.id.bytes().map(u32::from).sum();
+                let addresses = vec![Ipv4Addr::from_bits(number).into()];
+                container.endpoints = vec![Endpoint { addresses, ..Endpoint::default() }];
             }
             container.health = (container.service == "db").then(|| health(None));
             container.service.clone()
@@ -157,6 +165,10 @@ impl Bench {
             self.services.note_step(&step);
             taken.push(match step {
                 Step::Rest(_) => break,
+                Step::Announce(announcement) => {
+                    let Some(name) = self.announce(announcement) else { continue };
+                    name
+                }
                 Step::Stop(all) => {
                     format!("stop {}", self.set(&all.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), &stopped))
                 }
@@ -350,7 +362,7 @@ fn a_service_that_turns_unhealthy_is_restarted_alone() {
     assert_eq!(bench.check("db", false).steps(), "");
     assert!(bench.services.standing(bench.now()).services[0].has_trouble);
     assert_eq!(bench.wait(60).steps(), "stop db, start db");
-    bench.services.heal();
+    bench.services.heal(bench.now());
     assert!(matches!(bench.holdup(), Some(Holdup::Waiting(_))));
     assert_eq!(bench.steps(), "stop web, start web");
 }

@@ -1,6 +1,9 @@
 //! Sentences that say why a workload is not in its desired state, and why it cannot move.
 
-use postroad_cluster::{printable::some, workload::container::original::AdoptionState};
+use postroad_cluster::{
+    printable::some,
+    workload::container::{ContainerKind, original::AdoptionState},
+};
 use postroad_core::time::WallTime;
 
 use super::{CandidateStatus, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
@@ -72,7 +75,8 @@ impl WorkloadStatus {
                 return Some(format!("its change waits until the hosts have the images; {}", some(hosts)));
             }
             WorkloadState::Running if slots.clone().next().is_some() => {
-                return Some(format!("the old slot serves until the new one is healthy; {}", some(slots)));
+                let old = if self.kind == Some(ContainerKind::Compose) { "container" } else { "slot" };
+                return Some(format!("the old {old} serves until the new one is healthy; {}", some(slots)));
             }
             WorkloadState::Running if self.replicas.iter().any(|replica| replica.is_old) => {
                 let old = self.replicas.iter().filter(|replica| replica.is_old).map(|replica| &replica.node);

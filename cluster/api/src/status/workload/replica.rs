@@ -38,7 +38,7 @@ pub struct ReplicaStatus {
     /// The index of the log entry of the latest reload that needs nothing more from this replica.
     #[serde(default)]
     pub reloaded: u64,
-    /// How far its successor in a deployment's other slot has come, while this replica still gets the connections.
+    /// How far its successor has come, while a deployment's old slot or a service's old container gets the connections.
     #[serde(default)]
     pub next_slot: Option<String>,
     /// Whether its latest health check was answered with a redirect, which passes and says little.

@@ -52,7 +52,7 @@ impl Tool {
             Some(project) => {
                 let first = if before.project.is_empty() { &found.name } else { &before.project };
                 let container_names = project.origin.container_names.clone();
-                let origin = Origin { project: first.clone(), container_names, ..origin };
+                let origin = Origin { project: first.clone(), container_names, follows_start_first: true, ..origin };
                 let mut project = Project { origin, ..project };
                 origin::keep_network_names(&mut project, &found.name);
                 found.define(&Contents::Project(project))

@@ -9,6 +9,7 @@ use std::{
 
 use data_encoding::BASE64;
 use postroad_actors::ports::original::{Description, UsedImage};
+use postroad_api::types::overlap::START_FIRST;
 use postroad_cluster::workload::{container::is_engine_name, limits::SERVICES_MAX};
 use postroad_core::collect::Collect;
 use postroad_host::input::read_bytes;
@@ -163,7 +164,11 @@ fn kept(service: &Object, is_one_off: bool) -> Object {
     let mut kept = service.clone();
     kept.retain(|key, value| is_among(KEPT, key) && !value.is_null());
     if let Some(Value::Object(deploy)) = kept.get_mut("deploy") {
+        let starts_first = member(deploy, "update_config")["order"] == START_FIRST;
         deploy.retain(|key, _| key == "replicas" || key == "resources");
+        if starts_first {
+            deploy.insert("update_config".to_owned(), json!({ "order": START_FIRST }));
+        }
     }
     // The record of the workload has the other mounts.
     if let Some(Value::Array(volumes)) = kept.get_mut("volumes") {

@@ -20,7 +20,7 @@ use crate::workload::docker::{
         contents::{Object, Project, ProjectFile, list_at, member, object_at},
         setup::{SECRETS, Setup},
     },
-    inspect::text,
+    inspect::{items, text},
     mounts::request::add_to_service,
     names::{GATE_MOUNT, TRIAL},
 };
@@ -136,9 +136,13 @@ pub(crate) fn file_name(file: &ProjectFile) -> String {
     HEXLOWER.encode(&postroad_trust::sha256(&[json!(file).to_string().as_bytes()])[..16])
 }
 
-/// Removes the files of earlier versions, which would otherwise fill the host's memory.
-pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate) {
-    let kept: Vec<String> = files.iter().map(file_name).collect();
+/// Removes the files of earlier versions, which would otherwise fill the host's memory. Those that one of the `listed`
+/// containers mounts stay, because a container that stands by may have to start again.
+pub(crate) fn clear_gate(files: &[ProjectFile], gate: &Gate, listed: &[Value]) {
+    let mut kept: Vec<String> = files.iter().map(file_name).collect();
+    for mount in listed.iter().flat_map(|container| items(&container["Mounts"])) {
+        kept.extend(text(&mount["Source"]).rsplit('/').next().map(str::to_owned));
+    }
     for entry in fs::read_dir(Path::new(&gate.directory).join(FILES)).into_iter().flatten().flatten() {
         if !kept.iter().any(|name| entry.file_name() == **name) {
             // It goes with the gate at the latest.

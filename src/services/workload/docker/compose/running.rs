@@ -125,7 +125,8 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
             container::state(&mut found, &member.container, is_podman);
         }
     }
-    let origin = Origin { container_names: project.origin.container_names.clone(), ..origin };
+    let origin =
+        Origin { container_names: project.origin.container_names.clone(), follows_start_first: true, ..origin };
     found.define(&Contents::Project(Project { origin, ..project }))
 }
 

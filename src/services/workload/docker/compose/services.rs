@@ -7,6 +7,7 @@ use postroad_actors::ports::{
     engine::{ContainerPlan, EngineError, EngineInfo},
     services::{Condition, Need, Part, RestartPolicy, Service},
 };
+use postroad_api::types::overlap::{NAMESPACES, ServiceTraits, read_traits};
 use postroad_core::collect::Collect;
 use serde_json::{Value, json};
 
@@ -20,9 +21,6 @@ use crate::workload::docker::{
     names::{ONE_OFF, RESTART, SETTINGS, TRIAL},
     obstacles::service::duration,
 };
-
-/// The keys whose value can be `service:NAME`.
-const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];
 
 /// The engine's defaults for a health check.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(30);
@@ -44,19 +42,31 @@ pub(crate) fn services(plan: &ContainerPlan) -> Result<Vec<Service>, EngineError
         return Err(EngineError::refused("the workload is no Compose project"));
     };
     let model = replica::model(&project, &setup)?;
-    let service = |(name, service): (&String, &Value)| {
+    let all_traits = read_traits(&model["services"]);
+    let service = |(name, traits): (&String, &ServiceTraits)| {
+        let service = &model["services"][name];
         let mut shape = service.as_object().cloned().unwrap_or_default();
         shape.retain(|key, _| key != "depends_on" && key != "scale");
-        object_at(&mut shape, "deploy").remove("replicas");
+        object_at(&mut shape, "deploy").retain(|key, _| key != "replicas" && key != "update_config");
         let networks: Value = members(&service["networks"]).map(|(key, _)| model["networks"][key].clone()).collect();
         let files = replica::service_files(&project, &setup, name);
         let settings = postroad_trust::sha256(&[json!([shape, networks, files]).to_string().as_bytes()]);
         // These depend on whether the original is on this host.
         shape.retain(|key, _| key != "hostname" && key != "ports");
         let work = postroad_trust::sha256(&[json!([shape, files]).to_string().as_bytes()]);
-        read(name, service, HEXLOWER.encode(&settings[..16]), HEXLOWER.encode(&work[..8]))
+        Service {
+            follows: traits.follows.iter().cloned().collect(),
+            starts_first: overlaps(&plan, name, traits, false),
+            may_overlap: overlaps(&plan, name, traits, true),
+            ..read(name, service, HEXLOWER.encode(&settings[..16]), HEXLOWER.encode(&work[..8]))
+        }
     };
-    Ok(members(&model["services"]).map(service).collect())
+    Ok(all_traits.iter().map(service).collect())
+}
+
+fn overlaps(plan: &ContainerPlan, name: &str, traits: &ServiceTraits, is_available: bool) -> bool {
+    let Some(containers) = &plan.program.containers else { return false };
+    !traits.is_one_off && traits.gap(name, containers, plan.has_original, is_available).is_none()
 }
 
 fn read(name: &str, service: &Value, settings: String, work: String) -> Service {
@@ -65,8 +75,6 @@ fn read(name: &str, service: &Value, settings: String, work: String) -> Service 
         condition: Condition::parse(text(&need["condition"])),
         is_required: need["required"] != false,
     };
-    let restarted = members(&service["depends_on"]).filter(|(_, need)| need["restart"] == true);
-    let shared = NAMESPACES.iter().filter_map(|key| text(&service[key]).strip_prefix("service:"));
     let check = &service["healthcheck"];
     let retries = check["retries"].as_u64().and_then(|retries| u32::try_from(retries).ok()).unwrap_or(RETRIES_DEFAULT);
     let attempt = ["interval", "timeout"].map(|key| duration(text(&check[key])).unwrap_or(INTERVAL_DEFAULT));
@@ -77,11 +85,11 @@ fn read(name: &str, service: &Value, settings: String, work: String) -> Service 
         work,
         scale: scale(service),
         needs: members(&service["depends_on"]).map(need).collect(),
-        follows: restarted.map(|(other, _)| other.as_str()).chain(shared).map(str::to_owned).collect(),
         restart: RestartPolicy::parse(text(&service["labels"][RESTART])),
         is_one_off: service["labels"][ONE_OFF] == "true",
         grace: duration(text(&service["stop_grace_period"])),
         verdict_within: duration(text(&check["start_period"])).unwrap_or_default().saturating_add(attempts),
+        ..Service::default()
     }
 }
 

@@ -18,6 +18,7 @@ use crate::workload::docker::{
         contents::{Contents, Project},
         privileges, service_with_port,
         tests::{Replica, lines, set},
+        without_start_first,
     },
     obstacles::{Findings as _, lines::Lines},
 };
@@ -61,6 +62,28 @@ fn a_project_carries_its_secrets_and_configs() {
     assert_eq!(read(&moved).0.definition, found.definition, "neither the directory nor its name matters");
     let (updated, _) = read(&[("/services/web/image", Value::Null)]);
     assert_eq!((updated.images["web"].reference.as_str(), updated.definition), ("shop-web", found.definition));
+}
+
+// AV-15
+#[test]
+fn start_first_is_kept_and_outdates_no_container() {
+    let key = [("/services/cache/deploy", json!({ "update_config": { "order": "start-first" } }))];
+    let (found, _) = read(&key);
+    assert_eq!(found.warnings, read(&[]).0.warnings);
+    let definition = found.definition.unwrap();
+    let (without, named) = without_start_first(&definition).unwrap();
+    assert_eq!(named, ["cache"]);
+    let cache = |definition| {
+        let mut replica = Replica::new(ContainerKind::Compose, &[]);
+        let images = found.images.keys().map(|service| (service.clone(), PinnedImage::default()));
+        replica.plan.program.containers.as_mut().unwrap().images = images.collect();
+        replica.plan.definition = Some(definition);
+        services::services(&replica.plan).unwrap().into_iter().find(|service| service.name == "cache").unwrap()
+    };
+    let asked = cache(definition);
+    let ignored = cache(without);
+    assert!(asked.starts_first && !ignored.starts_first);
+    assert_eq!([asked.settings, asked.work], [ignored.settings, ignored.work]);
 }
 
 // Each obstacle has a stable code, and names the line to change.

@@ -10,6 +10,7 @@ use postroad_cluster::{
     id::Name,
     workload::{data::DataRoot, limits::STOP_TIMEOUT_SECONDS_MAX},
 };
+use postroad_runtime::locks::lock;
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -76,7 +77,15 @@ async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send
 
 impl ProjectEngine for SystemEngine {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
-        services(plan)
+        let mut all = services(plan)?;
+        // On Podman the Compose tool creates the containers itself, and would replace the old ones in doing so.
+        if lock(&self.0.info).as_ref().is_some_and(|info| info.is_podman) {
+            for service in &mut all {
+                service.starts_first = false;
+                service.may_overlap = false;
+            }
+        }
+        Ok(all)
     }
 
     fn provide(&self, plan: Arc<ContainerPlan>, site: Site) -> EngineFuture<()> {

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::{self, Read as _, Write as _},
+    io::{Read as _, Write as _},
     net::Ipv4Addr,
     path::Path,
 };
@@ -12,18 +12,21 @@ use postroad_cluster::workload::links;
 /// A container may write to its own file, which the node must not read without a bound.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Appends the names that the file lacks. It is mounted into the container, so it cannot be replaced as a whole.
-pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Result<(), String> {
+pub(super) fn read(path: &Path) -> Result<String, String> {
     if path.as_os_str().is_empty() {
         return Err("the engine does not manage its /etc/hosts".to_owned());
     }
-    let failed = |verb: &str, error: io::Error| format!("cannot {verb} {}: {error}", path.display());
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
-    if read.map_err(|error| failed("read", error))? as u64 == BYTES_MAX {
+    if read.map_err(|error| format!("cannot read {}: {error}", path.display()))? as u64 == BYTES_MAX {
         return Err("its /etc/hosts is 1 MiB or larger".to_owned());
     }
-    let text = String::from_utf8_lossy(&bytes);
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Appends the names that the file lacks. It is mounted into the container, so it cannot be replaced as a whole.
+pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    let text = read(path)?;
     let mut lines = Vec::new();
     let mut result = Ok(());
     for name in names {
@@ -38,13 +41,13 @@ pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Resu
         let break_before = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
         let added = [break_before, &lines.concat()].concat();
         let written = OpenOptions::new().append(true).open(path).and_then(|mut file| file.write_all(added.as_bytes()));
-        written.map_err(|error| failed("write", error))?;
+        written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
     result
 }
 
 /// The first IPv4 address of a name, which is the one that a resolver takes.
-fn address_of(hosts: &str, name: &str) -> Option<Ipv4Addr> {
+pub(super) fn address_of(hosts: &str, name: &str) -> Option<Ipv4Addr> {
     hosts.lines().find_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
         let address = words.next()?.parse().ok()?;

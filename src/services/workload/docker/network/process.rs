@@ -1,4 +1,4 @@
-//! Finds the network namespace of a container by one of its processes.
+//! Finds the network namespace of a container, its ports and its other processes by one of its processes.
 
 use std::{
     collections::BTreeSet,
@@ -10,8 +10,13 @@ use std::{
 use postroad_host::system::net::NetworkNamespace;
 use rustix::fs::{Mode, OFlags, openat};
 
+use crate::workload::cgroup;
+
 /// How many processes of a starting container are looked at. A runtime has up to three while it makes the namespaces.
 const PROCESSES_MAX: usize = 4;
+
+/// The lowest port that the kernel gives a program which asks for any. Such a port differs from run to run.
+const ANY_PORT_MIN: u16 = 32_768;
 
 /// The namespace of a process whose cgroup has `group` in its path. Without that check, a reused process id would lead
 /// connections to a stranger.
@@ -31,6 +36,34 @@ pub(super) fn namespace(pid: u32, group: &str) -> io::Result<NetworkNamespace> {
         let hint = if kind == io::ErrorKind::PermissionDenied { "; run the node as root" } else { "" };
         io::Error::new(kind, format!("cannot enter the network of process {pid}: {error}{hint}"))
     })
+}
+
+/// The TCP ports with a listener in the network of a process, without those that the kernel has chosen.
+pub(super) fn listening_ports(pid: u32) -> BTreeSet<u16> {
+    let mut ports = BTreeSet::new();
+    for table in ["tcp", "tcp6"] {
+        for line in fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default().lines() {
+            // The fields are a number, the two addresses, and the state, which is 0A for a listener.
+            let fields: Vec<&str> = line.split_whitespace().take(4).collect();
+            if let [_, local, _, "0A"] = fields[..]
+                && let Some((_, digits)) = local.split_once(':')
+                && let Ok(port) = u16::from_str_radix(digits, 16)
+                && port < ANY_PORT_MIN
+            {
+                ports.insert(port);
+            }
+        }
+    }
+    ports
+}
+
+/// The processes of the container with this id and this first process. It has none if that process is another's by now.
+pub(super) fn in_container(first: u32, id: &str) -> Vec<u32> {
+    let groups = fs::read_to_string(format!("/proc/{first}/cgroup")).unwrap_or_default();
+    match cgroup::root().zip(cgroup::unified_path(&groups)) {
+        Some((root, own)) if own.contains(id) => processes(&root.join(own)),
+        Some(_) | None => Vec::new(),
+    }
 }
 
 /// The namespaces of the containers below a replica's cgroup that are not yet in `entered`, to which they are added.

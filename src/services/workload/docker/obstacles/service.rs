@@ -30,7 +30,7 @@ pub(crate) const KEPT: &str = "annotations blkio_config cap_add cap_drop cgroup 
 const REPLACED: &str = "attach build configs container_name develop env_file extends image isolation label_file \
     profiles pull_policy pull_refresh_after restart secrets volumes_from";
 
-/// The keys of `deploy` that only Swarm follows.
+/// The keys of `deploy` that only Swarm follows, apart from the `order` of `update_config`.
 const OF_SWARM: &str = "endpoint_mode labels mode placement rollback_config update_config";
 
 pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service: &Object) {
@@ -57,6 +57,11 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
                         let message =
                             format!("the service {name} has deploy.{setting}, which Postroad does not support");
                         found.refuse(COMPOSE_UNSUPPORTED, message, format!("Remove {place}"));
+                    } else if setting == "update_config" && value[setting]["order"].is_string() {
+                        if others(&value[setting], "order").next().is_some() {
+                            let hint = "The workload's own flags say how long an update is tried, and when it fails";
+                            found.warn(SETTING_DROPPED, format!("replicas follow only the order of {place}"), hint);
+                        }
                     } else if value[setting] != "replicated" {
                         let hint = "Only Swarm does. The workload's own flags say where it runs and how it is updated";
                         found.warn(SETTING_DROPPED, format!("replicas do not follow {place}"), hint);

@@ -76,7 +76,7 @@ impl Creation<'_> {
         networks::remove_outdated(client, names, &project, setup).await?;
         create::reserve_subnets(client, setup).await?;
         networks::create(client, &mut project, &naming.project, setup, site).await?;
-        replica::clear_gate(&replica::files(&project, setup), &site.gate);
+        replica::clear_gate(&replica::files(&project, setup), &site.gate, items(&listed));
         let mut model = replica::model(&project, setup)?;
         let all = services::services(setup.plan)?;
         if setup.info.is_podman {

@@ -11,7 +11,7 @@ use super::*;
 use crate::ports::services::ProjectNotes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+pub(super) enum End {
     /// Only the node's process ends.
     Reload,
     Shutdown,
@@ -41,7 +41,7 @@ impl Bench {
     }
 
     /// The program of a stopped container exits with 0, as a server does on its stop signal.
-    fn interrupt(&mut self, service: &str, cause: ExitCause) -> &mut Self {
+    pub(super) fn interrupt(&mut self, service: &str, cause: ExitCause) -> &mut Self {
         let id = self.exit(service, 0).newest(service).id.clone();
         self.causes.insert(id, cause);
         self
@@ -53,13 +53,13 @@ impl Bench {
         self
     }
 
-    fn state(&self, service: &str) -> String {
+    pub(super) fn state(&self, service: &str) -> String {
         let reports = self.services.standing(self.now()).services;
         reports.into_iter().find(|report| report.name == service).unwrap().state
     }
 
     /// Goes on with nothing but the containers and the host's notes.
-    fn after(&mut self, end: End) -> &mut Self {
+    pub(super) fn after(&mut self, end: End) -> &mut Self {
         let mut notes = self.services.notes(Epoch(1), "").unwrap();
         notes.was_told_to_stop = end == End::Order;
         let originals = notes.originals.iter().cloned().collect();
@@ -68,6 +68,8 @@ impl Bench {
         let last = std::mem::replace(&mut self.services, next);
         self.services.timing = last.timing;
         if end == End::Reload {
+            self.services.rules = last.rules;
+            self.services.recall_overlaps(&notes, Epoch(1));
             self.services.resume(self.now(), last.all, "web");
             self.services.recall_notes(notes, Epoch(1), &self.containers);
         } else {
@@ -152,7 +154,7 @@ fn a_service_that_was_stopped_by_hand_stays_stopped_as_under_docker() {
         let mut bench = Bench::lasting(blog("db", restart));
         bench.exit("seed", 0).steps();
         assert_eq!(bench.interrupt("db", ExitCause::Hand).steps(), "");
-        bench.services.heal();
+        bench.services.heal(bench.now());
         assert_eq!([bench.wait(3_600).steps(), bench.failure()], ["", ""]);
         assert!(bench.state("db").starts_with(ServiceReport::WAS_STOPPED));
         assert_eq!(bench.after(end).steps(), expected, "{restart:?} after {end:?}");

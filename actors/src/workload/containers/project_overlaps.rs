@@ -1,0 +1,26 @@
+//! What the loop of a project does in its network for the services that overlap. `services` decides what that is.
+
+use std::collections::BTreeMap;
+
+use super::{host::Host, replica::Replica};
+use crate::ports::{engine::Container, services::Announcement};
+
+/// Tells the services on which ports the containers listen whose readiness is in question.
+pub(super) fn look_at_ports(replica: &Replica, containers: &[Container]) {
+    let mut listening = BTreeMap::new();
+    for container in containers {
+        if replica.with_project(|project| project.services.is_served_by_formers(&container.service)) {
+            listening.insert(container.id.clone(), replica.network.listening_ports(container));
+        }
+    }
+    replica.with_project(|project| project.services.listening = listening);
+}
+
+pub(super) async fn announce(host: &Host, replica: &Replica, announcement: Announcement) {
+    let content = announcement.content.clone();
+    let failure = replica.network.announce(announcement).await.err().map(|error| error.message);
+    if let Some(error) = &failure {
+        tracing::warn!(workload = %replica.id.workload, error, "a service may not know where the others are");
+    }
+    replica.with_project(|project| project.services.note_announced(host.clock.now(), content, failure));
+}

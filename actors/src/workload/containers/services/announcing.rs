@@ -1,0 +1,92 @@
+//! What the containers of a project have to be told of each other because of an overlap.
+//!
+//! The engine gives the names of a service to its old and its new containers alike. So those names are *pinned* to the
+//! containers that get the connections, from before the start of the new ones until the overlap has ended.
+//!
+//! A proxy that resolves a name only once has to reload whenever the name leads elsewhere. That goes on after the
+//! overlap: it has left a free address, which the next container that restarts gets in place of its own.
+
+use std::collections::BTreeSet;
+
+use postroad_core::{collect::Collect, time::MonotonicTime};
+
+use super::{Services, overlap::Choice};
+use crate::ports::{
+    engine::Container,
+    services::{Announced, Announcement},
+};
+
+impl Services {
+    pub(super) fn due_announcement(&self) -> Option<Announcement> {
+        if !self.has_overlaps() && self.announced.addresses.is_empty() {
+            return None;
+        }
+        let running: Vec<&Container> = self.containers.iter().filter(|container| container.pid().is_some()).collect();
+        let content = self.content_to_announce(&running);
+        if content == self.announced {
+            return None;
+        }
+        let moved = self.moved_services(&content);
+        let mut reloaded = BTreeSet::new();
+        for container in running.iter().filter(|container| !self.is_in_the_way(container)) {
+            let is_other = |service: &String| *service != container.service;
+            // It has started without the pins, and may have resolved a name to both versions.
+            let is_new =
+                !self.announced.pinned.is_empty() && self.announced.runs.get(&container.id) != Some(&container.run);
+            if moved.iter().any(is_other) || (is_new && self.overlaps.keys().any(is_other)) {
+                reloaded.insert(container.id.clone());
+            }
+        }
+        Some(Announcement { content, running: running.into_iter().cloned().collect(), reloaded })
+    }
+
+    fn content_to_announce(&self, running: &[&Container]) -> Announced {
+        let mut content = Announced { addresses: self.announced.addresses.clone(), ..Announced::default() };
+        content.addresses.retain(|service, _| self.has_service(service));
+        for service in &self.all {
+            let name = &service.name;
+            let mut front = running.to_vec();
+            front.retain(|container| container.service == *name && self.is_chosen(Choice::Front, name, &container.id));
+            if front.is_empty() {
+                continue;
+            }
+            let endpoints = front.iter().flat_map(|container| &container.endpoints);
+            let addresses = endpoints.flat_map(|endpoint| &endpoint.addresses).copied().collect_set();
+            content.addresses.insert(name.clone(), addresses);
+            if self.overlaps.contains_key(name) {
+                content.pinned.extend(front.iter().map(|container| container.id.clone()));
+            }
+        }
+        if !content.pinned.is_empty() {
+            content.runs = running.iter().map(|container| (container.id.clone(), container.run.clone())).collect_map();
+        }
+        content
+    }
+
+    /// The services whose names are to lead elsewhere than the containers were last told.
+    fn moved_services(&self, content: &Announced) -> Vec<String> {
+        let mut moved = Vec::new();
+        for (service, addresses) in &content.addresses {
+            if self.announced.addresses.get(service).is_some_and(|before| before != addresses) {
+                moved.push(service.clone());
+            }
+        }
+        moved
+    }
+
+    /// An announcement is tried once. After a failure some proxy may still use the former containers, so those stay.
+    pub(in super::super) fn note_announced(&mut self, now: MonotonicTime, content: Announced, failure: Option<String>) {
+        if let Some(why) = failure {
+            for service in self.moved_services(&content) {
+                if self.reject(now, &service) {
+                    self.note_fault(&service, format!("its service {service} cannot get the connections: {why}"));
+                }
+            }
+        }
+        self.announced = content;
+        if self.is_reloading {
+            self.is_reloading = false;
+            self.generation += 1;
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The services whose new containers start beside the old ones (AV-15). Each has an [`Overlap`] from the update until
+//! its containers are of one version, and have their names.
+//!
+//! | when | what happens to its containers |
+//! |---|---|
+//! | an update outdates them | Those that are well become its *former* containers, and go on serving. |
+//! | their successors are ready | The successors get the connections, and the former ones stand by (`switch`). |
+//! | the trial is over | The former ones drain, and then go as any outdated container does. |
+//! | a rollback comes | The former ones are wanted again, and their successors drain. |
+//! | a further update comes | The former ones serve again, and their unproven successors drain. |
+//! | a former one exits | It goes, and the service has a gap until a successor is ready. |
+
+use std::{collections::BTreeSet, mem::take};
+
+use postroad_cluster::workload::report::OverlapStage;
+use postroad_core::{collect::Collect, time::MonotonicTime};
+
+use super::{
+    Phase, Services, lacks_name, may_run,
+    records::{Life, Progress},
+    stops::has_exited,
+};
+use crate::ports::{
+    engine::Container,
+    services::{Overlap, Service},
+};
+
+/// Which containers of a service are meant, if it has some of two versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) enum Choice {
+    /// Those that get the connections.
+    Front,
+    /// Those that get a connection which the others have refused.
+    StandingBy,
+    /// Those of the present version, which are checked.
+    Newest,
+}
+
+fn old_serves(overlap: &Overlap) -> bool {
+    !overlap.former.is_empty() && !overlap.is_switched
+}
+
+impl Services {
+    /// Whether a container, by its service and its id, is among those that are meant.
+    pub(in super::super) fn is_chosen(&self, choice: Choice, service: &str, id: &str) -> bool {
+        let Some(overlap) = self.overlaps.get(service) else { return choice != Choice::StandingBy };
+        let is_former = overlap.former.contains(id);
+        match choice {
+            Choice::Front if old_serves(overlap) => is_former,
+            Choice::Front | Choice::Newest => !is_former && !overlap.draining.contains(id),
+            Choice::StandingBy => is_former && overlap.is_switched,
+        }
+    }
+
+    pub(in super::super) fn has_overlaps(&self) -> bool {
+        !self.overlaps.is_empty()
+    }
+
+    /// Whether the former containers of a service get its connections.
+    pub(in super::super) fn is_served_by_formers(&self, service: &str) -> bool {
+        self.overlaps.get(service).is_some_and(old_serves)
+    }
+
+    /// Whether the main service overlaps and has containers that serve. `named` is its name while there is no plan.
+    pub(in super::super) fn is_bridged(&self, named: &str) -> bool {
+        let main = self.main.as_deref().unwrap_or(named);
+        self.is_switched(main) || (self.has_formers(main) && !self.are_formers_stopped(main))
+    }
+
+    pub(in super::super) const fn generation(&self) -> Option<u64> {
+        if self.is_reloading { None } else { Some(self.generation) }
+    }
+
+    pub(super) fn overlap_stage(&self) -> Option<OverlapStage> {
+        if self.overlaps.values().any(old_serves) {
+            return Some(OverlapStage::OldServes);
+        }
+        if self.has_overlaps() { Some(OverlapStage::NewServes) } else { None }
+    }
+
+    /// What follows the state of a service in its report.
+    pub(super) fn overlap_clause(&self, service: &str) -> &'static str {
+        match self.overlaps.get(service) {
+            None => "",
+            Some(_) if self.are_formers_stopped(service) => "",
+            Some(overlap) if old_serves(overlap) => "; its old container serves",
+            Some(overlap) if !overlap.former.is_empty() => "; its old container stands by",
+            Some(_) => "; its other container is being stopped",
+        }
+    }
+
+    /// Whether a service starts beside its old containers in the present version.
+    pub(super) fn is_to_overlap(&self, service: &Service) -> bool {
+        let available = &self.rules.available;
+        let is_available = available.contains(&service.name) || (self.is_main(&service.name) && available.contains(""));
+        self.rules.is_allowed && service.scale > 0 && (service.starts_first || (service.may_overlap && is_available))
+    }
+
+    pub(super) fn is_switched(&self, service: &str) -> bool {
+        self.overlaps.get(service).is_some_and(|overlap| overlap.is_switched)
+    }
+
+    pub(super) fn has_formers(&self, service: &str) -> bool {
+        self.overlaps.get(service).is_some_and(|overlap| !overlap.former.is_empty())
+    }
+
+    /// Whether a service has former or draining containers, which may have the names of the wanted ones.
+    pub(super) fn has_other_version(&self, service: &str) -> bool {
+        self.has_formers(service) || self.overlaps.get(service).is_some_and(|overlap| !overlap.draining.is_empty())
+    }
+
+    pub(super) fn is_former(&self, container: &Container) -> bool {
+        self.overlaps.get(&container.service).is_some_and(|overlap| overlap.former.contains(&container.id))
+    }
+
+    pub(super) fn formers<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Container> {
+        self.containers.iter().filter(move |container| container.service == service && self.is_former(container))
+    }
+
+    /// Whether somebody has stopped all former containers of a service. Any other exit takes one out of the overlap.
+    pub(super) fn are_formers_stopped(&self, service: &str) -> bool {
+        self.formers(service).next().is_some() && !self.formers(service).any(may_run)
+    }
+
+    pub(super) fn is_draining(&self, container: &Container) -> bool {
+        self.overlaps.get(&container.service).is_some_and(|overlap| overlap.draining.contains(&container.id))
+    }
+
+    /// Whether a container has had its time for open connections. That time is not cut short when the node's own
+    /// connections have ended, because the node does not see those of other services.
+    pub(super) fn has_drained(&self, now: MonotonicTime, container: &Container) -> bool {
+        let Some(overlap) = self.overlaps.get(&container.service) else { return true };
+        !self.is_draining(container) || now.duration_since(overlap.since) >= self.rules.drain
+    }
+
+    /// Leads the connections of a service to its wanted containers, or else to its former ones.
+    pub(super) fn switch(&mut self, now: MonotonicTime, service: &str, is_switched: bool) {
+        let overlap = self.overlaps.entry(service.to_owned()).or_default();
+        overlap.is_switched = is_switched;
+        overlap.since = now;
+        self.generation += 1;
+    }
+
+    /// Decides which outdated containers go on for now. The others are left to `mark_unwanted`.
+    pub(super) fn set_outdated_aside(&mut self, now: MonotonicTime) {
+        if self.phase == Phase::Leaving {
+            return;
+        }
+        let all = self.all.clone();
+        self.overlaps.retain(|name, _| all.iter().any(|service| service.name == *name));
+        for service in &all {
+            self.set_service_aside(now, service);
+        }
+    }
+
+    fn set_service_aside(&mut self, now: MonotonicTime, service: &Service) {
+        let name = &service.name;
+        let mut outdated = BTreeSet::new();
+        let mut well = BTreeSet::new();
+        for container in self.wanted(name).filter(|container| self.is_outdated(container, service)) {
+            outdated.insert(container.id.clone());
+            if self.may_go_on(container) {
+                well.insert(container.id.clone());
+            }
+        }
+        let has_formers = self.has_formers(name);
+        let is_rolled_back = self.formers(name).any(|container| !self.is_outdated(container, service));
+
+        if is_rolled_back {
+            self.overlaps.entry(name.clone()).or_default().former.clear();
+            self.drain(name, outdated);
+            self.switch(now, name, true);
+            self.service_record(name).progress = Progress::Started;
+        } else if !self.is_to_overlap(service) {
+            if has_formers || !outdated.is_empty() {
+                self.overlaps.remove(name);
+            }
+        } else if has_formers && !outdated.is_empty() {
+            self.drain(name, outdated);
+            self.switch(now, name, false);
+        } else if !well.is_empty() {
+            self.overlaps.entry(name.clone()).or_default().former = well;
+            self.switch(now, name, false);
+        }
+    }
+
+    /// Whether an outdated container is of any use while its successor starts.
+    fn may_go_on(&self, container: &Container) -> bool {
+        let is_unhealthy = container.health.as_ref().is_some_and(|health| health.is_healthy == Some(false));
+        let runs = container.pid().is_some() && self.life(container) != Life::Healing;
+        runs && !is_unhealthy && (self.rules.may_keep_main || !self.is_main(&container.service))
+    }
+
+    fn drain(&mut self, service: &str, ids: BTreeSet<String>) {
+        let overlap = self.overlaps.entry(service.to_owned()).or_default();
+        for id in ids {
+            self.container_records.entry(id.clone()).or_default().fate.discard();
+            overlap.former.remove(&id);
+            overlap.draining.insert(id);
+        }
+    }
+
+    /// Lets the former containers of all services drain.
+    pub(super) fn retire_formers(&mut self) {
+        for (name, overlap) in self.overlaps.clone() {
+            self.drain(&name, overlap.former);
+        }
+    }
+
+    /// Gives up the former containers that have exited, and forgets those that are gone or sealed.
+    pub(super) fn drop_ended_from_overlaps(&mut self) {
+        for name in self.overlaps.keys().cloned().collect::<Vec<_>>() {
+            let exited = self.formers(&name).filter(|container| has_exited(container));
+            let exited = exited.map(|container| container.id.clone()).collect_set();
+            self.drain(&name, exited);
+        }
+        let left =
+            self.containers.iter().filter(|container| self.is_former(container) || self.is_in_the_way(container));
+        let left = left.map(|container| container.id.clone()).collect_set();
+        for overlap in self.overlaps.values_mut() {
+            overlap.former.retain(|id| left.contains(id));
+            overlap.draining.retain(|id| left.contains(id));
+        }
+    }
+
+    /// Ends the overlaps of the services whose containers are of one version, and have asked for their names.
+    pub(super) fn end_overlaps(&mut self) {
+        let mut overlaps = take(&mut self.overlaps);
+        overlaps.retain(|name, overlap| {
+            let awaits_name =
+                self.wanted(name).any(|container| lacks_name(container) && self.rename_at(container).is_none());
+            awaits_name || !overlap.former.is_empty() || !overlap.draining.is_empty()
+        });
+        self.overlaps = overlaps;
+    }
+}

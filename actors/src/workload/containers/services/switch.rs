@@ -1,0 +1,199 @@
+//! When the new containers of a service that overlaps get the connections, when they lose them again, and when their
+//! trial is over.
+//!
+//! They get the connections once all of them run, and are ready by each of these that applies:
+//!
+//! | the service | is ready when |
+//! |---|---|
+//! | has a health check of its own | that has passed |
+//! | is the main one | the workload's check has passed |
+//! | has neither such a check nor the workload's port | it listens on the ports on which its old containers do |
+
+use std::{collections::BTreeSet, time::Duration};
+
+use postroad_cluster::workload::check_plan::START_PERIOD_SECONDS;
+use postroad_core::time::MonotonicTime;
+
+use super::{Services, records::Life, standing::OUTDATED_STOP};
+use crate::ports::{
+    engine::Container,
+    services::{Overlap, Service},
+};
+
+impl Services {
+    pub(super) fn advance_overlaps(&mut self, now: MonotonicTime) {
+        if !self.has_overlaps() {
+            return;
+        }
+        for service in self.all.clone() {
+            self.choose_front(now, &service);
+        }
+        if self.is_trial_over(now) {
+            self.retire_formers();
+        }
+        self.end_overlaps();
+    }
+
+    fn choose_front(&mut self, now: MonotonicTime, service: &Service) {
+        let name = &service.name;
+        if self.has_formers(name) {
+            // The node's last process may have begun the trial.
+            self.service_record(name).is_on_trial = true;
+        }
+        if self.why_unwell(service).is_some() {
+            self.service_record(name).has_passed = false;
+            if self.is_switched(name) {
+                self.switch(now, name, false);
+            }
+        }
+        if !self.is_served_by_formers(name) {
+            return;
+        }
+        if let Some(why) = self.why_unready(service) {
+            self.note_unready(now, name, &why);
+        } else {
+            self.service_record(name).unready_since = None;
+            self.switch(now, name, true);
+        }
+    }
+
+    /// Why the wanted containers of a service could not keep its connections.
+    fn why_unwell(&self, service: &Service) -> Option<String> {
+        let name = &service.name;
+        if let Some(why) = self.trouble(service) {
+            return Some(why);
+        }
+        if self.service_records.get(name).is_some_and(|record| record.is_rejected) {
+            return Some(format!("the service {name} has failed its trial"));
+        }
+        let is_up = |container: &&Container| container.pid().is_some() && self.life(container) != Life::Healing;
+        if self.wanted(name).filter(is_up).count() < service.scale {
+            return Some(format!("the service {name} does not run yet"));
+        }
+        None
+    }
+
+    /// Why they cannot get the connections yet.
+    fn why_unready(&self, service: &Service) -> Option<String> {
+        let name = &service.name;
+        if let Some(why) = self.why_unwell(service) {
+            return Some(why);
+        }
+        if self.awaits_own_check(name) {
+            return Some(format!("the service {name} has not passed its own health check yet"));
+        }
+        if self.awaits_workload_check(name) {
+            return Some(format!("the service {name} has not passed the workload's health check yet"));
+        }
+        if self.health_checks(name).next().is_some() || (self.is_main(name) && self.rules.has_port) {
+            return None;
+        }
+        let port = self.find_silent_port(name)?;
+        Some(format!("the service {name} does not listen on port {port} as its old container does"))
+    }
+
+    fn awaits_own_check(&self, service: &str) -> bool {
+        self.health_checks(service).any(|health| health.is_healthy.is_none())
+    }
+
+    fn awaits_workload_check(&self, service: &str) -> bool {
+        self.is_main(service) && self.service_records.get(service).is_some_and(|record| !record.has_passed)
+    }
+
+    /// A port on which a former container of a service listens, and a wanted one does not.
+    fn find_silent_port(&self, service: &str) -> Option<u16> {
+        let none = BTreeSet::new();
+        for former in self.formers(service) {
+            let expected = self.listening.get(&former.id).unwrap_or(&none);
+            for container in self.wanted(service) {
+                let found = self.listening.get(&container.id).unwrap_or(&none);
+                if let Some(port) = expected.difference(found).next() {
+                    return Some(*port);
+                }
+            }
+        }
+        None
+    }
+
+    /// Gives a service a fault once its new containers have had their time.
+    fn note_unready(&mut self, now: MonotonicTime, service: &str, why: &str) {
+        let chosen = self.timing.start_period;
+        let period = chosen.unwrap_or_else(|| Duration::from_secs(START_PERIOD_SECONDS.into()));
+        // Both checks have limits of their own.
+        let is_checked = self.awaits_workload_check(service) || (self.awaits_own_check(service) && chosen.is_none());
+        let has_time = is_checked || self.stopped_by_hand().is_some();
+        let record = self.service_record(service);
+        if record.progress.is_done() && record.fault.is_none() {
+            self.note_fault(service, format!("its service {service} has exited"));
+        } else if has_time || !record.progress.has_started() {
+            record.unready_since = None;
+        } else if now.duration_since(*record.unready_since.get_or_insert(now)) >= period {
+            record.unready_since = None;
+            self.note_fault(service, format!("its start period of {} s is over, and {why}", period.as_secs()));
+        }
+    }
+
+    /// Whether no former container is needed any more. They go together, since a rollback would return to all of them.
+    fn is_trial_over(&self, now: MonotonicTime) -> bool {
+        let trial = self.rules.trial;
+        let is_through = |overlap: &Overlap| {
+            overlap.former.is_empty() || (overlap.is_switched && now.duration_since(overlap.since) >= trial)
+        };
+        let may_be_rolled_back = self.is_failing() && !trial.is_zero();
+        self.overlaps.values().all(is_through)
+            && !may_be_rolled_back
+            && self.unsettled(now).is_none()
+            && self.due_announcement().is_none()
+    }
+
+    /// What the overlap of a service waits for, unless that is only the end of its trial.
+    pub(super) fn overlap_wait(&self, service: &Service) -> Option<String> {
+        let overlap = self.overlaps.get(&service.name)?;
+        if self.is_served_by_formers(&service.name) {
+            let why = self.why_unready(service);
+            return Some(
+                why.unwrap_or_else(|| format!("the service {} is about to get the connections", service.name)),
+            );
+        }
+        if overlap.former.is_empty() || self.rules.trial.is_zero() { Some(OUTDATED_STOP.to_owned()) } else { None }
+    }
+
+    /// Whether the main service would get the connections if it passed the workload's check.
+    pub(in super::super) fn awaits_pass(&self) -> bool {
+        self.main.as_deref().is_some_and(|main| self.is_served_by_formers(main) && self.awaits_workload_check(main))
+    }
+
+    pub(in super::super) fn note_passed(&mut self) {
+        if let Some(main) = self.main.clone() {
+            self.service_record(&main).has_passed = true;
+        }
+    }
+
+    /// The workload's check has failed, so all services on trial return to their former containers. Returns whether
+    /// that is all the remedy, because the main service may only have passed their errors on.
+    pub(super) fn fall_back(&mut self, now: MonotonicTime) -> bool {
+        let mut has_rejected = false;
+        let mut has_new_main = false;
+        for name in self.overlaps.keys().cloned().collect::<Vec<_>>() {
+            if self.is_main(&name) && self.has_formers(&name) {
+                has_new_main = true;
+                self.service_record(&name).has_passed = false;
+                self.switch(now, &name, false);
+            } else {
+                has_rejected |= self.reject(now, &name);
+            }
+        }
+        has_rejected && !has_new_main
+    }
+
+    /// Takes the connections from the new containers of a service for the rest of this version. Returns false unless
+    /// they had them, and former containers stand by.
+    pub(super) fn reject(&mut self, now: MonotonicTime, service: &str) -> bool {
+        if !self.is_switched(service) || !self.has_formers(service) {
+            return false;
+        }
+        self.service_record(service).is_rejected = true;
+        self.switch(now, service, false);
+        true
+    }
+}

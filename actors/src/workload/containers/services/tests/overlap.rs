@@ -1,0 +1,235 @@
+//! Services whose new containers start beside the old ones (AV-15).
+
+use postroad_cluster::workload::report::OverlapStage;
+
+use super::{life::End, *};
+
+const TRIAL: u64 = 60;
+const DRAIN: u64 = 5;
+
+/// The main service `web` is a proxy that restarts with `app`. The named service has the key, and is at its version.
+fn site(name: &str, version: u32) -> Vec<Service> {
+    let web = Service { follows: vec!["app".to_owned()], ..service("web", &[]) };
+    let mut all = vec![service("app", &[]), web];
+    for service in &mut all {
+        if service.name == name {
+            service.starts_first = true;
+            service.settings = version.to_string();
+        }
+    }
+    all
+}
+
+impl Bench {
+    /// Carries out an announcement. It has a name only if it moves the pins.
+    pub(super) fn announce(&mut self, announcement: Announcement) -> Option<String> {
+        let Announcement { content, reloaded, .. } = announcement;
+        let has_moved = content.pinned != self.services.announced.pinned;
+        let mut name = content.pinned.first().map_or_else(|| "unpin".to_owned(), |id| format!("pin {id}"));
+        let mut failure = None;
+        if !reloaded.is_empty() {
+            name.push_str(" and reload");
+            failure.clone_from(&self.reload_failure);
+        }
+        self.services.note_announced(self.now(), content, failure);
+        has_moved.then_some(name)
+    }
+
+    /// The containers `app1` and `web2`, which listen on port 80.
+    fn site(name: &str) -> Self {
+        let mut bench = Self::new(site(name, 1));
+        bench.services.rules = OverlapRules {
+            is_allowed: true,
+            may_keep_main: true,
+            has_port: true,
+            trial: Duration::from_secs(TRIAL),
+            drain: Duration::from_secs(DRAIN),
+            ..OverlapRules::default()
+        };
+        bench.steps();
+        bench.listen("app1", 80).listen("web2", 80).wait(60).steps();
+        bench
+    }
+
+    /// The same while `app3` starts beside `app1`.
+    fn overlapping() -> Self {
+        let mut bench = Self::site("app");
+        assert!(!bench.renew(site("app", 2)));
+        assert_eq!(bench.steps(), "pin app1, create app, start app");
+        bench
+    }
+
+    /// The same on the trial of `app3`.
+    fn switched() -> Self {
+        let mut bench = Self::overlapping();
+        assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload");
+        bench
+    }
+
+    fn listen(&mut self, id: &str, port: u16) -> &mut Self {
+        self.services.listening.entry(id.to_owned()).or_default().insert(port);
+        self
+    }
+
+    fn chosen(&self, choice: Choice, service: &str) -> String {
+        let is_chosen = |container: &&Container| {
+            container.service == service && self.services.is_chosen(choice, service, &container.id)
+        };
+        self.containers.iter().filter(is_chosen).map(|container| container.id.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    fn set_old(&mut self, state: &ContainerState) -> &mut Self {
+        self.set(&["app1".to_owned()], state);
+        self
+    }
+}
+
+#[test]
+fn the_old_container_serves_then_stands_by_and_goes_before_the_proof() {
+    let mut bench = Bench::overlapping();
+    bench.newest("app").wanted_name = "shop-app-1".to_owned();
+    assert_eq!(bench.listen("app3", 9_090).wait(15).steps(), "");
+    assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::Newest, "app")], ["app1", "app3"]);
+    let standing = bench.services.standing(bench.now());
+    assert_eq!(standing.overlap, Some(OverlapStage::OldServes));
+    assert!(standing.renewal.unwrap().contains("does not listen on port 80"));
+
+    assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload");
+    assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::StandingBy, "app")], ["app3", "app1"]);
+    assert_eq!(bench.state("app"), "runs; its old container stands by");
+    assert_eq!(bench.wait(TRIAL - 1).steps(), "");
+    let standing = bench.services.standing(bench.now());
+    assert!(standing.renewal.is_none() && !standing.may_prove);
+
+    assert_eq!(bench.wait(1).steps(), "stop app, remove app, rename app, unpin");
+    assert!(bench.services.standing(bench.now()).may_prove);
+    assert_eq!(bench.newest("web").id, "web2", "an overlap restarts no other service");
+}
+
+#[test]
+fn a_service_has_a_gap_unless_it_is_asked_to_overlap_and_its_old_container_is_well() {
+    type Change = fn(&mut Bench, &mut Service);
+    let cases: [(&str, Change, bool); 6] = [
+        ("it has the key", |_, _| {}, true),
+        ("it has no key", |_, web| web.starts_first = false, false),
+        ("the format level is too low", |bench, _| bench.services.rules.is_allowed = false, false),
+        ("it does not serve", |bench, _| bench.services.rules.may_keep_main = false, false),
+        ("it is unhealthy", |bench, _| _ = bench.check("web", false).steps(), false),
+        (
+            "the mode asks for it",
+            |bench, web| {
+                bench.services.rules.available.insert(String::new());
+                web.starts_first = false;
+                web.may_overlap = true;
+            },
+            true,
+        ),
+    ];
+    for (case, change, overlaps) in cases {
+        let mut bench = Bench::site("web");
+        let mut next = site("web", 2);
+        change(&mut bench, &mut next[1]);
+        assert!(bench.renew(next));
+        assert_eq!(bench.services.is_bridged("web"), overlaps, "{case}");
+        assert_eq!(bench.steps().starts_with("stop web"), !overlaps, "{case}");
+    }
+}
+
+#[test]
+fn the_main_service_is_ready_by_the_workloads_check_and_by_its_own() {
+    let mut bench = Bench::site("web");
+    bench.renew(site("web", 2));
+    bench.steps();
+    assert!(bench.services.awaits_pass());
+    bench.newest("web").health = Some(health(None));
+    bench.services.note_passed();
+    assert_eq!(bench.steps(), "");
+    assert_eq!(bench.check("web", true).steps(), "pin web3 and reload");
+    bench.services.heal(bench.now());
+    assert_eq!(bench.chosen(Choice::Front, "web"), "web2");
+    assert_eq!(bench.steps(), "pin web2 and reload, stop web, start web");
+    assert_eq!(bench.containers[1].run, "+", "the old container has run on");
+}
+
+#[test]
+fn a_new_container_that_fails_loses_the_connections_and_the_rollback_starts_nothing() {
+    type Defect = fn(&mut Bench);
+    let cases: [(Defect, &str); 4] = [
+        (|bench| _ = bench.exit("app", 1), "exit status 1"),
+        (|bench| _ = bench.exit("app", 0), "has exited"),
+        (
+            |bench| {
+                bench.check("app", true).steps();
+                bench.check("app", false);
+            },
+            "is unhealthy",
+        ),
+        // The checker reports this failure itself.
+        (|bench| bench.services.heal(bench.now()), ""),
+    ];
+    for (defect, failure) in cases {
+        let mut bench = Bench::switched();
+        defect(&mut bench);
+        let steps = bench.steps();
+        assert!(steps.starts_with("pin app1 and reload") && !steps.contains("web"), "{failure}: {steps}");
+        assert!(bench.failure().contains(failure), "{failure}");
+        bench.renew(site("app", 1));
+        let steps = format!("{} {}", bench.steps(), bench.wait(DRAIN).steps());
+        assert!(steps.contains("remove app, unpin") && !steps.contains("start"), "{failure}: {steps}");
+        assert_eq!(bench.chosen(Choice::Newest, "app"), "app1");
+    }
+}
+
+#[test]
+fn a_new_container_fails_when_it_does_not_listen_in_time_or_a_proxy_does_not_reload() {
+    let mut bench = Bench::overlapping();
+    bench.wait(119).steps();
+    assert_eq!(bench.failure(), "");
+    assert_eq!(bench.wait(1).steps(), "");
+    assert!(bench.failure().starts_with("its start period of 120 s is over"));
+
+    let mut bench = Bench::overlapping();
+    bench.services.rules.trial = Duration::ZERO;
+    bench.reload_failure = Some("no reload".to_owned());
+    assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload, pin app1 and reload");
+    assert_eq!(bench.failure(), "its service app cannot get the connections: no reload");
+    assert_eq!(bench.wait(TRIAL).steps(), "");
+}
+
+#[test]
+fn a_second_update_replaces_the_unproven_container_after_its_drain() {
+    let mut bench = Bench::switched();
+    bench.renew(site("app", 3));
+    assert_eq!(bench.steps(), "pin app1 and reload");
+    assert_eq!(bench.wait(DRAIN).steps(), "stop app, remove app, create app, start app");
+    assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::Newest, "app")], ["app1", "app4"]);
+}
+
+#[test]
+fn the_next_process_of_the_node_goes_on_with_an_overlap() {
+    for (mut bench, front) in [(Bench::overlapping(), "app1"), (Bench::switched(), "app3")] {
+        assert_eq!(bench.after(End::Reload).chosen(Choice::Front, "app"), front);
+        assert_eq!(bench.listen("app1", 80).steps(), "");
+        assert_eq!(bench.chosen(Choice::Front, "app"), front);
+        bench.renew(site("app", 1));
+        assert!(bench.wait(DRAIN).steps().ends_with("stop app, remove app, unpin"));
+        assert_eq!(bench.chosen(Choice::Front, "app"), "app1");
+    }
+}
+
+#[test]
+fn a_stop_of_the_old_container_holds_the_service_and_its_crash_ends_the_overlap() {
+    let exited = ContainerState::Exited { status: 0, is_out_of_memory: false };
+    let mut bench = Bench::overlapping();
+    bench.causes.insert("app1".to_owned(), ExitCause::Hand);
+    assert_eq!(bench.set_old(&exited).steps(), "unpin, stop app");
+    assert_eq!([bench.wait(3_600).steps(), bench.failure()], ["", ""]);
+    assert!(bench.state("app").starts_with("was stopped by hand"));
+    assert_eq!(bench.set_old(&ContainerState::Running { pid: 7 }).steps(), "pin app1, start app");
+
+    assert_eq!(bench.interrupt("app", ExitCause::Hand).steps(), "");
+    assert_eq!(bench.chosen(Choice::Front, "app"), "app1");
+
+    let mut bench = Bench::overlapping();
+    assert_eq!(bench.set_old(&exited).steps(), "pin app3 and reload, remove app, unpin");
+}

@@ -1,0 +1,190 @@
+//! Which services of a project are replaced without a gap, because their new containers start beside the old ones
+//! (AV-15). Hosts act by these rules, and commands say by them what an update will do.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use postroad_cluster::workload::container::{
+    ContainerSpec,
+    mount::{HostUse, MountKind},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::workload::WorkloadSpec;
+
+/// The value of Compose's `deploy.update_config.order` that asks for an overlap.
+pub const START_FIRST: &str = "start-first";
+
+/// The keys whose value can be `service:NAME`.
+pub const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];
+
+/// What a definition says of a service, as far as that decides on a gap. It has no value of the definition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceTraits {
+    pub starts_first: bool,
+    pub is_one_off: bool,
+    pub has_ports: bool,
+    /// Whether it has a fixed IP address, or that of its host.
+    pub has_fixed_address: bool,
+    /// Whether it uses a namespace of another service, or another one uses its own.
+    pub shares_namespace: bool,
+    /// The services with whose containers its own are replaced.
+    pub follows: BTreeSet<String>,
+}
+
+/// Why the old containers of a service stop before its new ones start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Gap {
+    PublishedPort,
+    FixedAddress,
+    SharedNamespace,
+    /// It may write to the mount at this path, and has no key of its own.
+    WritableMount(String),
+    NotAsked,
+}
+
+/// It continues a sentence such as `db has a gap, because`.
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::PublishedPort => f.write_str("it publishes a port, which only one container can have"),
+            Self::FixedAddress => f.write_str("it has a fixed address or the host's network"),
+            Self::SharedNamespace => f.write_str("it shares a namespace with another service"),
+            Self::WritableMount(path) => write!(f, "it may write to {path}"),
+            Self::NotAsked => write!(f, "it has no deploy.update_config.order: {START_FIRST}"),
+        }
+    }
+}
+
+fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+/// The services whose namespaces a service uses.
+fn namespace_owners(service: &Value) -> impl Iterator<Item = &str> {
+    NAMESPACES.into_iter().filter_map(move |key| service[key].as_str()?.strip_prefix("service:"))
+}
+
+/// The traits of the `services` of a definition, which are in Compose's canonical form.
+pub fn read_traits(services: &Value) -> BTreeMap<String, ServiceTraits> {
+    let mut all = BTreeMap::new();
+    for (name, service) in members(services) {
+        let mut follows = BTreeSet::new();
+        follows.extend(namespace_owners(service).map(str::to_owned));
+        let is_shared = members(services).any(|(_, other)| namespace_owners(other).any(|owner| owner == name));
+        let shares_namespace = is_shared || !follows.is_empty();
+        for (other, need) in members(&service["depends_on"]) {
+            if need["restart"] == true {
+                follows.insert(other.clone());
+            }
+        }
+        let is_fixed = |endpoint: &Value| endpoint["ipv4_address"].is_string() || endpoint["ipv6_address"].is_string();
+        let has_fixed_address = members(&service["networks"]).any(|(_, endpoint)| is_fixed(endpoint));
+        let traits = ServiceTraits {
+            starts_first: service["deploy"]["update_config"]["order"] == START_FIRST,
+            is_one_off: service["labels"]["postroad.one-off"] == "true",
+            has_ports: service["ports"].as_array().is_some_and(|ports| !ports.is_empty()),
+            has_fixed_address: has_fixed_address || service["network_mode"] == "host",
+            shares_namespace,
+            follows,
+        };
+        all.insert(name.clone(), traits);
+    }
+    all
+}
+
+impl ServiceTraits {
+    /// Why the service of this name has a gap; nothing if it overlaps. `has_original` says that it runs on the host of
+    /// an adopted project, and `is_available` that the workload's mode asks for an overlap.
+    pub fn gap(&self, name: &str, containers: &ContainerSpec, has_original: bool, is_available: bool) -> Option<Gap> {
+        if self.has_ports && (has_original || containers.host_uses.contains(&HostUse::Ports)) {
+            return Some(Gap::PublishedPort);
+        }
+        if self.has_fixed_address {
+            return Some(Gap::FixedAddress);
+        }
+        if self.shares_namespace {
+            return Some(Gap::SharedNamespace);
+        }
+        if self.starts_first {
+            return None;
+        }
+        for mount in &containers.mounts {
+            if mount.service == name && !mount.is_read_only && mount.kind != MountKind::Config {
+                return Some(Gap::WritableMount(mount.target.clone()));
+            }
+        }
+        if is_available { None } else { Some(Gap::NotAsked) }
+    }
+}
+
+/// Each service that keeps running, with the reason for its gap, or with nothing if it overlaps.
+pub fn find_gaps(
+    services: &BTreeMap<String, ServiceTraits>,
+    spec: &WorkloadSpec,
+    has_original: bool,
+) -> BTreeMap<String, Option<Gap>> {
+    let mut gaps = BTreeMap::new();
+    let Some(containers) = &spec.containers else { return gaps };
+    let available = spec.policy.available_services(spec.from.values());
+    let lasting: Vec<_> = services.iter().filter(|(_, traits)| !traits.is_one_off).collect();
+    for &(name, traits) in &lasting {
+        let is_main = *name == containers.service || (containers.service.is_empty() && lasting.len() == 1);
+        let is_available = available.contains(name) || (is_main && available.contains(""));
+        gaps.insert(name.clone(), traits.gap(name, containers, has_original, is_available));
+    }
+    gaps
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::{container::mount::Mount, policy::Policy};
+    use serde_json::json;
+
+    use super::*;
+
+    // AV-15
+    #[test]
+    fn a_service_overlaps_by_its_key_or_at_a_url_in_available_mode() {
+        let key = json!({ "update_config": { "order": START_FIRST } });
+        let services = read_traits(&json!({
+            "web": {}, "api": {}, "files": {}, "worker": {},
+            "uploads": { "deploy": key },
+            "mail": { "deploy": key, "ports": [{ "target": 25 }] },
+            "dns": { "deploy": key, "networks": { "default": { "ipv4_address": "10.5.0.2" } } },
+            "vpn": { "deploy": key },
+            "client": { "deploy": key, "network_mode": "service:vpn" },
+            "migrate": { "deploy": key, "labels": { "postroad.one-off": "true" } },
+        }));
+        let mount = |service: &str, is_read_only| Mount {
+            service: service.to_owned(),
+            target: "/data".to_owned(),
+            is_read_only,
+            ..Mount::default()
+        };
+        let mounts = vec![mount("api", true), mount("files", false), mount("uploads", false)];
+        let urls = "https://a.org https://b.org#service=api https://c.org#service=files";
+        for (policy, has_original, expected) in [
+            (Policy::STRICT, false, "mail uploads"),
+            (Policy::STRICT, true, "uploads"),
+            (Policy::AVAILABLE, true, "api uploads web"),
+        ] {
+            let containers =
+                ContainerSpec { service: "web".to_owned(), mounts: mounts.clone(), ..ContainerSpec::default() };
+            let from = [("ams-1".to_owned(), urls.to_owned())].into();
+            let spec = WorkloadSpec { policy, from, containers: Some(containers), ..WorkloadSpec::default() };
+            let gaps = find_gaps(&services, &spec, has_original);
+            let overlapping: Vec<&str> =
+                gaps.iter().filter(|(_, gap)| gap.is_none()).map(|(name, _)| name.as_str()).collect();
+            assert_eq!(overlapping.join(" "), expected, "{policy:?}");
+            assert_eq!(gaps["files"], Some(Gap::WritableMount("/data".to_owned())));
+            assert_eq!([&gaps["dns"], &gaps["worker"]], [&Some(Gap::FixedAddress), &Some(Gap::NotAsked)]);
+            assert_eq!([&gaps["vpn"], &gaps["client"]], [&Some(Gap::SharedNamespace); 2]);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Pins the names of a service that overlaps, in the `/etc/hosts` of a running container. The engine's DNS would answer
+//! with the old and the new containers, and cannot take a name from one without taking it off its network.
+//!
+//! The engine writes that file anew at each start of the container.
+
+use std::{fs::OpenOptions, io::Write as _, path::Path};
+
+use postroad_actors::ports::engine::Container;
+use postroad_cluster::workload::container::is_engine_name;
+
+use super::hosts;
+
+/// Ends each line that is a pin.
+const MARK: &str = "# pinned by Postroad during an update";
+
+/// Gives a container the names of those of `pinned` that share a network with it, in place of its earlier pins.
+pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), String> {
+    // A container in the network of another one has that one's file.
+    if container.endpoints.is_empty() {
+        return Ok(());
+    }
+    let path = Path::new(&container.hosts_path);
+    let failed = |why: String| format!("the container {} has not got the address: {why}", container.name);
+    let before = hosts::read(path).map_err(failed)?;
+    let after = with_pins(&before, container, pinned);
+    if after == before {
+        return Ok(());
+    }
+    // The file is mounted, so it cannot be replaced. It is cut only afterwards, so that no lookup finds it empty.
+    let written = OpenOptions::new().write(true).open(path).and_then(|mut file| {
+        file.write_all(after.as_bytes())?;
+        file.set_len(after.len() as u64)
+    });
+    written.map_err(|error| failed(error.to_string()))
+}
+
+fn with_pins(text: &str, container: &Container, pinned: &[&Container]) -> String {
+    let mut own: String = text.split_inclusive('\n').filter(|line| !line.trim_end().ends_with(MARK)).collect();
+    let mut lines = Vec::new();
+    for other in pinned {
+        for endpoint in &other.endpoints {
+            if container.endpoints.iter().all(|joined| joined.network != endpoint.network) {
+                continue;
+            }
+            let name = if other.wanted_name.is_empty() { &other.name } else { &other.wanted_name };
+            let mut names: Vec<&str> = endpoint.aliases.iter().chain([name]).map(String::as_str).collect();
+            // A link or one of `extra_hosts` hides a service of the same name.
+            names.retain(|name| is_engine_name(name) && hosts::address_of(&own, name).is_none());
+            for address in &endpoint.addresses {
+                if !names.is_empty() {
+                    lines.push(format!("{address}\t{} {MARK}\n", names.join(" ")));
+                }
+            }
+        }
+    }
+    if !lines.is_empty() && !own.is_empty() && !own.ends_with('\n') {
+        own.push('\n');
+    }
+    own + &lines.concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_actors::ports::services::Endpoint;
+
+    use super::*;
+
+    fn container(name: &str, network: &str, address: &str) -> Container {
+        let aliases = vec!["web".to_owned(), "db".to_owned()];
+        let endpoint = Endpoint { network: network.to_owned(), addresses: vec![address.parse().unwrap()], aliases };
+        Container { name: name.to_owned(), endpoints: vec![endpoint], ..Container::default() }
+    }
+
+    #[test]
+    fn pins_take_the_place_of_earlier_ones_and_leave_the_other_names_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("hosts");
+        let own = "127.0.0.1 localhost\n127.77.0.9 db\n";
+        std::fs::write(&path, own).unwrap();
+        let proxy = Container { hosts_path: path.display().to_string(), ..container("proxy", "front", "10.0.0.2") };
+        let old = container("shop-web-1", "front", "10.0.0.30");
+        let new = Container { wanted_name: "shop-web-1".to_owned(), ..container("draft", "front", "10.0.0.4") };
+        let apart = container("shop-cron-1", "back", "10.1.0.2");
+        for (pinned, added) in [
+            (vec![&old, &apart], format!("10.0.0.30\tweb shop-web-1 {MARK}\n")),
+            (vec![&new], format!("10.0.0.4\tweb shop-web-1 {MARK}\n")),
+            (vec![], String::new()),
+        ] {
+            write(&proxy, &pinned).unwrap();
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{own}{added}"));
+        }
+    }
+}

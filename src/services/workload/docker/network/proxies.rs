@@ -1,0 +1,99 @@
+//! Has the proxies in a container resolve their names again. nginx and HAProxy do that only when they read
+//! their configuration. On a signal, their master process reads it again and starts new workers, while the old workers
+//! finish their requests.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use postroad_actors::ports::engine::Container;
+use postroad_core::collect::Collect;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::process;
+
+/// A new worker counts when it is seen twice at this distance. nginx tells the old ones to leave 100 ms after the start
+/// of the new ones, and a worker of HAProxy may still refuse its configuration.
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a reload may take. A master that cannot use its configuration only logs that.
+const RELOAD_MAX: Duration = Duration::from_secs(10);
+
+/// Completes when each proxy in the container has new workers.
+pub(super) fn reload(container: &Container) -> Result<(), String> {
+    let Some(first) = container.pid() else { return Ok(()) };
+    let processes = || process::in_container(first, &container.id);
+    for master in processes() {
+        let Some(signal) = signal_for(master) else { continue };
+        // The workers of HAProxy have the command line of their master.
+        if parent(master).and_then(signal_for).is_some() {
+            continue;
+        }
+        let workers = || processes().into_iter().filter(|pid| parent(*pid) == Some(master)).collect_set();
+        let before = workers();
+        let Some(pid) = i32::try_from(master).ok().and_then(Pid::from_raw) else { continue };
+        let failed = |why: &str| format!("the proxy in {} has not reloaded; {why}", container.name);
+        kill_process(pid, signal).map_err(|error| failed(&error.to_string()))?;
+        if !await_new_worker(&before, workers) {
+            return Err(failed("its output says why"));
+        }
+    }
+    Ok(())
+}
+
+fn await_new_worker(before: &BTreeSet<u32>, workers: impl Fn() -> BTreeSet<u32>) -> bool {
+    let began = Instant::now();
+    let mut seen = BTreeSet::new();
+    while began.elapsed() < RELOAD_MAX {
+        sleep(LOOK_INTERVAL);
+        let now = workers();
+        if now.intersection(&seen).any(|worker| !before.contains(worker)) {
+            return true;
+        }
+        seen = now;
+    }
+    false
+}
+
+fn signal_for(pid: u32) -> Option<Signal> {
+    reload_signal(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).ok()?))
+}
+
+/// The signal on which a process with this command line reloads. It would end any other process.
+fn reload_signal(command_line: &str) -> Option<Signal> {
+    let mut words = command_line.split('\0');
+    let program = words.next()?;
+    if program.starts_with("nginx: master process") {
+        return Some(Signal::HUP);
+    }
+    let is_haproxy = program.rsplit('/').next() == Some("haproxy");
+    if is_haproxy && words.any(|word| word == "-W" || word == "-Ws") { Some(Signal::USR2) } else { None }
+}
+
+fn parent(pid: u32) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_master_process_gets_a_signal() {
+        for (command_line, expected) in [
+            ("nginx: master process nginx -g daemon off;\0\0", Some(Signal::HUP)),
+            ("nginx: master process /usr/bin/openresty\0", Some(Signal::HUP)),
+            ("nginx: worker process\0", None),
+            ("sh\0-c\0nginx -g 'daemon off;'\0", None),
+            ("haproxy\0-W\0-db\0-f\0haproxy.cfg\0", Some(Signal::USR2)),
+            ("/usr/sbin/haproxy\0-f\0haproxy.cfg\0", None),
+            ("", None),
+        ] {
+            assert_eq!(reload_signal(command_line), expected, "{command_line:?}");
+        }
+    }
+}
