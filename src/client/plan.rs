@@ -7,7 +7,7 @@
 //! |---|---|
 //! | read what is present | [`present`] |
 //! | merge a workload's flags, and pin its images | [`draft`], [`images`], [`mounts`], [`jobs`], [`failover`] |
-//! | say what a project's update changes | [`update`] |
+//! | say what a project's update changes | [`update`], `gaps` |
 //! | plan and carry out | this one |
 //! | wait until the change has taken effect | [`rollout`], [`data`], `restore`, `backups`, [`wait`], [`goal`], [`outcome`] |
 
@@ -17,6 +17,7 @@ pub mod backups;
 pub mod data;
 pub mod draft;
 pub mod failover;
+mod gaps;
 pub mod goal;
 #[doc(hidden)]
 pub mod hosts;

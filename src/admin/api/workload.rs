@@ -23,6 +23,7 @@ use postroad_cluster::{
         revision::Template,
     },
 };
+use postroad_core::level::Level;
 use postroad_host::output::errors::Failure;
 use postroad_trust::SecretValue;
 use serde_json::json;
@@ -210,7 +211,11 @@ impl ApiState {
         secret_keys::fetch_missing(self.control()).await;
         let stored = sealed.and_then(|sealed| self.context().open(sealed));
         let compared = stored.map(|stored| comparison::compare(stored.expose(), wanted.expose()));
-        Ok(data(json!(compared.unwrap_or_default())))
+        let mut compared = compared.unwrap_or_default();
+        if state.level < Level(4) {
+            compared.services = None;
+        }
+        Ok(data(json!(compared)))
     }
 
     async fn workload_give_back(&self, call: &ApiRequest) -> ApiResult {

@@ -34,7 +34,7 @@ pub(super) enum Undo {
 
 pub(super) fn add(context: &Context, name: &Name, flags: &Flags, yes: bool, detach: bool) -> Result<Output, Failure> {
     let mut draft = Draft::added(name, flags)?;
-    images::resolve(context, &mut draft, flags, None)?;
+    images::resolve(context, &mut draft, flags, None, yes)?;
     mounts::provide(context, &mut draft, yes)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;
     draft.warn_of_default_mode(flags);
@@ -107,8 +107,9 @@ pub(super) fn set(
     let (before, _) = present::workload_to_change(&context.client()?, name)?;
     let mut draft = Draft::changed(&before, flags)?;
     let is_deploy = flags.has("run") || flags.has_source() || draft.spec == before.spec;
-    let update = images::resolve(context, &mut draft, flags, Some(&before))?;
-    if !update.differences.is_empty() {
+    let mut update = images::resolve(context, &mut draft, flags, Some(&before), yes)?;
+    update.add_gaps(&context.client()?, &draft, &before)?;
+    if !update.differences.is_empty() || !update.gaps.is_empty() {
         let lines = format!("workload {name} changes:{}", update.lines());
         ProgressOutput::new(context.style, context.global.json).line(lines);
     }
@@ -197,7 +198,10 @@ pub(super) fn apply(
         Err(failure) if present::is_unknown_workload(&failure) => (None, Output::default()),
         Err(failure) => return Err(failure),
     };
-    let update = images::resolve(context, &mut draft, &flags, before.as_ref())?;
+    let mut update = images::resolve(context, &mut draft, &flags, before.as_ref(), yes)?;
+    if let Some(before) = &before {
+        update.add_gaps(&client, &draft, before)?;
+    }
     let steps = plan(Wanted::DeclaredWorkload(&draft), &before.clone().map(Present::from).unwrap_or_default())?;
     let Some((spec, is_redefined)) = steps.iter().find_map(Step::workload) else {
         return Ok(draft.done.add_to(nothing_to_change(context, page, following)?).warn(draft.warnings));

@@ -115,19 +115,20 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     let mut notes = Vec::new();
     // Data allows no second replica, and on one node only a deployment has room for one.
     let is_free = containers.anchor().is_none();
+    let update = if kind.has_services() { "each update of a service that does not overlap" } else { "each update" };
     if is_free
         && spec.policy.mode().needs_lease()
         && could_overlap
         && !(kind.has_services() && workload.has_no_failover())
     {
         let message =
-            "each update has a short gap, since in strict mode the old replica stops before the new one starts";
+            format!("{update} has a short gap, since in strict mode the old replica stops before the new one starts");
         let hint = format!("If two replicas may run at once: postroad workload set {name} --mode available");
-        notes.push(finding("AVAILABILITY_UPDATE_GAP", message.to_owned(), hint));
+        notes.push(finding("AVAILABILITY_UPDATE_GAP", message, hint));
     } else if is_free && kind.has_services() && workload.has_no_failover() {
-        let message = "each update has a short gap, since no other node may run the new version meanwhile";
-        let hint = format!("If two replicas may run at once: postroad workload set {name} --on NODE --mode available");
-        notes.push(finding("AVAILABILITY_UPDATE_GAP", message.to_owned(), hint));
+        let message = format!("{update} has a short gap, since no other node may run the new version meanwhile");
+        let hint = "If a service may run twice, give it deploy.update_config.order: start-first";
+        notes.push(finding("AVAILABILITY_UPDATE_GAP", message, hint));
     }
     if containers.is_untied {
         let message =

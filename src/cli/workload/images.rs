@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use postroad_api::{
     Failure,
-    types::{EngineHost, Workload},
+    types::{Description, EngineHost, Workload},
 };
 use postroad_client::{
     options::workload::{Flags, containers::pinned},
@@ -20,7 +20,11 @@ use postroad_cluster::{
     workload::container::PinnedImage,
 };
 use postroad_host::output::progress::ProgressOutput;
-use postroad_services::workload::docker::{compose::Tool, definition::service_with_port, images::local};
+use postroad_services::workload::docker::{
+    compose::Tool,
+    definition::{service_with_port, without_start_first},
+    images::local,
+};
 
 use super::{
     mounts,
@@ -28,15 +32,16 @@ use super::{
     push::{self, Push},
     urls,
 };
-use crate::cli::Context;
+use crate::cli::{Context, confirm, passphrase};
 
 /// Gives a draft the definition, the pinned images and the nodes that the flags ask for. `before` is the workload
-/// as it is now. Returns what that changes in a project.
+/// as it is now, and `yes` answers the question about `start-first`. Returns what that changes in a project.
 pub(super) fn resolve(
     context: &Context,
     draft: &mut Draft,
     flags: &Flags,
     before: Option<&Workload>,
+    yes: bool,
 ) -> Result<Update, Failure> {
     push::check(flags)?;
     urls::spread(context, draft, flags, before)?;
@@ -54,6 +59,9 @@ pub(super) fn resolve(
         let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_afar(&client));
         let mut description;
         (description, built) = context.block_on(async { Ok(tool.read_project(&files, &kept).await) })?;
+        if before.is_some() && !kept.follows_start_first {
+            draft.warnings.extend(ask_about_start_first(&mut description, yes)?);
+        }
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
         if flags.has("build") && !built.is_empty() {
@@ -95,6 +103,25 @@ pub(super) fn resolve(
         ));
     }
     Ok(update)
+}
+
+/// A workload that has ignored `start-first` so far was promised that no service runs twice, so it follows the key only
+/// after a consent. A script that gives none goes on as before, and gets the returned warning.
+fn ask_about_start_first(description: &mut Description, yes: bool) -> Result<Option<String>, Failure> {
+    let Some((without, services)) = description.definition.as_ref().and_then(without_start_first) else {
+        return Ok(None);
+    };
+    let what = format!(
+        "the workload has ignored deploy.update_config.order: start-first so far. With it, each update runs the old \
+         and the new container of {} side by side",
+        printable(&some(&services))
+    );
+    if yes || passphrase::is_interactive() {
+        confirm(yes, &what)?;
+        return Ok(None);
+    }
+    description.definition = Some(without);
+    Ok(Some(format!("{what}. It stays ignored until you confirm that once with --yes")))
 }
 
 pub(super) fn print(context: &Context, progress: Progress<'_>) {

@@ -1,6 +1,6 @@
 //! What an update of a Compose project changes, by service and key. A control node compares the definitions.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use postroad_api::{
     Failure, endpoint,
@@ -12,7 +12,7 @@ use postroad_api::{
 use postroad_cluster::{id::Name, printable::printable, workload::container::ContainerSpec};
 use postroad_core::collect::Collect;
 
-use super::draft::Draft;
+use super::{draft::Draft, gaps, jobs};
 use crate::Client;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +20,9 @@ pub struct Update {
     pub differences: Vec<Difference>,
     /// What is lost with the files that the command leaves out.
     pub warning: Option<String>,
+    /// For each service that is replaced, a line that says whether it has a gap.
+    #[doc(hidden)]
+    pub gaps: Vec<String>,
 }
 
 fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Comparison, Failure> {
@@ -77,7 +80,7 @@ impl Update {
             differences.insert(Difference { service, key, change });
         }
         let differences: Vec<Difference> = differences.into_iter().collect();
-        Ok(Self { warning: loss(&origin.files, files, &differences), differences })
+        Ok(Self { warning: loss(&origin.files, files, &differences), differences, gaps: Vec::new() })
     }
 
     /// The services that only the new revision has.
@@ -89,7 +92,31 @@ impl Update {
         added.map(|difference| difference.service.as_str()).collect()
     }
 
-    /// A line for each difference and for the warning, each after a line break.
+    /// Adds which services have a gap when `before` becomes the draft, whose mounts must be settled.
+    #[doc(hidden)]
+    pub fn add_gaps(&mut self, client: &Client, draft: &Draft, before: &Workload) -> Result<(), Failure> {
+        let replaced = gaps::replaced_services(before, &draft.spec, &self.redefined_services());
+        if replaced.is_empty() {
+            return Ok(());
+        }
+        let definition = draft.definition_base64.clone().unwrap_or_default();
+        let services = compare(client, &draft.name, definition)?.services;
+        let hosts = jobs::engines(client)?.hosts;
+        self.gaps = gaps::describe(before, &draft.spec, &replaced, services.as_ref(), &hosts);
+        Ok(())
+    }
+
+    /// The services whose containers a difference outdates.
+    fn redefined_services(&self) -> BTreeSet<&str> {
+        let keeps_containers = |key: &str| {
+            key.starts_with("depends_on")
+                || ["scale", "deploy", "deploy.replicas", "deploy.update_config"].contains(&key)
+        };
+        let outdating = self.differences.iter().filter(|difference| !keeps_containers(&difference.key));
+        outdating.map(|difference| difference.service.as_str()).collect_set()
+    }
+
+    /// A line for each difference, for each gap and for the warning, each after a line break.
     pub fn lines(&self) -> String {
         let line = |difference: &Difference| {
             let sign = match difference.change {
@@ -99,7 +126,9 @@ impl Update {
             };
             format!("\n  {sign} {}", named(difference))
         };
-        self.differences.iter().map(line).chain(self.warning.iter().map(|warning| format!("\n  ! {warning}"))).collect()
+        let gaps = self.gaps.iter().map(|gap| format!("\n  {}", printable(gap)));
+        let warning = self.warning.iter().map(|warning| format!("\n  ! {warning}"));
+        self.differences.iter().map(line).chain(gaps).chain(warning).collect()
     }
 }
 

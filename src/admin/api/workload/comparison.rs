@@ -4,7 +4,10 @@
 use std::{collections::BTreeSet, io::Read as _};
 
 use flate2::read::DeflateDecoder;
-use postroad_api::types::comparison::{Comparison, Difference, KeyChange};
+use postroad_api::types::{
+    comparison::{Comparison, Difference, KeyChange},
+    overlap::read_traits,
+};
 use postroad_core::collect::Collect;
 use serde_json::{Map, Value};
 
@@ -17,7 +20,9 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     comparison.origin = old.remove("origin").and_then(|origin| serde_json::from_value(origin).ok()).unwrap_or_default();
     // The command reads these from the files anew.
     comparison.origin.container_names = None;
+    comparison.services = old.get("services").map(read_traits);
     if let Some(mut new) = project(wanted) {
+        comparison.services = new.get("services").map(read_traits);
         new.remove("origin");
         comparison.is_same = old == new;
         comparison.differences = differences(by_service(old), by_service(new));

@@ -63,9 +63,10 @@ pub(in crate::cli) fn prepare(
     let kept = before.map(|before| with_pins_of(context, before, source)).transpose()?.flatten();
     let resolve = |flags: &Flags| {
         let mut draft = Draft::declared(name, flags)?;
-        images::resolve(context, &mut draft, flags, before).map(|update| (draft, update))
+        // The plan of a fleet shows a `start-first` that begins to count, and its confirmation is the consent.
+        images::resolve(context, &mut draft, flags, before, true).map(|update| (draft, update))
     };
-    let (mut draft, update) = match kept.map_or_else(|| resolve(&flags), Ok) {
+    let (mut draft, mut update) = match kept.map_or_else(|| resolve(&flags), Ok) {
         Err(failure) if failure.code == "IMAGE_NOT_PINNED" && sends => {
             resolve(&flags.with(if flags.has("compose") { "build" } else { "push" }, ""))?
         }
@@ -79,6 +80,7 @@ pub(in crate::cli) fn prepare(
         draft.warn_of_default_mode(&flags);
         return Ok(Some(Prepared { draft, before: None, update, flags }));
     };
+    update.add_gaps(&context.client()?, &draft, before)?;
     // Which host has pinned the same images is no difference.
     let mut compared = draft.spec.clone();
     if let Some((new, old)) = compared.containers.as_mut().zip(before.spec.containers.as_ref()) {
@@ -155,7 +157,7 @@ fn with_pins_of(context: &Context, before: &Workload, source: &Source) -> Result
     });
     let mut rest = source.clone();
     rest.said.retain(|said| !["image", "compose", "host"].contains(&said.flag));
-    images::resolve(context, &mut draft, &rest.given().into(), Some(before))?;
+    images::resolve(context, &mut draft, &rest.given().into(), Some(before), true)?;
     let update = origin.map(|origin| Update::of(&client, &draft, old, &origin, &flags.compose())).transpose()?;
     Ok(Some((draft, update.unwrap_or_default())))
 }
