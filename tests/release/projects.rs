@@ -2,6 +2,7 @@
 
 mod life;
 mod like_compose;
+mod overlaps;
 mod real_programs;
 mod visitors;
 mod wordpress;

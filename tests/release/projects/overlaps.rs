@@ -1,0 +1,174 @@
+//! Services that are replaced beside their old containers, also behind the project's own nginx (AV-15).
+
+use std::fs;
+
+use postroad_test_support::{
+    deploys::{Client, get},
+    engines::{EngineBed, engine::compose_tool, image::Image},
+    hosts::CommandOutput,
+    programs,
+    releases::{Release, switch},
+};
+use serde_json::Value;
+
+use crate::package::debian_root;
+
+/// `app` needs 5 s to start, and has no health check.
+const SHOP: &str = "services:
+  app:
+    image: app:VERSION
+    stop_grace_period: 1s
+    command: [sh, -c, 'sleep 5; COMMAND']
+    deploy: { update_config: { order: start-first } }
+  db: { image: 'app:1' }
+";
+
+const PROXY: &str =
+    "  proxy: { image: 'nginx:1', depends_on: { app: { condition: service_started, restart: true } } }\n";
+
+/// It resolves `app` once, at its start.
+const NGINX: &str = "daemon off;
+events {}
+http { server { listen 80; location / { proxy_pass http://app; } } }
+";
+
+const SERVES: &str = "exec httpd -f -p 80 -h /www";
+
+const PORT: u16 = 8001;
+const SERVED: &str = "--on ams-1 --port 80 --from ams-1=127.0.0.1:8001 --prove-after 6";
+
+struct Shop {
+    bed: EngineBed,
+    has_proxy: bool,
+}
+
+impl Shop {
+    fn new(release: Release, has_proxy: bool) -> Option<Self> {
+        compose_tool()?;
+        let mut bed = EngineBed::new(1)?;
+        bed.hosts.programs.fill(release.program());
+        bed.start_fleet();
+        for version in ["1", "2", "3"] {
+            bed.load(&Image::web(&format!("app:{version}"), version));
+        }
+        if has_proxy {
+            programs::find(&["mmdebstrap"])?;
+            let nginx = Image::of_root("nginx:1", fs::read(debian_root("nginx")).unwrap());
+            bed.load(&nginx.layer(&[("/site.conf", NGINX)]).script("exec nginx -c /site.conf"));
+        }
+        Some(Self { bed, has_proxy })
+    }
+
+    /// Writes the project's file, and returns its path.
+    fn write(&self, version: &str, command: &str) -> String {
+        let path = self.bed.hosts.path("shop/compose.yaml");
+        let text = SHOP.replace("VERSION", version).replace("COMMAND", command);
+        fs::create_dir_all(self.bed.hosts.path("shop")).unwrap();
+        fs::write(&path, text + if self.has_proxy { PROXY } else { "" }).unwrap();
+        path.display().to_string()
+    }
+
+    fn say(&self, line: &str) -> CommandOutput {
+        let mut said = self.bed.hosts.say(0, line);
+        if said.exit != 0 {
+            said.text += &self.bed.logs();
+        }
+        said
+    }
+
+    fn set(&self, version: &str, command: &str, flags: &str) -> CommandOutput {
+        self.say(&format!("workload set shop --compose {} {flags}", self.write(version, command)))
+    }
+
+    fn pid(&self, service: &str) -> Value {
+        self.bed.engine(0).inspect(&format!("shop-{service}-1"))["State"]["Pid"].clone()
+    }
+
+    fn await_page(&self, expected: &str) {
+        let page = || self.bed.hosts.networks().on(0, || get(PORT, "/"));
+        self.bed.eventually(&format!("version {expected} answers"), || page().as_deref() == Ok(expected));
+    }
+
+    /// Does something under requests, none of which may fail. Returns the versions that have answered.
+    fn served_during(&self, work: impl FnOnce()) -> Vec<String> {
+        let client = Client::start(self.bed.hosts.networks(), 0, PORT);
+        work();
+        self.bed.hosts.say(0, "workload wait shop");
+        let mut pages: Vec<String> = client.stop().into_iter().map(|(_, page)| page.unwrap()).collect();
+        pages.sort();
+        pages.dedup();
+        pages
+    }
+}
+
+#[test]
+fn a_service_is_replaced_behind_nginx_from_its_original_and_a_bad_version_stays_unseen() {
+    let Some(shop) = Shop::new(Release::This, true) else { return };
+    let engine = shop.bed.engine(0);
+    engine.run(&format!("docker-compose --file {} up --detach --pull never", shop.write("1", SERVES)));
+    shop.say(&format!("workload adopt shop --service proxy {SERVED} --yes")).done();
+    shop.await_page("1");
+    let untouched = [shop.pid("db"), shop.pid("proxy")];
+
+    let served = shop.served_during(|| {
+        let said = shop.set("2", SERVES, "");
+        assert!(said.text.contains("app has no gap") && !said.text.contains("has a gap"), "{}", said.text);
+        said.done();
+    });
+    assert_eq!(served, ["1", "2"]);
+    assert_eq!(engine.running(), ["shop-app-1", "shop-db-1", "shop-proxy-1"]);
+    assert!(!engine.run("docker exec shop-proxy-1 cat /etc/hosts").contains("Postroad"));
+
+    let app = shop.pid("app");
+    let served = shop.served_during(|| {
+        let said = shop.set("3", "exit 3", "");
+        assert_eq!(said.json["data"]["rollout"]["state"], "rolled-back", "{}", said.text);
+    });
+    assert_eq!((served, shop.pid("app")), (vec!["2".to_owned()], app));
+
+    // The original's address is free, and the container gets that when it starts again.
+    engine.run("docker restart shop-app-1");
+    shop.await_page("2");
+    shop.say("workload disable shop --on ams-1 --yes").done();
+    engine.run("until docker exec shop-db-1 wget -qO- -T 2 http://proxy/ | grep -qx 1; do sleep 1; done");
+    assert_eq!([shop.pid("db"), shop.pid("proxy")], untouched);
+}
+
+#[test]
+fn the_main_service_overlaps_through_a_reload_and_returns_when_its_trial_fails() {
+    let Some(shop) = Shop::new(Release::This, false) else { return };
+    shop.say(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
+    shop.say("workload wait shop").done();
+    let served = shop.served_during(|| {
+        shop.set("2", SERVES, "--detach").done();
+        let shown = shop
+            .bed
+            .hosts
+            .until(0, "workload show shop", |shown| shown["status"]["copies"][0]["next_slot"].is_string());
+        assert_eq!(shown["status"]["state"], "running");
+        shop.say("node reload").done();
+    });
+    assert_eq!(served, ["1", "2"]);
+
+    let app = shop.pid("app");
+    let said = shop.set("3", "httpd -p 80 -h /www; sleep 3; exit 3", "");
+    assert_eq!(said.json["data"]["rollout"]["state"], "rolled-back", "{}", said.text);
+    assert_eq!(shop.pid("app"), app);
+    shop.await_page("2");
+
+    let said = shop.say("workload set shop --env COLOUR=blue --detach");
+    assert!(said.text.contains("app has no gap") && said.text.contains("db has a gap"), "{}", said.text);
+}
+
+#[test]
+fn a_workload_of_the_previous_release_follows_its_key_only_after_one_consent() {
+    let Some(mut shop) = Shop::new(Release::PREVIOUS, false) else { return };
+    shop.say(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
+    shop.say("workload wait shop").done();
+    switch(&mut shop.bed.hosts, 0, Release::This);
+    for (flags, is_ignored, revision) in [("", true, 1), ("--yes", false, 2), ("", false, 2)] {
+        let said = shop.set("1", SERVES, flags);
+        assert_eq!(said.text.contains("stays ignored"), is_ignored, "{}", said.text);
+        assert_eq!(said.done()["status"]["revision"], revision);
+    }
+}
