@@ -8,12 +8,13 @@ use std::{
 
 use postroad_core::planted;
 use postroad_test_support::{
+    debian::debian_root,
     paths, programs,
     skip::skip,
     systemd::{INIT, Systemd, first_step},
 };
 
-/// Enough for fetching a Debian root on a slow day.
+/// Enough for the longest script on a slow day.
 const SCRIPT_SECONDS_MAX: &str = "900";
 
 const INVITATION: &str = "grep -o 'POSTROAD_JOIN_TOKEN=.*'";
@@ -179,25 +180,6 @@ fn the_static_program_finds_names_and_keeps_replicas_in_a_root_without_libraries
     let replica = "/bin/postroad --node /var/lib/postroad/api.sock tail --follow node/control";
     host.run(&format!("{postroad} workload add api --run '{replica}' --on ams-1 --mode available"));
     host.until(&format!("{postroad} --json workload show api | grep '\"state\":\"running\"'"));
-}
-
-/// A minimal Debian of this machine's release, from this machine's sources, as an archive that is kept between runs.
-pub(crate) fn debian_root(included: &str) -> PathBuf {
-    let cache = paths::cache();
-    let suite = run(cache, ". /etc/os-release; echo $VERSION_CODENAME");
-    let archive = cache.join(format!("debian-{suite}-{included}.tar"));
-    if !archive.exists() {
-        run(
-            cache,
-            &format!(
-                "shopt -s nullglob; apt-config dump Acquire >apt.conf
-                 mmdebstrap --variant=apt --include={included} --aptopt=apt.conf {suite} {included}.partial.tar \
-                     /etc/apt/sources.lis[t] /etc/apt/sources.list.d/*.{{list,sources}}"
-            ),
-        );
-        fs::rename(cache.join(format!("{included}.partial.tar")), &archive).unwrap();
-    }
-    archive
 }
 
 #[test]

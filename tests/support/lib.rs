@@ -29,6 +29,7 @@ pub mod console;
 pub mod containers;
 pub mod data_hosts;
 pub mod datacenter;
+pub mod debian;
 pub mod demo;
 pub mod deploys;
 pub mod echo;

@@ -3,6 +3,7 @@
 use std::fs;
 
 use postroad_test_support::{
+    debian::debian_root,
     deploys::{Client, get},
     engines::{EngineBed, engine::compose_tool, image::Image},
     hosts::CommandOutput,
@@ -10,8 +11,6 @@ use postroad_test_support::{
     releases::{Release, switch},
 };
 use serde_json::Value;
-
-use crate::package::debian_root;
 
 /// `app` needs 5 s to start, and has no health check.
 const SHOP: &str = "services:

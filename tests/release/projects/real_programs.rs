@@ -12,13 +12,12 @@ use std::{
 };
 
 use postroad_test_support::{
+    debian::debian_root,
     deploys::get,
     engines::{EngineBed, engine::compose_tool, image::Image},
     programs,
 };
 use serde_json::{Value, json};
-
-use crate::package::debian_root;
 
 const PACKAGES: &str = "gunicorn,postgresql,python3-django,python3-psycopg2,python3-redis,redis-server";
 

@@ -7,12 +7,11 @@ use std::{
 };
 
 use postroad_test_support::{
+    debian::debian_root,
     engines::{EngineBed, engine::compose_tool, image::Image},
     programs,
 };
 use serde_json::Value;
-
-use crate::package::debian_root;
 
 /// `api` has a second server on port 8000, and a new `app` needs 5 s to start.
 const SHOP: &str = "services:
