@@ -142,6 +142,18 @@ fn in_transition(replica: &ReplicaStatus, rollout: Option<&RolloutStatus>) -> Op
     }
 }
 
+/// A line for each node. What a node lacks comes before the state of its replica, since the rollout waits for that.
+fn describe_nodes(status: &WorkloadStatus) -> BTreeMap<String, String> {
+    let mut lines = status.placements();
+    for replica in &status.replicas {
+        let is_preparing = status.preparing.iter().any(|(node, _)| *node == replica.node);
+        if !is_preparing && let Some(line) = in_transition(replica, status.rollout.as_ref()) {
+            lines.insert(replica.node.clone(), line);
+        }
+    }
+    lines
+}
+
 /// Remembers what was printed, so that only changes are.
 struct Printer {
     output: ProgressOutput,
@@ -197,11 +209,7 @@ impl Printer {
         let Some(status) = workload.status.as_ref().filter(|status| status.state != WorkloadState::Unknown) else {
             return;
         };
-        let mut now = status.placements();
-        let rollout = status.rollout.as_ref();
-        now.extend(
-            status.replicas.iter().filter_map(|replica| Some((replica.node.clone(), in_transition(replica, rollout)?))),
-        );
+        let mut now = describe_nodes(status);
         // A standby has no replica to report.
         for node in self.placements.keys().filter(|node| !self.preparing.contains(node)) {
             now.entry(node.clone()).or_insert_with(|| "no replica is reported".to_owned());
@@ -211,5 +219,31 @@ impl Printer {
         }
         self.placements = now;
         self.preparing = status.preparing.iter().map(|(node, _)| node.clone()).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::view::ReplicaUsage;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rollback_that_waits_for_an_image_says_why() {
+        let usage = ReplicaUsage::default();
+        let replica = json!({ "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": usage, "revision": 2 });
+        let rollout = json!({
+            "id": 9, "state": RolloutState::RollingBack, "revision": 2, "fallback": 1, "is_manual_rollback": true,
+            "began": 0, "since": 0, "has_failed": false, "is_dismissed": false,
+        });
+        let reason = "it is still preparing: web:1 is on no host";
+        for (preparing, expected) in [(json!([]), "revision 2 is to be replaced"), (json!([["a", reason]]), reason)] {
+            let status = json!({
+                "name": "api", "state": "running", "wanted": 1, "failover": "fast", "copies": [replica],
+                "candidates": [], "voters": [], "rollout": rollout, "preparing": preparing,
+            });
+            assert_eq!(describe_nodes(&serde_json::from_value(status).unwrap())["a"], expected);
+        }
     }
 }
