@@ -51,14 +51,21 @@ impl Subject<'_> {
         for (line, root) in parts {
             let found =
                 known.and_then(|known| known.roots.get(roots.iter().position(|other| Some(other) == root.as_ref())?));
-            report.promises.push(match found {
+            let promise = match found {
                 Some(found) if found.refusal.is_some() || known.is_some_and(|known| known.refusal.is_some()) => line,
                 Some(found) if found.is_there => {
                     format!("{line}: {} in {}", bytes(found.bytes), plural(found.files, "file"))
                 }
+                Some(_) if spec.containers.is_some() && self.original.is_empty() => {
+                    let message = format!("{owner} cannot start it, since it lacks the source of its {line}");
+                    let hint = "Put the data back there, from a backup if need be. Postroad makes no source anew";
+                    report.found.push(finding("AVAILABILITY_NODE_UNFIT", message, hint));
+                    format!("{line}: missing on {owner}")
+                }
                 Some(_) => format!("{line}: missing on {owner}"),
                 None => line,
-            });
+            };
+            report.promises.push(promise);
         }
         let measured = match measured {
             None => return,
