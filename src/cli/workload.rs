@@ -20,6 +20,7 @@ mod mounts;
 mod order;
 mod other_data;
 mod place;
+mod preview;
 mod push;
 mod restore;
 mod room;
@@ -183,15 +184,23 @@ enum Verb {
     /// Show which failures a workload would survive, and what prevents it from surviving more
     #[command(after_help = "Example: postroad workload check api\n\n\
                             The exit status is 0 only if the check finds no problem. If there is no workload of that \
-                            name, the command checks whether a running container or Compose project can be adopted.")]
+                            name, the command checks whether a running container or Compose project can be adopted. \
+                            With --compose, it says how a project would differ from Compose after add, the worst \
+                            first. Hosts may pull its images for that, and nothing else changes.")]
     Check {
-        /// The workload's name
-        workload: Name,
+        /// The workload's name; with --compose it may be left out, for that of the file's directory
+        #[arg(required_unless_present = "compose")]
+        workload: Option<Name>,
         /// The node that runs what is to be adopted [default: whichever node has it]
         #[arg(long, value_name = "NODE")]
         host: Option<String>,
         #[command(flatten)]
         which: adopt::Which,
+        #[command(flatten)]
+        flags: Parsed<flags::Check>,
+        /// List every difference, also if they need more than one screen
+        #[arg(long, requires = "compose")]
+        verbose: bool,
     },
     /// Start a stopped workload, on the node where it last ran
     #[command(after_help = "Example: postroad workload start api")]
@@ -356,7 +365,12 @@ impl Command {
             Verb::List => list(context),
             Verb::Show { workload } => show(context, workload),
             Verb::Explain { workload } => explain(context, workload),
-            Verb::Check { workload, host, which } => adopt::check(context, workload, host.as_deref(), which),
+            Verb::Check { workload: Some(workload), host, which, flags, .. } if !flags.has("compose") => {
+                adopt::check(context, workload, host.as_deref(), which)
+            }
+            Verb::Check { workload, host, flags, verbose, .. } => {
+                preview::check(context, workload.as_ref(), host.as_deref(), flags.flags(), *verbose)
+            }
             Verb::Start { workload } => order(context, workload, &WorkloadOrder::Start),
             Verb::Stop { workload } => order(context, workload, &WorkloadOrder::Stop),
             Verb::Restart { workload } => order(context, workload, &WorkloadOrder::Restart),

@@ -1,7 +1,7 @@
 //! `postroad workload adopt`, and `workload check` before it: a running container or Compose project becomes the first
 //! replica of a workload, as it runs (AV-10).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, slice};
 
 use clap::Args;
 use postroad_api::types::{Description, EngineHost, EnginePage, Obstacle, OriginalQuery, Task, WorkloadSpec};
@@ -40,7 +40,9 @@ use super::{
     check::{self, Report, finding},
     data::measure::{self, Subject},
     follow::Following,
-    images, mounts, urls,
+    images, mounts,
+    place::{SELINUX, may_have_selinux},
+    urls,
 };
 use crate::cli::{Context, confirm};
 
@@ -101,6 +103,10 @@ impl Which {
         // A host reports this obstacle for every mount, to stop older commands, which would adopt without the mounts.
         if description.definition.is_some() {
             description.obstacles.retain(|obstacle| obstacle.code != code::AVAILABILITY_HAS_MOUNTS.as_str());
+        }
+        let is_about_selinux = |warning: &Obstacle| warning.message.contains(SELINUX);
+        if description.warnings.iter().any(is_about_selinux) && !may_have_selinux(client, slice::from_ref(&host.node)) {
+            description.warnings.retain(|warning| !is_about_selinux(warning));
         }
         // The definition is read here, since a compromised host could leave these out of its own findings.
         let privileges = description.definition.as_ref().map_or(Ok(Vec::new()), privileges).unwrap_or_else(|reason| {
@@ -182,6 +188,7 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
         Ok((workload, _)) => {
             let mut report = check::report(&workload);
             measure::check(&client, &workload, &mut report);
+            check::stored::add_life(&client, &workload, &mut report);
             return Ok(report.output(name, context.style));
         }
         Err(failure) if present::is_unknown_workload(&failure) => failure,
@@ -243,7 +250,7 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
     Ok(output.warn(found.warnings))
 }
 
-fn taken(name: &Name) -> Failure {
+pub(super) fn taken(name: &Name) -> Failure {
     Failure::refused("NAME_TAKEN", format!("there is already a workload {name}"))
         .hint(format!("Choose another name for the new workload; or see this one: postroad workload show {name}"))
 }
@@ -309,7 +316,7 @@ pub(super) fn adopt(
     draft.warnings.extend_from_slice(&found.warnings);
     draft.warn_of_default_mode(flags);
     draft.original = Some(found.original());
-    mounts::settle(context, &mut draft, None, None)?;
+    mounts::settle(context, &mut draft, None, None, true)?;
     draft.settle_failover(flags, None);
     mounts::provide(context, &mut draft, true)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;

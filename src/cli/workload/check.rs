@@ -1,6 +1,7 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
 mod losses;
+pub(super) mod stored;
 
 use postroad_api::{
     status::workload::{WorkloadState, WorkloadStatus, verdict::Reason},
@@ -24,8 +25,8 @@ use serde_json::json;
 const NOT_COVERED: &str = "not checked: what its data holds, the databases that it uses, and your DNS records";
 
 /// What a program has to trust if visitors do not come from loopback. A container's address changes.
-const FORWARDED_HEADERS: &str = "visitors do not come from 127.0.0.1, so its server must trust X-Forwarded-Proto from \
-    any address; for gunicorn and uvicorn, set FORWARDED_ALLOW_IPS=*";
+pub(super) const FORWARDED_HEADERS: &str = "visitors do not come from 127.0.0.1, so its server must trust \
+    X-Forwarded-Proto from any address; for gunicorn and uvicorn, set FORWARDED_ALLOW_IPS=*";
 
 /// The result of a check.
 #[derive(Serialize)]

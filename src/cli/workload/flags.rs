@@ -89,6 +89,25 @@ impl Table for Adopt {
     }
 }
 
+/// The options of `add` that decide how a project differs from Compose.
+#[derive(Debug)]
+pub(super) struct Check;
+
+impl Table for Check {
+    fn arguments() -> Vec<Arg> {
+        const OF_PROJECT: [&str; 8] = ["service", "port", "url", "on", "replicas", "mode", "mount", "env"];
+        let mut arguments = Vec::new();
+        for field in &TABLE {
+            if field.flag == "compose" {
+                arguments.push(argument(field).conflicts_with_all(["container", "project"]));
+            } else if OF_PROJECT.contains(&field.flag) {
+                arguments.push(argument(field).requires("compose"));
+            }
+        }
+        arguments.into_iter().map(|argument| argument.help_heading("Before add")).collect()
+    }
+}
+
 /// Every option, and then the flags that take values away.
 #[derive(Debug)]
 pub(super) struct Set;

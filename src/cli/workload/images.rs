@@ -34,8 +34,13 @@ use super::{
 };
 use crate::cli::{Context, confirm, passphrase};
 
+/// The code of an image that no host can get.
+pub(super) const NOT_PINNED: &str = "IMAGE_NOT_PINNED";
+
 /// Gives a draft the definition, the pinned images and the nodes that the flags ask for. `before` is the workload
 /// as it is now, and `yes` answers the question about `start-first`. Returns what that changes in a project.
+///
+/// A preview is completed even if an image is missing, and fails only then.
 pub(super) fn resolve(
     context: &Context,
     draft: &mut Draft,
@@ -67,6 +72,11 @@ pub(super) fn resolve(
         if flags.has("build") && !built.is_empty() {
             tool.build(&files, &built)?;
         }
+        if draft.is_preview && !built.is_empty() {
+            description.images.retain(|service, _| !built.contains(service));
+            let built = printable(&some(&built)).into_owned();
+            draft.warnings.push(format!("the images of {built} need --build; a VOLUME in them would be data too"));
+        }
         project = Some(description);
     } else if let Some(image) = flags.image()
         && flags.has("build")
@@ -81,15 +91,31 @@ pub(super) fn resolve(
     if !pushed.is_empty() {
         supply.pushed = Some((pushed, &mut send));
     }
-    draft
-        .resolve_images(&client, flags, project, containers, supply, &mut |progress| print(context, progress))
-        .map_err(|failure| push::advise(failure, flags, &built))?;
+    let is_preview = draft.is_preview;
+    let waiting = ProgressOutput::new(context.style, context.global.json);
+    let mut report = |progress: Progress<'_>| {
+        if !is_preview {
+            print(context, progress);
+        } else if let Progress::Pinning { reference, node } = progress {
+            waiting.progress(0.0, &printable(&format!("looking at {reference} on {node}")));
+        }
+    };
+    let pinned = draft.resolve_images(&client, flags, project, containers, supply, &mut report);
+    waiting.end_progress();
+    let missing = match pinned {
+        Ok(()) => None,
+        Err(failure) if is_preview && failure.code == NOT_PINNED => Some(failure),
+        Err(failure) => return Err(push::advise(failure, flags, &built)),
+    };
     push.report(draft);
     if let Some(choice) = &choice {
         choice.make_for_process(context, draft)?;
     }
-    mounts::settle(context, draft, before, choice.as_ref())?;
+    mounts::settle(context, draft, before, choice.as_ref(), yes)?;
     draft.settle_failover(flags, before);
+    if let Some(failure) = missing {
+        return Err(push::advise(failure, flags, &BTreeSet::new()));
+    }
     let Some(containers) = containers else { return Ok(Update::default()) };
     let Some(origin) = origin else { return Ok(Update::default()) };
     let update = Update::of(&client, draft, containers, &origin, &files)?;

@@ -2,6 +2,8 @@
 //! images declare, and the sources that are made before the workload names them.
 
 mod afar;
+pub(super) mod ports;
+mod refill;
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +15,7 @@ use data_encoding::BASE64;
 use postroad_api::{
     Failure,
     types::{
-        Definition, Description, Task, Workload,
+        Description, Task, Workload,
         storage::{Mounted, SourceState, StorageTask, Writer},
     },
 };
@@ -23,7 +25,6 @@ use postroad_client::{
     plan::{
         data,
         draft::Draft,
-        hosts,
         images::sentence,
         jobs,
         mounts::{self, Known, NewSource},
@@ -48,7 +49,7 @@ use postroad_services::workload::docker::{
 };
 use serde::de::DeserializeOwned;
 
-use super::place::{Choice, inherited_owner, is_afar};
+use super::place::{Choice, SELINUX, inherited_owner, is_afar, may_have_selinux};
 use crate::cli::{Context, confirm};
 
 /// The bytes of an archive in one request. In Base64 they stay below what the API takes.
@@ -112,12 +113,13 @@ pub(super) fn store_configs(
 }
 
 /// Gives a draft its mounts, once it has its definition and its images. With a `choice` it gets the node
-/// that they need. Nothing is made yet.
+/// that they need. Nothing is made yet. Without `yes`, a person is asked whether to overwrite files on the node.
 pub(super) fn settle(
     context: &Context,
     draft: &mut Draft,
     before: Option<&Workload>,
     choice: Option<&Choice>,
+    yes: bool,
 ) -> Result<(), Failure> {
     let Some(mut spec) = draft.spec.containers.clone() else { return Ok(()) };
     let earlier = containers(before).cloned().unwrap_or_default();
@@ -126,12 +128,13 @@ pub(super) fn settle(
     let described = draft.described.take();
     let mut mounted =
         described.as_ref().map_or_else(|| mounts::recorded(&earlier.mounts), |description| description.mounted.clone());
-    spec.host_uses = match described.as_ref().and_then(|description| description.definition.as_ref()) {
-        Some(definition) => host_uses(definition),
-        None => earlier.host_uses.clone(),
-    };
+    let described_as = described.as_ref().and_then(|description| description.definition.as_ref());
+    let mut definition = described_as.cloned();
+    spec.host_uses = described_as.map_or_else(|| earlier.host_uses.clone(), host_uses);
 
-    let (image_volumes, mut too_old) = if described.is_some() || spec.images != earlier.images {
+    // Only a preview can be without images.
+    let has_new_images = !spec.images.is_empty() && (described.is_some() || spec.images != earlier.images);
+    let (image_volumes, mut too_old) = if has_new_images {
         volumes_of_images(&client, &spec, described.is_none().then_some(&earlier), &mut mounted)?
     } else {
         Default::default()
@@ -151,19 +154,24 @@ pub(super) fn settle(
     if node.is_none() || is_adopted && !has_data || too_old.is_some() {
         spec.host_uses.remove(&HostUse::Ports);
     }
-    if let (Some(node), Some(definition)) =
-        (&node, described.as_ref().and_then(|description| description.definition.as_ref()))
+    let mut port_warning = None;
+    let mut wanted_ports = Vec::new();
+    if let (Some(node), Some(definition)) = (&node, &mut definition)
         && spec.host_uses.contains(&HostUse::Ports)
-        && let Some(warning) = port_of_ingress(&client, node, definition)?
     {
-        spec.host_uses.remove(&HostUse::Ports);
-        draft.warnings.push(warning);
+        port_warning = ports::leave_out_ingress(&client, node, definition, &mut spec, containers(before))?;
+        if spec.host_uses.contains(&HostUse::Ports) {
+            wanted_ports = published(definition);
+        }
+        if choice.is_some() && !draft.is_preview && !wanted_ports.is_empty() {
+            draft.warnings.push(format!("the project's ports are published on {node}, as Compose would publish them"));
+        }
     }
-    if let Some(node) = node.as_ref()
-        && choice.is_some()
-        && spec.host_uses.contains(&HostUse::Ports)
-    {
-        draft.warnings.push(format!("the project's ports are published on {node}, as Compose would publish them"));
+    if let Some(warning) = &port_warning {
+        draft.warnings.insert(0, warning.clone());
+    }
+    if draft.warnings.iter().any(|warning| warning.contains(SELINUX)) && !may_have_selinux(&client, &draft.spec.on) {
+        draft.warnings.retain(|warning| !warning.contains(SELINUX));
     }
     if let Some(failure) = too_old.take_if(|_| !mounted.mounts.is_empty() || !spec.host_uses.is_empty()) {
         return Err(failure);
@@ -183,6 +191,12 @@ pub(super) fn settle(
     let inherited = if before.is_none() { inherited_owner(&client, draft, &settled.mounts)? } else { None };
     let node = inherited.or(node);
     settled.node.clone_from(&node);
+    settled.port_warning = port_warning;
+    // An original has its ports itself, and a stopped workload needs none yet.
+    let is_stopped = before.and_then(|before| before.status.as_ref()).is_some_and(|status| !status.is_wanted());
+    if !is_adopted && !is_stopped {
+        settled.ports = wanted_ports;
+    }
     let named: Vec<&Mount> = settled.mounts.iter().chain(mounted.mounts.iter().map(|wanted| &wanted.mount)).collect();
     let is_unknown = |word: &&String| {
         !earlier.mount_kinds.contains_key(*word) && !named.iter().any(|mount| mounts::is_named(mount, word))
@@ -206,15 +220,18 @@ pub(super) fn settle(
     {
         return Err(anchor.holds(&name).into());
     }
-    if let Some(node) = &node {
-        for (local, source) in &settled.kept {
-            settled.warnings.extend(difference(&client, node, Path::new(local), source)?);
-        }
+    if let (Some(node), Some(definition)) = (&node, &mut definition) {
+        refill::Kept { client: &client, node, workload: &name, yes }.plan(&mut settled, definition)?;
     }
-    let progress = ProgressOutput::new(context.style, context.global.json);
+    if let Some(definition) = definition.filter(|definition| Some(definition) != described_as) {
+        draft.redefine(&client, &definition, containers(before))?;
+    }
     // An adoption has listed them before its question.
-    for mount in spec.mounts.iter().filter(|mount| !earlier.mounts.contains(mount) && draft.original.is_none()) {
-        progress.line(printable(&format!("  mount {}", describe(mount))));
+    if draft.original.is_none() && !draft.is_preview {
+        let progress = ProgressOutput::new(context.style, context.global.json);
+        for mount in spec.mounts.iter().filter(|mount| !earlier.mounts.contains(mount)) {
+            progress.line(printable(&format!("  mount {}", describe(mount))));
+        }
     }
     draft.warnings.extend(settled.warnings.iter().map(|warning| printable(warning).into_owned()));
     draft.spec.containers = Some(spec);
@@ -265,19 +282,6 @@ fn volumes_of_images(
     Ok((found, None))
 }
 
-/// A warning if a project would publish a port that its node's ingress has, and so could never start.
-fn port_of_ingress(client: &Client, node: &str, definition: &Definition) -> Result<Option<String>, Failure> {
-    let host = hosts::with_ingresses(client)?.hosts.into_iter().find(|host| host.node == node);
-    let taken = host.and_then(|host| host.ingress).unwrap_or_default().listeners;
-    Ok(published(definition, &taken).map(|address| {
-        format!(
-            "none of the project's ports is published, since the ingress of {node} has port {}; requests reach the \
-             workload by --url. To publish the other ports, take that one out of the Compose file",
-            address.port()
-        )
-    }))
-}
-
 /// Refuses containers that cannot run where the draft says. The cluster would, but only after their sources were made.
 pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<(), Failure> {
     let Some(anchor) = containers.anchor() else { return Ok(()) };
@@ -286,30 +290,8 @@ pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<
     Ok(anchor.check(&draft.name, spec.on.len(), spec.policy.replicas, has_slots)?)
 }
 
-/// A warning if local files are not what the node has in their place.
-fn difference(client: &Client, node: &str, local: &Path, source: &str) -> Result<Option<String>, Failure> {
-    let digests = archive::digests(local);
-    if digests.is_empty() {
-        return Ok(None);
-    }
-    let task = StorageTask::Compare { path: source.to_owned(), digests: digests.clone() };
-    let Some(mut names): Option<Vec<String>> = ask(client, node, task)? else {
-        return Ok(Some(format!("{node} cannot read {source}, so it was not compared with {}", local.display())));
-    };
-    // The local files may be the live ones, which a container is writing.
-    names.retain(|name| archive::digest(local, name).is_some_and(|now| digests.get(name) == Some(&now)));
-    let which = if names.iter().all(String::is_empty) { String::new() } else { format!(" in {}", some(&names)) };
-    Ok((!names.is_empty()).then(|| {
-        format!(
-            "{} differs from {source} on {node}{which}, and an update does not change the node's files. Copy them \
-             there, or have updates deploy them with --mount PATH=config",
-            local.display()
-        )
-    }))
-}
-
-/// Asks if a mount gets another source, and has the node make the sources that are new. It never touches one that is
-/// there.
+/// Asks if a mount gets another source, and has the node make the sources that are new. Of those that are there, it
+/// touches only the ones that get changed files. For a preview it only looks for obstacles.
 pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
     let settled = std::mem::take(&mut draft.mounts);
     if !settled.changed.is_empty() {
@@ -337,10 +319,21 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
         confirm(yes, &left_behind.join("; ")).map_err(|failure| failure.hint(hint))?;
     }
     draft.warnings.extend(left_behind);
+    if !draft.is_preview {
+        ports::require_free(&client, &draft.name, &settled)?;
+    }
     // What has to exist is looked for before anything is made.
     let is_required = |new: &&NewSource| new.wanted.creation.is_none() && !is_kept_by_node(new);
-    for new in settled.new.iter().filter(is_required).chain(settled.new.iter().filter(|new| !is_required(new))) {
+    let (required, mut others): (Vec<&NewSource>, Vec<&NewSource>) = settled.new.iter().partition(is_required);
+    if draft.is_preview {
+        others.clear();
+    }
+    for new in required.into_iter().chain(others) {
         draft.warnings.extend(provider.provide(new)?.map(|note| printable(&note).into_owned()));
+    }
+    for refill in &settled.refills {
+        provider.progress.line(printable(&format!("deploying the changed files to {} on {node}", refill.source)));
+        provider.ask::<()>(refill::task(&draft.name, refill))?;
     }
     Ok(())
 }
@@ -440,8 +433,8 @@ impl Provider<'_> {
             self.made.push(mount.source.clone());
             if is_filled && !afar::is_empty(Path::new(&new.local)) && is_afar(self.client) {
                 return Ok(Some(format!(
-                    "{} was copied from this machine to {} on {node}. From now on the two are apart, and no update \
-                     copies it again",
+                    "{} was copied from this machine to {} on {node}. From now on the two are apart: an update \
+                     copies only small files, and only until that copy is changed",
                     mount.name, mount.source
                 )));
             }

@@ -39,6 +39,16 @@ pub(super) fn is_afar(client: &Client) -> bool {
     client.target().is_some_and(|target| !target.is_this_host())
 }
 
+/// The words by which a warning about SELinux is known.
+pub(super) const SELINUX: &str = "for SELinux";
+
+/// Whether one of these nodes has SELinux, or does not say. An empty `on` means every node.
+pub(super) fn may_have_selinux(client: &Client, on: &[String]) -> bool {
+    let Ok(mut hosts) = jobs::engines(client).and_then(|page| Hosts::choose(&page, None, on)) else { return true };
+    let Ok(answers) = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux)) else { return true };
+    !hosts.warnings.is_empty() || answers.iter().any(|(_, has_selinux)| *has_selinux)
+}
+
 /// The node that will own the data of a new workload, if that goes on with the data of a removed one of its name. The
 /// cluster chooses that node whatever the order of `--on` is, so the sources of the mounts are needed there.
 pub(super) fn inherited_owner(client: &Client, draft: &Draft, mounts: &[Mount]) -> Result<Option<String>, Failure> {
@@ -133,8 +143,10 @@ impl Choice {
 
 fn place(context: &Context, draft: &mut Draft, need: &str, hosts: &[&Host], holders: &[String]) -> Result<(), Failure> {
     if let Some((node, why)) = hosts::only_node(hosts, holders)? {
-        let line = format!("{} {need}, so it stays on {node}, {why}. To choose another: --on NODE", draft.name);
-        ProgressOutput::new(context.style, context.global.json).line(printable(&line));
+        if !draft.is_preview {
+            let line = format!("{} {need}, so it stays on {node}, {why}. To choose another: --on NODE", draft.name);
+            ProgressOutput::new(context.style, context.global.json).line(printable(&line));
+        }
         draft.spec.on = vec![node];
     }
     Ok(())

@@ -33,6 +33,9 @@ pub struct Draft {
     /// Whether a file describes it.
     #[doc(hidden)]
     pub is_declared: bool,
+    /// Whether it is only looked at, and never sent. Hosts may pull its images, and make nothing else for it.
+    #[doc(hidden)]
+    pub is_preview: bool,
     /// What was done for it on the way, as fields and lines of the command's result.
     #[doc(hidden)]
     pub done: Done,
@@ -66,6 +69,7 @@ impl Draft {
             described: None,
             mounts: Settled::default(),
             is_declared: false,
+            is_preview: false,
             done: Done::default(),
         }
     }

@@ -176,6 +176,21 @@ impl Draft {
         Ok(image.clone())
     }
 
+    /// Takes a definition that was adapted to the workload's node. `before` holds the containers that it has now.
+    #[doc(hidden)]
+    pub fn redefine(
+        &mut self,
+        client: &Client,
+        definition: &Definition,
+        before: Option<&ContainerSpec>,
+    ) -> Result<(), Failure> {
+        self.definition_base64 = Some(BASE64.encode(&definition.0));
+        match before {
+            Some(before) => self.keep_definition(client, before),
+            None => Ok(()),
+        }
+    }
+
     /// Refers to the stored definition, and drops a new one that is the same. Only the node can compare them.
     fn keep_definition(&mut self, client: &Client, before: &ContainerSpec) -> Result<(), Failure> {
         let Some(containers) = &mut self.spec.containers else { return Ok(()) };

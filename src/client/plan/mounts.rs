@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
+    net::SocketAddr,
     path::Path,
 };
 
@@ -56,6 +57,22 @@ pub struct Settled {
     /// The changes that lead a service away from its data, and so need a yes.
     pub changed: Vec<String>,
     pub warnings: Vec<String>,
+    /// The kept sources that get changed files.
+    pub refills: Vec<Refill>,
+    /// The addresses that have to be free on the node, each with whether it is for UDP.
+    pub ports: Vec<(SocketAddr, bool)>,
+    /// The warning about ports that the node's ingress has. It is also the draft's first.
+    pub port_warning: Option<String>,
+}
+
+/// Local files that an update deploys into the node's copy of a relative bind mount.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refill {
+    pub source: String,
+    /// Their compressed archive.
+    pub base64: String,
+    /// Whether the operator has agreed to overwrite what was changed on the node.
+    pub is_forced: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

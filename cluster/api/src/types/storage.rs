@@ -1,6 +1,9 @@
 //! The JSON of mounts before they are recorded, and of what a host does for them before a workload changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use postroad_cluster::{
     id::Name,
@@ -48,7 +51,7 @@ pub enum SourceState {
     Present,
 }
 
-/// What a host does with its volumes, files and images for a command. None of it deletes or overwrites anything.
+/// What a host does with its volumes, files and images for a command. Only `Refill` deletes or overwrites anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum StorageTask {
@@ -77,6 +80,41 @@ pub enum StorageTask {
     Writers { target: String },
     /// The result is a [`Measured`]. It takes some seconds, and only volumes need an engine.
     Measure(Measure),
+    /// The result is a `Filling`, or null if the path is missing or outside the workload's directory.
+    #[doc(hidden)]
+    Filling { workload: Name, path: String },
+    /// Gives a path below the workload's directory the files of a compressed archive. Unless it is forced, it refuses a
+    /// path whose files are not as the last `Place` or `Refill` has left them.
+    #[doc(hidden)]
+    Refill { workload: Name, path: String, base64: String, is_forced: bool },
+    /// The result has each address that the workload could not publish, with the reason. The flag is true for UDP.
+    #[doc(hidden)]
+    BusyPorts { workload: Name, ports: Vec<(SocketAddr, bool)> },
+    /// The result says whether the engine confines containers by SELinux.
+    #[doc(hidden)]
+    HasSelinux,
+}
+
+/// The fingerprints of a host's copy of a relative bind mount. A copy with many or large files has none.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Filling {
+    pub is_directory: bool,
+    /// That of the files which are there.
+    pub present: Option<String>,
+    /// That of the files which a command has put there last. Release 0.3.0 has recorded none.
+    pub placed: Option<String>,
+    /// The same, if that command was an update.
+    pub updated: Option<String>,
+}
+
+impl Filling {
+    /// Whether nobody on the host has changed, added or deleted a file.
+    #[must_use]
+    pub fn is_untouched(&self) -> bool {
+        self.placed.is_some() && self.placed == self.present
+    }
 }
 
 /// The data of a workload, or of containers that are to become one.

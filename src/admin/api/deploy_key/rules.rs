@@ -40,6 +40,11 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
             containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
                 && digests.keys().all(|name| stays_below(name))
         }
+        // An image that the key deploys could write there too.
+        Task::Storage(StorageTask::Filling { workload, path } | StorageTask::Refill { workload, path, .. }) => {
+            workload == name && containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
+        }
+        Task::Storage(StorageTask::HasSelinux) => true,
         _ => false,
     }
 }
@@ -247,6 +252,8 @@ mod tests {
             (pin("vault:1", None), false),
             (Task::Storage(StorageTask::Directory { workload: name.clone() }), true),
             (Task::Storage(StorageTask::Read { path: "/etc/shadow".to_owned() }), false),
+            (Task::Storage(StorageTask::Filling { workload: name.clone(), path: "/etc".to_owned() }), false),
+            (Task::Storage(StorageTask::BusyPorts { workload: name.clone(), ports: Vec::new() }), false),
             (
                 Task::Exec { workload: name.clone(), service: None, command: vec!["sh".into()], timeout_seconds: 1 },
                 false,

@@ -23,19 +23,15 @@ pub(super) mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
 };
 
 use data_encoding::HEXLOWER;
 use postroad_actors::ports::engine::Definition;
-use postroad_api::types::{
-    WorkloadSpec,
-    overlap::{Gap, find_gaps, read_traits},
-};
 use postroad_cluster::workload::{container::mount::HostUse, secret::limits::VALUE_BYTES_MAX};
 use serde_json::{Value, json};
 
-use self::contents::{Contents, Object, member};
+use self::contents::{Contents, Object, member, object_at};
 use super::{
     inspect::{items, text},
     obstacles::stored,
@@ -80,13 +76,11 @@ pub fn service_with_port(definition: &Definition, port: u16) -> Option<String> {
     project.services.into_iter().find(|(_, service)| has_port(service)).map(|(name, _)| name)
 }
 
-/// Each service of a project that keeps running, with the reason for its gap in an update, or with nothing if its new
-/// containers start beside the old ones. The mounts and the ports of `spec` must be settled. `has_original` says that
-/// the project runs on the host on which it was adopted. On Podman, and below format level 4, every service has a gap.
+/// A project's `name` under Compose, and its `services` in Compose's canonical form. It may hold passwords.
 #[doc(hidden)]
-pub fn gaps(definition: &Definition, spec: &WorkloadSpec, has_original: bool) -> BTreeMap<String, Option<Gap>> {
-    let Ok(Contents::Project(project)) = Contents::decode(definition) else { return BTreeMap::new() };
-    find_gaps(&read_traits(&json!(project.services)), spec, has_original)
+pub fn outline(definition: &Definition) -> Value {
+    let Ok(Contents::Project(project)) = Contents::decode(definition) else { return Value::Null };
+    json!({ "name": project.origin.project, "services": project.services })
 }
 
 /// The definition of a project whose `start-first` is ignored, with the services that have that key. Nothing if none
@@ -109,19 +103,52 @@ pub fn without_start_first(definition: &Definition) -> Option<(Definition, Vec<S
     Some((Contents::Project(project).encode()?, services))
 }
 
-/// The first of these addresses of a host that a project would publish a TCP port on.
+/// The fixed addresses of its host at which a definition publishes ports, each with whether it is for UDP.
 #[doc(hidden)]
-pub fn published(definition: &Definition, taken: &[SocketAddr]) -> Option<SocketAddr> {
-    let Ok(Contents::Project(project)) = Contents::decode(definition) else { return None };
-    let is_wanted = |address: &SocketAddr| {
-        project.services.values().flat_map(|service| items(member(service, "ports"))).any(|port| {
-            let only = text(&port["host_ip"]).parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
-            (text(&port["published"]).parse() == Ok(address.port()) || port["published"] == address.port())
-                && port["protocol"] != "udp"
-                && (address.ip().is_unspecified() || only.is_none_or(|ip| ip == address.ip()))
+pub fn published(definition: &Definition) -> Vec<(SocketAddr, bool)> {
+    Contents::decode(definition).map(|contents| ports::published(&contents)).unwrap_or_default()
+}
+
+/// The definition of a project without the TCP ports that clash with these addresses of a host, and the numbers of
+/// those ports. Nothing if none clashes.
+#[doc(hidden)]
+pub fn without_ports(definition: &Definition, taken: &[SocketAddr]) -> Option<(Definition, BTreeSet<u16>)> {
+    let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
+    let clashes = |wanted: SocketAddr| {
+        taken.iter().any(|address| {
+            let is_any = address.ip().is_unspecified() || wanted.ip().is_unspecified();
+            address.port() == wanted.port() && (is_any || address.ip() == wanted.ip())
         })
     };
-    taken.iter().copied().find(is_wanted)
+    let mut left_out = BTreeSet::new();
+    for service in project.services.values_mut() {
+        let Some(Value::Array(listed)) = service.get_mut("ports") else { continue };
+        for port in std::mem::take(listed) {
+            match ports::address(&port["host_ip"], &port["published"]) {
+                Some(wanted) if port["protocol"] != "udp" && clashes(wanted) => _ = left_out.insert(wanted.port()),
+                _ => listed.push(port),
+            }
+        }
+        if listed.is_empty() {
+            service.remove("ports");
+        }
+    }
+    if left_out.is_empty() {
+        return None;
+    }
+    Some((Contents::Project(project).encode()?, left_out))
+}
+
+/// The definition of a project in which each of these services has a label with the fingerprints of its deployed files.
+/// Other files give another label, so the service is replaced and reads them.
+#[doc(hidden)]
+pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String, Vec<String>>) -> Option<Definition> {
+    let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
+    for (name, own) in fingerprints {
+        let labels = object_at(project.services.get_mut(name)?, "labels");
+        labels.insert("postroad.files".to_owned(), json!(own.join(",")));
+    }
+    Contents::Project(project).encode()
 }
 
 /// What the containers of a definition take from their host, besides mounts. One that cannot be read takes nothing.

@@ -4,7 +4,7 @@
 //! - `described`: the mounts of a Compose service and of a running container
 //! - `request`: the mounts of a replica's containers, and its scratch volumes
 //! - [`archive`]: local files on their way to a node or into a definition
-//! - `storage`: what a host does for a command
+//! - `storage`: what a host does for a command; `refill`: how an update deploys a writable bind mount
 //! - `holder`: keeps volumes from being pruned; `claims`: which volumes those are
 //! - `unmounted`: finds a source whose file system is not there
 //! - `volume`: where a volume's files are; `users`: who else uses a workload's data
@@ -13,6 +13,7 @@ pub mod archive;
 pub(super) mod claims;
 pub(super) mod described;
 pub(super) mod holder;
+mod refill;
 pub(super) mod request;
 pub(crate) mod storage;
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Whether a standby could publish a workload's ports. An engine finds out only at a start, when the data has moved.
+//! Whether a host could publish a workload's ports. An engine finds out only at a start, when the workload has been
+//! added or its data has moved.
 
 use std::{
     io::ErrorKind,
@@ -7,6 +8,7 @@ use std::{
 };
 
 use postroad_actors::ports::engine::{ContainerPlan, EngineError};
+use postroad_cluster::id::Name;
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 
@@ -14,19 +16,23 @@ use super::{
     contents::{Contents, member, members},
     setup::publishes,
 };
-use crate::workload::docker::inspect::{items, text};
+use crate::workload::docker::{
+    client::Client,
+    inspect::{items, text},
+    names::WORKLOAD,
+};
 
 /// How long an engine gets to free the ports of a replica that has just moved away.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
 /// Nothing where the engine chooses the port.
-fn address(ip: &Value, port: &Value) -> Option<SocketAddr> {
+pub(super) fn address(ip: &Value, port: &Value) -> Option<SocketAddr> {
     let port = text(port).parse().ok().or_else(|| port.as_u64()?.try_into().ok()).filter(|port| *port != 0)?;
     Some(SocketAddr::new(text(ip).parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port))
 }
 
 /// Each with whether it is for UDP.
-fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
+pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     match contents {
         Contents::Project(project) => {
             let ports = project.services.values().flat_map(|service| items(member(service, "ports")));
@@ -44,17 +50,55 @@ fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     }
 }
 
-/// The socket never listens, so it takes no connection from anybody.
-fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
+/// Why an address cannot be bound, and what to do. The socket never listens, so it takes no connection from anybody.
+fn try_bind(address: SocketAddr, is_udp: bool) -> Option<(&'static str, &'static str)> {
     let socket =
         Socket::new(Domain::for_address(address), if is_udp { Type::DGRAM } else { Type::STREAM }, None).ok()?;
     socket.set_reuse_address(!is_udp).ok()?;
-    let (why, step) = match socket.bind(&address.into()).err()?.kind() {
-        ErrorKind::AddrInUse => ("another program has that port", "Free it"),
-        ErrorKind::AddrNotAvailable => ("it lacks that address", "Give it the address"),
-        _ => return None,
-    };
+    match socket.bind(&address.into()).err()?.kind() {
+        ErrorKind::AddrInUse => Some(("another program has that port", "Free it")),
+        ErrorKind::AddrNotAvailable => Some(("it lacks that address", "Give it the address")),
+        _ => None,
+    }
+}
+
+fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
+    let (why, step) = try_bind(address, is_udp)?;
     Some(format!("this host could not publish {address}, since {why}. {step}, or change the workload's ports"))
+}
+
+/// The addresses that a workload could not publish, each with the reason. Those of its own containers do not count.
+pub(crate) async fn find_busy(
+    client: &Client,
+    workload: &Name,
+    ports: &[(SocketAddr, bool)],
+) -> Result<Vec<(SocketAddr, String)>, EngineError> {
+    if list_busy(&client.get("/containers/json").await?, workload, ports).is_empty() {
+        return Ok(Vec::new());
+    }
+    tokio::time::sleep(RELEASE_WAIT).await;
+    Ok(list_busy(&client.get("/containers/json").await?, workload, ports))
+}
+
+fn list_busy(containers: &Value, workload: &Name, ports: &[(SocketAddr, bool)]) -> Vec<(SocketAddr, String)> {
+    let mut busy = Vec::new();
+    for &(address, is_udp) in ports {
+        let Some((why, _)) = try_bind(address, is_udp) else { continue };
+        let is_same = |port: &Value| port["PublicPort"] == address.port() && (port["Type"] == "udp") == is_udp;
+        let holders: Vec<&Value> =
+            items(containers).iter().filter(|container| items(&container["Ports"]).iter().any(is_same)).collect();
+        if holders.iter().any(|holder| holder["Labels"][WORKLOAD] == workload.as_str()) {
+            continue;
+        }
+        let why = match holders.first() {
+            Some(holder) => {
+                format!("the container {} has that port", text(&holder["Names"][0]).trim_start_matches('/'))
+            }
+            None => why.to_owned(),
+        };
+        busy.push((address, why));
+    }
+    busy
 }
 
 pub(crate) async fn check(plan: &ContainerPlan) -> Result<(), EngineError> {
@@ -68,4 +112,31 @@ pub(crate) async fn check(plan: &ContainerPlan) -> Result<(), EngineError> {
     }
     tokio::time::sleep(RELEASE_WAIT).await;
     ports.iter().find_map(obstacle).map_or(Ok(()), |why| Err(EngineError::refused(why)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_port_is_busy_unless_the_workload_itself_has_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let held_by = |workload: &str| {
+            let ports = json!([{ "PublicPort": address.port(), "Type": "tcp" }]);
+            json!([{ "Names": ["/mail"], "Labels": { WORKLOAD: workload }, "Ports": ports }])
+        };
+        for (containers, expected) in [
+            (json!([]), Some("another program has that port")),
+            (held_by("other"), Some("the container mail has that port")),
+            (held_by("shop"), None),
+        ] {
+            let busy = list_busy(&containers, &"shop".parse().unwrap(), &[(address, false)]);
+            assert_eq!(busy.first().map(|(_, why)| why.as_str()), expected);
+        }
+    }
 }

@@ -355,3 +355,23 @@ fn a_device_or_a_shared_pid_namespace_is_listed_and_has_to_be_recorded() {
         assert!(replica.setup().contents().is_ok(), "{key}");
     }
 }
+
+#[test]
+fn only_the_port_that_clashes_with_the_ingress_is_left_out() {
+    let ports = serde_json::json!([
+        { "published": "25" },
+        { "published": "80" },
+        { "published": "443", "protocol": "udp" },
+        { "published": "443", "host_ip": "10.0.0.2" },
+    ]);
+    let project = serde_json::json!({ "project": { "services": { "mail": { "ports": ports } } } });
+    let definition = serde_json::from_value::<super::Contents>(project).unwrap().encode().unwrap();
+    for (ingress, expected) in
+        [("0.0.0.0:80", Some(vec![25, 443, 443])), ("0.0.0.0:443", Some(vec![25, 80, 443])), ("10.0.0.1:443", None)]
+    {
+        let rest = super::without_ports(&definition, &[ingress.parse().unwrap()]);
+        let published = rest.map(|(rest, _)| super::published(&rest));
+        let numbers = published.map(|ports| ports.iter().map(|(address, _)| address.port()).collect::<Vec<u16>>());
+        assert_eq!(numbers, expected, "{ingress}");
+    }
+}

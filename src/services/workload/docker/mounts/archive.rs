@@ -62,7 +62,7 @@ fn walk(root: &Path, bytes_max: u64, counts_content: bool) -> io::Result<(Vec<(P
 }
 
 /// Joining an empty path would add a slash, which a file must not have.
-fn below(root: &Path, relative: &Path) -> PathBuf {
+pub(super) fn below(root: &Path, relative: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { root.to_owned() } else { root.join(relative) }
 }
 
@@ -169,4 +169,27 @@ pub fn digests(root: &Path) -> BTreeMap<String, String> {
         found.extend(digest(root, name).map(|digest| (name.to_owned(), digest)));
     }
     found
+}
+
+/// The digest of every file at or below a path. Nothing unless they are small together, and none is a link.
+pub(super) fn small_files(root: &Path) -> Option<BTreeMap<String, String>> {
+    let (entries, is_whole) = walk(root, COMPARED_BYTES_MAX, true).ok()?;
+    if !is_whole {
+        return None;
+    }
+    let mut files = BTreeMap::new();
+    for (relative, _) in entries.iter().filter(|(_, about)| !about.is_dir()) {
+        let name = relative.to_str()?;
+        files.insert(name.to_owned(), digest(root, name)?);
+    }
+    Some(files)
+}
+
+/// One digest of the names and contents of a path's files, if it has some and they are small. An empty directory has
+/// none, since it waits for a program's data.
+#[doc(hidden)]
+pub fn fingerprint(root: &Path) -> Option<String> {
+    let files = small_files(root).filter(|files| !files.is_empty())?;
+    let listing = serde_json::to_vec(&files).ok()?;
+    Some(HEXLOWER.encode(&postroad_trust::sha256(&[&listing])[..16]))
 }

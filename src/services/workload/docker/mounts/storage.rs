@@ -27,11 +27,13 @@ use serde_json::{Value, json};
 
 use super::{
     archive::{self, COMPARED_MAX, FILL_BYTES_MAX, ROOT},
+    refill,
     request::{declared, has_volume},
     users::is_live,
 };
 use crate::workload::docker::{
     client::{Client, Request, escaped},
+    definition::ports,
     images::{Images, inspect_image, local_name},
     inspect::{items, text},
     names::{COMPOSE_PROJECT, Names, OWNER, TRIAL},
@@ -91,6 +93,23 @@ impl Storage<'_> {
             }
             StorageTask::Writers { target } => self.writers(Path::new(&target)).await.map(|all| json!(all)),
             StorageTask::Measure(_) => Err(EngineError::refused("the node measures data, and not its engine")),
+            StorageTask::Filling { workload, path } => {
+                let lasting = lasting(workload);
+                on_disk(move || Ok(json!(refill::inspect(&lasting, Path::new(&path))))).await
+            }
+            StorageTask::Refill { workload, path, base64, is_forced } => {
+                let packed = BASE64.decode(base64.as_bytes()).map_err(|_| EngineError::refused("it is damaged"))?;
+                let lasting = lasting(workload);
+                on_disk(move || refill::deploy(&lasting, Path::new(&path), &packed, is_forced).map(|()| Value::Null))
+                    .await
+            }
+            StorageTask::BusyPorts { workload, ports: wanted } => {
+                ports::find_busy(self.client, &workload, &wanted).await.map(|busy| json!(busy))
+            }
+            StorageTask::HasSelinux => {
+                let info = self.client.get("/info").await?;
+                Ok(json!(items(&info["SecurityOptions"]).iter().any(|option| text(option).contains("selinux"))))
+            }
         }
     }
 
@@ -194,13 +213,13 @@ impl Lasting {
         self.all.join(self.workload.as_str())
     }
 
-    fn incoming(&self, extension: &str) -> io::Result<PathBuf> {
+    pub(super) fn incoming(&self, extension: &str) -> io::Result<PathBuf> {
         DirBuilder::new().recursive(true).mode(0o700).create(self.all.join(INCOMING))?;
         Ok(self.all.join(INCOMING).join(format!("{}.{extension}", self.workload)))
     }
 
     /// The directory above a path, and the path's name in it.
-    fn parent<'a>(&self, path: &'a Path, makes: bool) -> io::Result<(OwnedFd, &'a OsStr)> {
+    pub(super) fn parent<'a>(&self, path: &'a Path, makes: bool) -> io::Result<(OwnedFd, &'a OsStr)> {
         let outside = || io::Error::other(format!("{} is not in {}", path.display(), self.directory().display()));
         let within = path.strip_prefix(&self.all).ok().filter(|within| within.starts_with(self.workload.as_str()));
         let within = within.filter(|within| within.components().all(|part| matches!(part, Component::Normal(_))));
@@ -250,6 +269,7 @@ impl Lasting {
         let placed = self.parent(path, true).and_then(|(above, name)| {
             if is_filled {
                 archive::unpack(GzDecoder::new(File::open(&packed)?), &draft, true)?;
+                refill::mark_first(&draft.join(ROOT));
                 syncfs(&above)?;
                 renameat_with(CWD, draft.join(ROOT), &above, name, RenameFlags::NOREPLACE)?;
             } else {

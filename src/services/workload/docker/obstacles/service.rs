@@ -135,10 +135,10 @@ fn judge_volume(found: &mut Description, place: &str, volume: &Value) {
         found.refuse(COMPOSE_UNSUPPORTED, message, format!("Change it in {place}"));
     }
     if is_set(&bind["selinux"]) {
-        let message = format!("replicas do not relabel the files of {path} for SELinux, as {place} asks");
+        // The sentence names no mount, so that a project with dozens of them gets it once.
         found.warn(
             SETTING_DROPPED,
-            message,
+            "replicas do not relabel files for SELinux, as z or Z at a mount asks",
             "On a host with SELinux, label them once: chcon -R -t container_file_t PATH",
         );
     }

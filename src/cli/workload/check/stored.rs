@@ -1,0 +1,146 @@
+//! What `workload check` says of a stored project: what its new containers cost it, and which services have a gap.
+
+use std::collections::BTreeMap;
+
+use postroad_api::{
+    endpoint,
+    types::{
+        Workload, WorkloadDefinition, WorkloadSpec,
+        comparison::Comparison,
+        overlap::{ServiceTraits, find_gaps},
+    },
+};
+use postroad_client::{Client, answer::read};
+use postroad_cluster::{
+    printable::some,
+    workload::{Mode, WorkloadKind, container::mount::MountKind},
+};
+
+use super::{Report, finding};
+
+const UPDATE_GAP: &str = "AVAILABILITY_UPDATE_GAP";
+
+/// Why each replica of a project has new containers, and what to do about it. Nothing if its containers last.
+pub(in crate::cli::workload) fn why_renewed(
+    spec: &WorkloadSpec,
+    has_lease: bool,
+) -> Option<(&'static str, &'static str)> {
+    if has_lease {
+        Some(("it has a lease", "Keep them in a volume, or do without failover: one --on NODE"))
+    } else if has_mount(spec, MountKind::Scratch) {
+        Some(("it has a scratch mount", "Keep them in a volume, or declare no mount scratch"))
+    } else {
+        None
+    }
+}
+
+pub(in crate::cli::workload) fn has_mount(spec: &WorkloadSpec, kind: MountKind) -> bool {
+    spec.containers.iter().flat_map(|containers| &containers.mounts).any(|mount| mount.kind == kind)
+}
+
+/// Whether a replica on another host serves during an update.
+pub(in crate::cli::workload) fn updates_elsewhere(spec: &WorkloadSpec) -> bool {
+    let is_anchored = spec.containers.as_ref().is_some_and(|containers| containers.anchor().is_some());
+    match spec.policy.mode() {
+        Mode::Strict => false,
+        Mode::Available => spec.on.len() != 1 && !is_anchored,
+        Mode::Replicated => true,
+    }
+}
+
+pub(in crate::cli::workload) fn add_life(client: &Client, workload: &Workload, report: &mut Report) {
+    if !WorkloadKind::new(workload.spec.kind()).has_services() {
+        return;
+    }
+    report.promises.extend(cost_of_renewal(workload));
+    let unchanged = WorkloadDefinition { definition_base64: String::new() };
+    let answer = client.send(endpoint::WORKLOAD_COMPARE.with(&workload.name, &unchanged));
+    // Only a control node at format level 4 knows the services. Without them, the general note stays.
+    if let Ok(Comparison { services: Some(services), .. }) = answer.and_then(|answer| read::<Comparison>(&answer)) {
+        name_gaps(workload, &services, report);
+    }
+}
+
+fn cost_of_renewal(workload: &Workload) -> Option<String> {
+    let has_lease = workload.spec.policy.mode().needs_lease() && !workload.has_no_failover();
+    let (why, _) = why_renewed(&workload.spec, has_lease)?;
+    let has_data = has_mount(&workload.spec, MountKind::Data);
+    let finished = if has_data { "" } else { ", finished services run again," };
+    Some(format!(
+        "since {why}, a reboot, a restart of the engine or a stop gives it new containers: files outside volumes are \
+         lost{finished} and a docker stop ends"
+    ))
+}
+
+fn name_gaps(workload: &Workload, services: &BTreeMap<String, ServiceTraits>, report: &mut Report) {
+    let Some(status) = &workload.status else { return };
+    let mut engines = status.candidates.iter().filter_map(|host| host.engine.as_ref());
+    if updates_elsewhere(&workload.spec) || engines.any(|engine| engine.starts_with("Podman")) {
+        return;
+    }
+    let runs_on = |node: &String| status.replicas.iter().any(|replica| replica.node == *node);
+    let has_original = status.original.as_ref().is_some_and(|original| runs_on(&original.node));
+    let mut overlapping = Vec::new();
+    let mut reasons = Vec::new();
+    for (service, gap) in find_gaps(services, &workload.spec, has_original) {
+        match gap {
+            Some(gap) => reasons.push(format!("{service}, because {gap}")),
+            None => overlapping.push(service),
+        }
+    }
+    report.notes.retain(|note| note.code != UPDATE_GAP);
+    if !overlapping.is_empty() {
+        report.promises.push(format!("an update of {} has no gap", some(overlapping)));
+    }
+    if !reasons.is_empty() {
+        let message = format!("an update has a short gap for {}", reasons.join("; for "));
+        let hint = "If a service may run twice, give it deploy.update_config.order: start-first";
+        report.notes.push(finding(UPDATE_GAP, message, hint));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_api::types::overlap::read_traits;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn project(only_node: Option<&str>, mounts: &Value) -> Workload {
+        let status = json!({
+            "name": "shop", "state": "running", "wanted": 1, "failover": "fast", "copies": [], "candidates": [],
+            "voters": [], "only_node": only_node,
+        });
+        let spec = json!({ "containers": { "kind": "compose", "mounts": mounts } });
+        let workload = json!({ "name": "shop", "spec": spec, "made": 0, "changed": 1, "status": status });
+        serde_json::from_value(workload).unwrap()
+    }
+
+    #[test]
+    fn a_lease_and_a_scratch_mount_cost_a_project_its_containers() {
+        for (only_node, mounts, cause, runs_again) in [
+            (Some("a"), json!([]), None, false),
+            (None, json!([]), Some("since it has a lease"), true),
+            (None, json!([{ "kind": "data" }]), Some("since it has a lease"), false),
+            (Some("a"), json!([{ "kind": "scratch" }]), Some("since it has a scratch mount"), true),
+        ] {
+            let cost = cost_of_renewal(&project(only_node, &mounts));
+            assert_eq!(cost.as_deref().and_then(|cost| cost.split(',').next()), cause, "{mounts}");
+            assert_eq!(cost.is_some_and(|cost| cost.contains("run again")), runs_again, "{mounts}");
+        }
+    }
+
+    #[test]
+    fn the_note_on_gaps_names_only_the_services_that_do_not_overlap() {
+        let overlaps = json!({ "deploy": { "update_config": { "order": "start-first" } } });
+        for (services, expected) in [(json!({ "web": overlaps }), 0), (json!({ "web": overlaps, "db": {} }), 1)] {
+            let workload = project(Some("a"), &json!([]));
+            let mut report = super::super::report(&workload);
+            name_gaps(&workload, &read_traits(&services), &mut report);
+            assert_eq!(report.promises.last().unwrap(), "an update of web has no gap");
+            report.notes.retain(|note| note.code == UPDATE_GAP);
+            assert_eq!(report.notes.len(), expected, "{:?}", report.notes);
+            assert!(report.notes.iter().all(|note| note.message.contains("for db,") && !note.message.contains("web")));
+        }
+    }
+}

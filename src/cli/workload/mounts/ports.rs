@@ -1,0 +1,75 @@
+//! The ports of a project that its node could not publish. The engine would say so only when a container starts.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use postroad_api::{
+    Failure,
+    types::{Definition, Obstacle, Task, storage::StorageTask},
+};
+use postroad_client::{
+    Client,
+    plan::{hosts, images::refusal, jobs, mounts::Settled},
+};
+use postroad_cluster::{
+    id::Name,
+    printable::some,
+    workload::container::{ContainerSpec, mount::HostUse},
+};
+use postroad_services::workload::docker::definition::without_ports;
+
+/// Takes the ports that the node's ingress has out of a definition, and returns the warning. A stored workload that has
+/// published nothing so far goes on like that, since its other ports may be ones that nobody should reach.
+pub(super) fn leave_out_ingress(
+    client: &Client,
+    node: &str,
+    definition: &mut Definition,
+    spec: &mut ContainerSpec,
+    before: Option<&ContainerSpec>,
+) -> Result<Option<String>, Failure> {
+    let host = hosts::with_ingresses(client)?.hosts.into_iter().find(|host| host.node == node);
+    let taken = host.and_then(|host| host.ingress).unwrap_or_default().listeners;
+    let Some((without, left_out)) = without_ports(definition, &taken) else { return Ok(None) };
+    let numbers = list_numbers(&left_out);
+    if before.is_some_and(|before| !before.host_uses.contains(&HostUse::Ports)) {
+        spec.host_uses.remove(&HostUse::Ports);
+        return Ok(Some(format!(
+            "none of the project's ports is published, since the ingress of {node} has {numbers}; requests reach the \
+             workload by --url. To publish the other ports, take {numbers} out of the Compose file"
+        )));
+    }
+    *definition = without;
+    Ok(Some(format!(
+        "the project does not publish {numbers}, which the ingress of {node} has; requests reach the workload by --url"
+    )))
+}
+
+fn list_numbers(ports: &BTreeSet<u16>) -> String {
+    let noun = if ports.len() == 1 { "port" } else { "ports" };
+    format!("{noun} {}", some(ports.iter().map(u16::to_string)))
+}
+
+/// An obstacle for each port that the node could not publish.
+pub(in crate::cli::workload) fn find_busy(client: &Client, workload: &Name, settled: &Settled) -> Vec<Obstacle> {
+    let Some(node) = &settled.node else { return Vec::new() };
+    if settled.ports.is_empty() {
+        return Vec::new();
+    }
+    let task = StorageTask::BusyPorts { workload: workload.clone(), ports: settled.ports.clone() };
+    // A node of an earlier release cannot tell, and a deploy key may not ask. The start then shows it.
+    let busy: Vec<(SocketAddr, String)> = jobs::run(client, node, Task::Storage(task)).unwrap_or_default();
+    let mut obstacles = Vec::new();
+    for (address, why) in busy {
+        obstacles.push(Obstacle {
+            code: "HOST_PORT_BUSY".to_owned(),
+            message: format!("{node} cannot publish {address}, since {why}"),
+            hint: "Change the port in the Compose file, or free it. The node itself has those of its postroad.toml"
+                .to_owned(),
+        });
+    }
+    obstacles
+}
+
+pub(super) fn require_free(client: &Client, workload: &Name, settled: &Settled) -> Result<(), Failure> {
+    let busy = find_busy(client, workload, settled);
+    if busy.is_empty() { Ok(()) } else { Err(refusal(&busy)) }
+}

@@ -1,0 +1,186 @@
+//! What an update does with the local files of a relative bind mount that the node has a copy of, such as a
+//! `./nginx.conf` without `:ro`. It deploys them if only they have changed, and otherwise asks or warns.
+
+use std::{collections::BTreeMap, path::Path};
+
+use data_encoding::BASE64;
+use postroad_api::{
+    Failure,
+    types::{
+        Definition, Task,
+        storage::{Filling, StorageTask},
+    },
+};
+use postroad_client::{
+    Client,
+    plan::{
+        jobs,
+        mounts::{Refill, Settled},
+    },
+};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, some},
+};
+use postroad_services::workload::docker::{definition::with_fingerprints, mounts::archive};
+
+use crate::cli::{confirm, passphrase};
+
+/// The largest archive. In Base64 it fits into one request.
+const PACKED_BYTES_MAX: usize = 84 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Keep,
+    Deploy,
+    /// Both sides have changed, or the node does not know what it was given.
+    Ask,
+}
+
+/// `local` is the fingerprint of the local files.
+fn judge(local: &str, is_directory: bool, copy: &Filling) -> Verdict {
+    let is_known = copy.present.as_deref() == Some(local) || copy.placed.as_deref() == Some(local);
+    if is_known || is_directory != copy.is_directory {
+        Verdict::Keep
+    } else if copy.is_untouched() {
+        Verdict::Deploy
+    } else {
+        Verdict::Ask
+    }
+}
+
+pub(super) fn task(workload: &Name, refill: &Refill) -> StorageTask {
+    let Refill { source, base64, is_forced } = refill.clone();
+    StorageTask::Refill { workload: workload.clone(), path: source, base64, is_forced }
+}
+
+/// The sources that a node keeps through an update.
+pub(super) struct Kept<'a> {
+    pub(super) client: &'a Client,
+    pub(super) node: &'a str,
+    pub(super) workload: &'a Name,
+    /// Whether no question is wanted. That is no consent to overwrite data, since scripts always say it.
+    pub(super) yes: bool,
+}
+
+impl Kept<'_> {
+    /// Notes the refills and the warnings, and has the definition replace the services whose files change.
+    pub(super) fn plan(&self, settled: &mut Settled, definition: &mut Definition) -> Result<(), Failure> {
+        let mut fingerprints: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (local, source) in settled.kept.clone() {
+            let local = Path::new(&local);
+            let copy = self.inspect(&source)?;
+            let mut updated = copy.as_ref().and_then(|copy| copy.updated.clone());
+            let is_covered = settled.refills.iter().any(|refill| Path::new(&source).starts_with(&refill.source));
+            if !is_covered {
+                let difference = self.find_difference(local, &source)?;
+                if let Some((refill, fingerprint)) = self.choose(local, &source, copy.as_ref(), difference.as_deref()) {
+                    settled.refills.push(refill);
+                    updated = Some(fingerprint);
+                } else if let Some(difference) = difference {
+                    settled.warnings.push(format!(
+                        "{difference}, and this update does not change the node's files. Copy them there, or have \
+                         every update deploy them with --mount PATH=config"
+                    ));
+                }
+            }
+            let Some(updated) = updated else { continue };
+            for mount in settled.mounts.iter().filter(|mount| Path::new(&mount.source).starts_with(&source)) {
+                fingerprints.entry(mount.service.clone()).or_default().push(updated.clone());
+            }
+        }
+        if !fingerprints.is_empty()
+            && let Some(labelled) = with_fingerprints(definition, &fingerprints)
+        {
+            *definition = labelled;
+        }
+        Ok(())
+    }
+
+    /// Nothing if the node does not write there, as in the directory of an adopted project.
+    fn inspect(&self, source: &str) -> Result<Option<Filling>, Failure> {
+        let task = StorageTask::Filling { workload: self.workload.clone(), path: source.to_owned() };
+        match jobs::run(self.client, self.node, Task::Storage(task)) {
+            Err(failure) if jobs::is_too_old(&failure) => Ok(None),
+            answer => answer,
+        }
+    }
+
+    /// The refill of a source, if it is to get one, with the fingerprint of its new files.
+    fn choose(
+        &self,
+        local: &Path,
+        source: &str,
+        copy: Option<&Filling>,
+        difference: Option<&str>,
+    ) -> Option<(Refill, String)> {
+        let fingerprint = archive::fingerprint(local)?;
+        let verdict = judge(&fingerprint, local.is_dir(), copy?);
+        if verdict == Verdict::Keep {
+            return None;
+        }
+        let packed = archive::for_node(local, Vec::new()).ok().filter(|packed| packed.len() <= PACKED_BYTES_MAX)?;
+        let is_forced = verdict == Verdict::Ask;
+        if is_forced && !self.may_overwrite(difference?) {
+            return None;
+        }
+        Some((Refill { source: source.to_owned(), base64: BASE64.encode(&packed), is_forced }, fingerprint))
+    }
+
+    fn may_overwrite(&self, difference: &str) -> bool {
+        if self.yes || !passphrase::is_interactive() {
+            return false;
+        }
+        let question = format!(
+            "{difference}, where it may have been changed too. With yes, your files overwrite the node's; with any \
+             other answer, the update goes on without them"
+        );
+        confirm(false, &printable(&question)).is_ok()
+    }
+
+    /// Says how local files differ from what the node has in their place, if they do.
+    fn find_difference(&self, local: &Path, source: &str) -> Result<Option<String>, Failure> {
+        let node = self.node;
+        let digests = archive::digests(local);
+        if digests.is_empty() {
+            return Ok(None);
+        }
+        let task = StorageTask::Compare { path: source.to_owned(), digests: digests.clone() };
+        let Some(mut names): Option<Vec<String>> = jobs::run(self.client, node, Task::Storage(task))? else {
+            return Ok(Some(format!("{node} cannot read {source}, so it was not compared with {}", local.display())));
+        };
+        // The local files may be the live ones, which a container is writing.
+        names.retain(|name| archive::digest(local, name).is_some_and(|now| digests.get(name) == Some(&now)));
+        if names.is_empty() {
+            return Ok(None);
+        }
+        let which = if names.iter().all(String::is_empty) { String::new() } else { format!(" in {}", some(&names)) };
+        Ok(Some(format!("{} differs from {source} on {node}{which}", local.display())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_deployed_unasked_only_if_they_alone_have_changed() {
+        for (local, placed, present, expected) in [
+            ("one", Some("one"), Some("one"), Verdict::Keep),
+            ("two", Some("one"), Some("one"), Verdict::Deploy),
+            ("one", Some("one"), Some("written"), Verdict::Keep),
+            ("two", Some("one"), Some("two"), Verdict::Keep),
+            ("two", Some("one"), Some("written"), Verdict::Ask),
+            ("two", None, Some("one"), Verdict::Ask),
+            ("two", None, None, Verdict::Ask),
+        ] {
+            let copy = Filling {
+                placed: placed.map(str::to_owned),
+                present: present.map(str::to_owned),
+                ..Filling::default()
+            };
+            assert_eq!(judge(local, false, &copy), expected, "{local} {copy:?}");
+            assert_eq!(judge(local, true, &copy), Verdict::Keep, "a directory never replaces a file");
+        }
+    }
+}

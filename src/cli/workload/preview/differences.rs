@@ -1,0 +1,368 @@
+//! How a project that is about to be added would differ from the same one under Compose. It asks no node.
+
+use postroad_api::types::{
+    WorkloadSpec,
+    overlap::{find_gaps, read_traits},
+};
+use postroad_cluster::{
+    printable::some,
+    workload::{
+        container::mount::{HostUse, Mount, MountKind},
+        ingress::Ingress,
+    },
+};
+use postroad_core::collect::Collect as _;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::super::check::{
+    FORWARDED_HEADERS,
+    stored::{has_mount, updates_elsewhere, why_renewed},
+};
+
+#[derive(Debug, Serialize)]
+pub(super) struct Difference {
+    /// A stable word for scripts.
+    pub(super) kind: &'static str,
+    /// The services that it concerns; empty for the project as a whole.
+    pub(super) services: Vec<String>,
+    pub(super) message: String,
+    pub(super) hint: String,
+}
+
+#[derive(Default)]
+struct Differences(Vec<Difference>);
+
+impl Differences {
+    fn add(&mut self, kind: &'static str, message: &str, hint: &str) {
+        self.0.push(Difference { kind, services: Vec::new(), message: message.to_owned(), hint: hint.to_owned() });
+    }
+
+    /// Adds one that concerns these services, unless there are none. Their names go before the message.
+    fn add_for(&mut self, kind: &'static str, services: Vec<String>, message: &str, hint: &str) {
+        if !services.is_empty() {
+            let message = format!("{}: {message}", some(&services));
+            self.0.push(Difference { kind, services, message, hint: hint.to_owned() });
+        }
+    }
+}
+
+/// A project whose nodes, mounts and ports are settled.
+pub(super) struct Project<'a> {
+    pub(super) name: &'a str,
+    pub(super) spec: &'a WorkloadSpec,
+    /// Its name under Compose, and its services.
+    pub(super) outline: &'a Value,
+    pub(super) has_lease: bool,
+    /// Whether it gets a lease as soon as the cluster has the relays for one.
+    pub(super) awaits_relays: bool,
+    pub(super) has_level_4: bool,
+    pub(super) has_podman: bool,
+    /// The one of `warnings` about ports that are left out.
+    pub(super) port_warning: Option<&'a str>,
+    /// What `add` would warn of.
+    pub(super) warnings: &'a [String],
+}
+
+/// A service's restart policy, without the number of its attempts. It is empty if the files give none.
+fn policy(service: &Value) -> &str {
+    let policy = service["labels"]["postroad.restart"].as_str().unwrap_or_default();
+    policy.split(':').next().unwrap_or_default()
+}
+
+fn is_one_off(service: &Value) -> bool {
+    service["labels"]["postroad.one-off"] == "true"
+}
+
+/// Whether the engine would start it again after any exit.
+fn always_returns(service: &Value) -> bool {
+    matches!(policy(service), "always" | "unless-stopped")
+}
+
+fn has_ports(service: &Value) -> bool {
+    service["ports"].as_array().is_some_and(|ports| !ports.is_empty())
+}
+
+impl Project<'_> {
+    /// The worst first: what cannot be reached, what loses data, what needs a change, and then what is merely other.
+    pub(super) fn differences(&self) -> Vec<Difference> {
+        let mut all = Differences::default();
+        self.add_ports(&mut all);
+        self.add_renewal(&mut all);
+        self.add_files(&mut all);
+        for warning in self.warnings {
+            let is_about_ports = warning.contains("AVAILABILITY_HOST_PORTS_NOT_REPLICATED");
+            if !is_about_ports && Some(warning.as_str()) != self.port_warning {
+                all.add("warning", warning, "");
+            }
+        }
+        self.add_visitors(&mut all);
+        all.add(
+            "compose-up",
+            "docker compose up must not be used: its containers are stopped",
+            "Update it with workload set. docker exec, stop and start work while the workload runs",
+        );
+        self.add_gaps(&mut all);
+        self.add_restarts(&mut all);
+        self.add_details(&mut all);
+        all.0
+    }
+
+    fn select(&self, is_meant: impl Fn(&str, &Value) -> bool) -> Vec<String> {
+        let services = self.outline["services"].as_object().into_iter().flatten();
+        services.filter(|(name, service)| is_meant(name, service)).map(|(name, _)| name.clone()).collect()
+    }
+
+    fn is_main(&self, name: &str) -> bool {
+        self.spec.containers.as_ref().is_some_and(|containers| containers.service == name)
+    }
+
+    fn mounts(&self) -> &[Mount] {
+        self.spec.containers.as_ref().map(|containers| containers.mounts.as_slice()).unwrap_or_default()
+    }
+
+    fn why_renewed(&self) -> Option<(&'static str, &'static str)> {
+        if self.has_level_4 {
+            why_renewed(self.spec, self.has_lease)
+        } else {
+            Some(("the cluster is below format level 4", "Keep them in a volume, or upgrade all nodes"))
+        }
+    }
+
+    /// Whether its exit with 0 counts as the end of its work.
+    fn may_finish(&self, name: &str, service: &Value) -> bool {
+        let awaiting = self.select(|_, other| other["depends_on"][name]["condition"] == "service_healthy");
+        !self.is_main(name) && !always_returns(service) && awaiting.is_empty()
+    }
+
+    /// Whether a new replica has forgotten that it has finished.
+    fn is_forgotten(&self, name: &str, service: &Value) -> bool {
+        let needs_scratch = self.mounts().iter().any(|mount| {
+            let is_concerned = mount.service == name || !service["depends_on"][&mount.service].is_null();
+            mount.kind == MountKind::Scratch && is_concerned
+        });
+        self.why_renewed().is_some() && (needs_scratch || !has_mount(self.spec, MountKind::Data))
+    }
+
+    fn add_ports(&self, all: &mut Differences) {
+        if let Some(warning) = self.port_warning {
+            all.add("ports", warning, "");
+        }
+        if !self.spec.containers.as_ref().is_some_and(|containers| containers.host_uses.contains(&HostUse::Ports)) {
+            all.add_for(
+                "ports",
+                self.select(|_, service| has_ports(service)),
+                "ports are not published, since the project may change its host",
+                "Reach it by --url or --from, or name one node with --on",
+            );
+        }
+    }
+
+    fn add_renewal(&self, all: &mut Differences) {
+        let Some((why, hint)) = self.why_renewed() else {
+            if self.awaits_relays {
+                let message = "with three relays it gets a lease; a reboot then loses files outside volumes";
+                all.add("lease-later", message, "To keep its containers, do without failover: one --on NODE");
+            }
+            return;
+        };
+        let message = format!("a reboot, a stop or a restart of the engine loses files outside volumes, since {why}");
+        all.add("files-lost", &message, hint);
+        all.add_for(
+            "runs-again",
+            self.select(|name, service| self.may_finish(name, service) && self.is_forgotten(name, service)),
+            "a run that has finished is repeated in each new replica",
+            "Make a seed or a migration safe to repeat",
+        );
+        all.add("stop-ends", "docker stop and restart: \"no\" hold only until the next replica", "");
+    }
+
+    fn add_files(&self, all: &mut Differences) {
+        let relative = |kind: MountKind| {
+            let mounts = self.mounts().iter().filter(|mount| mount.is_relative() && mount.kind == kind);
+            some(mounts.map(|mount| mount.name.as_str()).collect_set())
+        };
+        let copied = relative(MountKind::Data);
+        if !copied.is_empty() {
+            let message = format!("{copied}: containers use a copy in the node's data directory");
+            all.add("copied", &message, "Point backup scripts there, or mount an absolute path of the host");
+        }
+        let stored = relative(MountKind::Config);
+        if !stored.is_empty() {
+            all.add("stored", &format!("{stored}: an edit counts only after workload set --compose"), "");
+        }
+        let former = self.outline["name"].as_str().unwrap_or_default();
+        if former != self.name {
+            let message = format!("containers, networks and volumes are named after {}, not {former}", self.name);
+            all.add("project-name", &message, "Give the workload the project's name, or adopt the running project");
+        }
+    }
+
+    fn add_visitors(&self, all: &mut Differences) {
+        let addresses: Vec<&str> = self.spec.from.values().map(String::as_str).collect();
+        if !addresses.iter().any(|text| Ingress::is_http(text)) {
+            return;
+        }
+        let trusting =
+            self.select(|name, service| self.is_main(name) && !service["environment"]["FORWARDED_ALLOW_IPS"].is_null());
+        if !self.has_level_4 {
+            all.add("loopback", "visitors come from 127.0.0.1, which a server may trust", "Upgrade all nodes first");
+        } else if trusting.is_empty() && !self.spec.program.environment.contains_key("FORWARDED_ALLOW_IPS") {
+            all.add("forwarded", FORWARDED_HEADERS, "A trusted proxy's address, such as the gateway, will not match");
+        }
+        let has_address = |name: &str| {
+            let option = format!("service={name}");
+            addresses.iter().flat_map(|text| text.split([' ', '#'])).any(|part| part == option)
+        };
+        all.add_for(
+            "no-address",
+            self.select(|name, service| has_ports(service) && !self.is_main(name) && !has_address(name)),
+            "no URL leads there",
+            "If it serves HTTP, add --url 'https://NAME#service=SERVICE#port=PORT'",
+        );
+    }
+
+    fn add_gaps(&self, all: &mut Differences) {
+        if updates_elsewhere(self.spec) {
+            all.add("two-replicas", "two replicas can run at once, on different hosts", "--mode strict rules that out");
+            return;
+        }
+        let can_overlap = self.has_level_4 && !self.has_podman;
+        let traits = read_traits(&self.outline["services"]);
+        let mut overlapping = Vec::new();
+        let mut stopping = Vec::new();
+        for (name, gap) in find_gaps(&traits, self.spec, false) {
+            let asks = traits.get(&name).is_some_and(|traits| traits.starts_first);
+            match gap {
+                None if can_overlap => overlapping.push(name),
+                Some(gap) if can_overlap && (asks || self.is_main(&name)) => {
+                    all.add_for("gap", vec![name], &format!("an update has a gap, because {gap}"), "");
+                }
+                // Compose stops each service for its update too, so that is news only where an overlap was asked for.
+                _ if asks => stopping.push(name),
+                _ => {}
+            }
+        }
+        all.add_for("gap", stopping, "an update has a gap, since an overlap needs Docker and format level 4", "");
+        all.add_for("overlap", overlapping, "an update runs the old and the new container side by side", "");
+    }
+
+    fn add_restarts(&self, all: &mut Differences) {
+        let returns = |name: &str, service: &Value| {
+            let is_needed = !self.select(|_, other| !other["depends_on"][name].is_null()).is_empty();
+            let stays_down = policy(service) == "no" && !self.is_main(name) && !is_needed;
+            !always_returns(service) && !is_one_off(service) && !stays_down
+        };
+        all.add_for(
+            "returns",
+            self.select(returns),
+            "started again after a reboot, and without a policy after a crash",
+            "restart: \"no\" keeps a service down that nothing needs",
+        );
+        all.add_for(
+            "finished",
+            self.select(|name, service| self.may_finish(name, service) && !self.is_forgotten(name, service)),
+            "after an exit with 0, run again only if changed, or on new volumes",
+            "To run it again: docker start",
+        );
+        let is_checked = |service: &Value| {
+            let check = &service["healthcheck"];
+            check.is_object() && check["disable"] != true && check["test"][0] != "NONE"
+        };
+        let checked = self.select(|_, service| is_checked(service) && !is_one_off(service));
+        all.add_for("unhealthy", checked, "restarted after turning unhealthy and staying so", "");
+    }
+
+    fn add_details(&self, all: &mut Differences) {
+        let dependent = self.select(|_, service| service["depends_on"].as_object().is_some_and(|all| !all.is_empty()));
+        all.add_for("order", dependent, "a start after a reboot waits for depends_on", "");
+        if !self.spec.program.environment.is_empty() && self.select(|_, _| true).len() > 1 {
+            let hint = "Put a variable of one service into the Compose file";
+            all.add("variables", "--env goes to every service, and a change replaces them all", hint);
+        }
+        if self.has_podman {
+            all.add("names", "on Podman, containers lack Compose's names and the project's label", "");
+        } else {
+            let unbounded = self.select(|_, service| service["logging"].is_null());
+            all.add_for("logs", unbounded, "Docker keeps 30 MB of the log", "Set logging for more");
+        }
+        if !self.has_level_4 {
+            all.add("networks", "each replica has networks of its own, with other names", "");
+        }
+        let hint = "The node applies the restart rules, so after a reboot nothing starts without it";
+        all.add("inspect", "docker inspect shows the restart policy no, and a mount at /run/postroad", hint);
+        all.add("labels", "the labels config_files, working_dir and config-hash are not your files'", "");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::container::{ContainerKind, ContainerSpec, mount::MountOrigin};
+    use serde_json::json;
+
+    use super::*;
+
+    /// The kinds that every project has.
+    const ALWAYS: [&str; 4] = ["compose-up", "logs", "inspect", "labels"];
+
+    #[test]
+    fn only_what_applies_is_named_and_the_worst_comes_first() {
+        let outline = json!({ "name": "shop", "services": {
+            "db": { "labels": { "postroad.restart": "unless-stopped" } },
+            "seed": { "labels": { "postroad.restart": "no" } },
+            "web": {
+                "labels": { "postroad.restart": "always" },
+                "deploy": { "update_config": { "order": "start-first" } },
+            },
+            "worker": { "labels": { "postroad.restart": "on-failure:3" } },
+        } });
+        let rest = "overlap:web returns:worker finished:seed,worker";
+        let renewed = "files-lost runs-again:seed,worker stop-ends";
+        for (words, expected) in [
+            ("", rest.to_owned()),
+            ("lease", format!("{renewed} overlap:web returns:worker")),
+            ("lease data", format!("files-lost stop-ends copied {rest}")),
+            (
+                "data scratch",
+                "files-lost runs-again:seed stop-ends copied overlap:web returns:worker finished:worker".into(),
+            ),
+            ("clash url renamed", format!("ports project-name warning forwarded {rest}")),
+            ("podman", "gap:web returns:worker finished:seed,worker names".into()),
+            ("old url", format!("{renewed} loopback gap:web returns:worker networks")),
+        ] {
+            let has = |word: &str| words.split(' ').any(|listed| listed == word);
+            let mut containers =
+                ContainerSpec { kind: ContainerKind::Compose, service: "web".to_owned(), ..ContainerSpec::default() };
+            for (service, kind) in [("db", MountKind::Data), ("seed", MountKind::Scratch)] {
+                if has(kind.as_str()) {
+                    let name = "./files".to_owned();
+                    let origin = MountOrigin::Bind;
+                    containers.mounts.push(Mount { service: service.into(), kind, origin, name, ..Mount::default() });
+                }
+            }
+            let mut spec = WorkloadSpec { containers: Some(containers), ..WorkloadSpec::default() };
+            if has("url") {
+                spec.from.insert("a".to_owned(), "https://shop.test".to_owned());
+            }
+            let warnings = if has("clash") { vec!["port 80".to_owned(), "other".to_owned()] } else { Vec::new() };
+            let project = Project {
+                name: if has("renamed") { "store" } else { "shop" },
+                spec: &spec,
+                outline: &outline,
+                has_lease: has("lease"),
+                awaits_relays: false,
+                has_level_4: !has("old"),
+                has_podman: has("podman"),
+                port_warning: warnings.first().map(String::as_str),
+                warnings: &warnings,
+            };
+            let mut named = Vec::new();
+            for Difference { kind, services, .. } in project.differences() {
+                if !ALWAYS.contains(&kind) {
+                    named.push(format!("{kind}:{}", services.join(",")).trim_end_matches(':').to_owned());
+                }
+            }
+            assert_eq!(named.join(" "), expected, "{words}");
+        }
+    }
+}

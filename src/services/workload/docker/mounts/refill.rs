@@ -1,0 +1,158 @@
+//! Deploys changed files into a host's copy of a relative bind mount, which containers may write too.
+//!
+//! The copy carries the fingerprint of what a command has left there in an extended attribute, which moves with the
+//! data. Only a copy that still has exactly those files is overwritten unasked, so no update mixes files into live
+//! data.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Write as _},
+    path::Path,
+};
+
+use flate2::read::GzDecoder;
+use postroad_api::types::storage::Filling;
+use rustix::fs::{
+    AtFlags, CWD, Mode, OFlags, RenameFlags, XattrFlags, fgetxattr, fsetxattr, openat, renameat_with, setxattr, syncfs,
+    unlinkat,
+};
+
+use super::{
+    archive::{self, ROOT, below},
+    storage::Lasting,
+};
+
+const PLACED: &str = "user.postroad.placed";
+const UPDATED: &str = "user.postroad.updated";
+
+/// Marks files that are about to become a new copy. On a file system without attributes, an update asks instead.
+pub(super) fn mark_first(draft: &Path) {
+    if let Some(fingerprint) = archive::fingerprint(draft) {
+        let _ = setxattr(draft, PLACED, fingerprint.as_bytes(), XattrFlags::empty());
+    }
+}
+
+/// A container may have put a link or a pipe in a file's place.
+fn open(lasting: &Lasting, path: &Path, access: OFlags) -> io::Result<File> {
+    let (above, name) = lasting.parent(path, false)?;
+    let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(File::from(openat(&above, name, flags, Mode::empty())?))
+}
+
+fn read_mark(root: &File, attribute: &str) -> Option<String> {
+    let mut value = [0_u8; 64];
+    let length = fgetxattr(root, attribute, &mut value[..]).ok()?;
+    Some(String::from_utf8_lossy(value.get(..length)?).into_owned())
+}
+
+/// Nothing if the path is missing, or is not in the workload's directory.
+pub(super) fn inspect(lasting: &Lasting, path: &Path) -> Option<Filling> {
+    let root = open(lasting, path, OFlags::RDONLY).ok()?;
+    Some(Filling {
+        is_directory: root.metadata().ok()?.is_dir(),
+        present: archive::fingerprint(path),
+        placed: read_mark(&root, PLACED),
+        updated: read_mark(&root, UPDATED),
+    })
+}
+
+pub(super) fn deploy(lasting: &Lasting, path: &Path, packed: &[u8], is_forced: bool) -> io::Result<()> {
+    let draft = lasting.incoming("refill")?;
+    let unpacked = archive::unpack(GzDecoder::new(packed), &draft, true);
+    let deployed = unpacked.and_then(|()| replace_files(lasting, path, &draft.join(ROOT), is_forced));
+    let _ = fs::remove_dir_all(draft);
+    deployed.map_err(|error| io::Error::new(error.kind(), format!("could not update {}: {error}", path.display())))
+}
+
+fn replace_files(lasting: &Lasting, path: &Path, new: &Path, is_forced: bool) -> io::Result<()> {
+    let is_untouched = inspect(lasting, path).is_some_and(|filling| filling.is_untouched());
+    if !is_untouched && !is_forced {
+        return Err(io::Error::other("it has just been changed on this host"));
+    }
+    let Some((files, fingerprint)) = archive::small_files(new).zip(archive::fingerprint(new)) else {
+        return Err(io::Error::other("the new files are too many or too large"));
+    };
+    let root = open(lasting, path, OFlags::RDONLY)?;
+    // Files that somebody has added on the host stay.
+    let earlier = if is_untouched { archive::small_files(path).unwrap_or_default() } else { BTreeMap::new() };
+    for name in earlier.keys().filter(|name| !files.contains_key(*name)) {
+        let outdated = below(path, Path::new(name));
+        let (above, name) = lasting.parent(&outdated, false)?;
+        unlinkat(&above, name, AtFlags::empty())?;
+    }
+    for (name, digest) in &files {
+        if archive::digest(path, name).as_ref() != Some(digest) {
+            write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
+        }
+    }
+    for attribute in [PLACED, UPDATED] {
+        let _ = fsetxattr(&root, attribute, fingerprint.as_bytes(), XattrFlags::empty());
+    }
+    Ok(syncfs(&root)?)
+}
+
+/// A file that is there keeps its inode, to which a container's mount may be bound, and so its owner and attributes.
+fn write_file(lasting: &Lasting, from: &Path, to: &Path) -> io::Result<()> {
+    let mut file = match open(lasting, to, OFlags::WRONLY) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let (above, name) = lasting.parent(to, true)?;
+            return Ok(renameat_with(CWD, from, &above, name, RenameFlags::NOREPLACE)?);
+        }
+        Err(error) => return Err(error),
+    };
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other(format!("{} is no regular file", to.display())));
+    }
+    let content = fs::read(from)?;
+    file.write_all(&content)?;
+    file.set_len(content.len() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    #[test]
+    fn only_an_untouched_copy_is_overwritten_unasked_and_no_link_is_followed() {
+        let directory = TempDir::new().unwrap();
+        let lasting = Lasting { all: directory.path().join("mounts"), workload: "shop".parse().unwrap() };
+        let local = directory.path().join("conf");
+        let copy = lasting.directory().join("project/conf");
+        let pack = || archive::for_node(&local, Vec::new()).unwrap();
+        let read = |name: &str| fs::read_to_string(copy.join(name)).unwrap_or_default();
+        fs::create_dir_all(local.join("sites")).unwrap();
+        fs::write(local.join("main"), "a long first version").unwrap();
+        fs::write(local.join("old"), "old").unwrap();
+        lasting.upload(0, &pack()).unwrap();
+        lasting.place(&copy, true).unwrap();
+        assert_eq!(inspect(&lasting, &local), None, "it is outside the workload's directory");
+        let has_attributes = setxattr(&local, PLACED, b"", XattrFlags::empty()).is_ok();
+        assert_eq!(inspect(&lasting, &copy).unwrap().is_untouched(), has_attributes);
+
+        fs::write(local.join("main"), "second").unwrap();
+        fs::write(local.join("sites/new"), "new").unwrap();
+        fs::remove_file(local.join("old")).unwrap();
+        if has_attributes {
+            deploy(&lasting, &copy, &pack(), false).unwrap();
+            assert_eq!(["main", "sites/new", "old"].map(read), ["second", "new", ""]);
+            assert_eq!(inspect(&lasting, &copy).unwrap().updated, archive::fingerprint(&local));
+        }
+
+        fs::write(copy.join("own"), "own").unwrap();
+        fs::write(local.join("main"), "third").unwrap();
+        assert!(deploy(&lasting, &copy, &pack(), false).is_err());
+        deploy(&lasting, &copy, &pack(), true).unwrap();
+        assert_eq!(["main", "own"].map(read), ["third", "own"]);
+
+        fs::remove_file(copy.join("main")).unwrap();
+        symlink(copy.join("own"), copy.join("main")).unwrap();
+        assert!(deploy(&lasting, &copy, &pack(), true).is_err());
+        assert_eq!(read("own"), "own");
+    }
+}
