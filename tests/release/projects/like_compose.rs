@@ -1,5 +1,7 @@
 //! One scenario under Compose alone and under Postroad. Each service writes to a journal when it starts, with what it
-//! was given, and which signal ends it.
+//! was given, and which signal ends it. `days` does the same with seeded days of an operator.
+
+mod days;
 
 use std::{fs, path::PathBuf, thread::sleep, time::Duration};
 

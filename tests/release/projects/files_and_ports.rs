@@ -1,0 +1,153 @@
+//! What a project takes from its host, and what `workload check` says of that before and after `add`.
+
+use std::fs;
+
+use postroad_test_support::{
+    engines::{EngineBed, engine::compose_tool, image::Image},
+    hosts::CommandOutput,
+};
+use serde_json::json;
+
+const SERVED: &str = "--service web --port 80 --prove-after 1";
+
+/// One host, whose ingress has port 80.
+fn bed() -> Option<EngineBed> {
+    let mut bed = compose_tool().and_then(|_| EngineBed::new(1))?;
+    bed.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
+    bed.start_fleet();
+    bed.load(&Image::web("web:1", "one"));
+    Some(bed)
+}
+
+/// Writes a file of the project `shop`, and returns its path.
+fn write(bed: &EngineBed, name: &str, text: &str) -> String {
+    let path = bed.hosts.path("shop").join(name);
+    fs::create_dir_all(bed.hosts.path("shop")).unwrap();
+    fs::write(&path, text).unwrap();
+    path.display().to_string()
+}
+
+/// The flag for a project of `db` and `web`, of which `web` has these keys too.
+fn project(bed: &EngineBed, keys: &str) -> String {
+    let text = format!("services: {{ db: {{ image: 'web:1' }}, web: {{ image: 'web:1', {keys} }} }}");
+    format!("--compose {}", write(bed, "compose.yaml", &text))
+}
+
+fn workload(bed: &EngineBed, line: &str) -> CommandOutput {
+    bed.hosts.say(0, &format!("workload {line}"))
+}
+
+#[test]
+fn check_names_the_differences_on_one_screen_and_makes_nothing() {
+    let Some(bed) = bed() else { return };
+    write(&bed, "nginx.conf", "one");
+    let files = project(&bed, "ports: ['80:80'], depends_on: [db], volumes: ['./nginx.conf:/conf:z', '/uploads']");
+    let line = format!("workload check {files} --service web --port 80 --url http://shop.test");
+    let output = bed.hosts.command(0, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
+    let screen = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
+    assert!(output.status.success() && screen.lines().count() <= 24, "{screen}");
+    assert!(screen.lines().nth(1).unwrap().contains("does not publish port 80"), "{screen}");
+
+    let checked = bed.hosts.say(0, &line).done();
+    assert_eq!(checked["on"], json!(["ams-1"]));
+    let differences = checked["differences"].as_array().unwrap();
+    for (kind, applies) in [("copied", true), ("forwarded", true), ("files-lost", false), ("project-name", false)] {
+        assert_eq!(differences.iter().any(|difference| difference["kind"] == kind), applies, "{kind}: {checked}");
+    }
+    assert_eq!(workload(&bed, "list").done()["workloads"], json!([]));
+    assert_eq!(bed.engine(0).run("docker ps --all --quiet; docker volume ls --quiet"), "");
+    assert!(!bed.hosts.path("data-0/mounts/shop").exists());
+}
+
+#[test]
+fn a_writable_file_is_deployed_until_the_host_changes_its_copy() {
+    let Some(bed) = bed() else { return };
+    let engine = bed.engine(0);
+    let command = "[sh, -c, 'cp /conf /loaded; exec httpd -f -p 80 -h /www']";
+    let files = project(&bed, &format!("volumes: ['./nginx.conf:/conf'], stop_grace_period: 1s, command: {command}"));
+    write(&bed, "nginx.conf", "one");
+    workload(&bed, &format!("add shop {files} {SERVED}")).done();
+    let database = engine.inspect("shop-db-1")["Id"].clone();
+    let deploy = |content: &str| {
+        write(&bed, "nginx.conf", content);
+        let said = workload(&bed, &format!("set shop {files} --yes"));
+        let has_warned = said.text.contains("nginx.conf differs from");
+        let revision = said.done()["status"]["revision"].as_u64().unwrap();
+        (engine.run("docker exec shop-web-1 cat /loaded /conf"), revision, has_warned)
+    };
+    assert_eq!(deploy("one"), ("oneone".to_owned(), 1, false));
+    assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
+    assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
+    engine.run("docker exec shop-web-1 sh -c 'echo own >/conf'");
+    assert_eq!(deploy("three"), ("twoown".to_owned(), 2, true));
+    assert_eq!(engine.inspect("shop-db-1")["Id"], database);
+}
+
+#[test]
+fn a_mail_server_loses_only_the_port_of_the_ingress_and_hears_that_first() {
+    let Some(bed) = bed() else { return };
+    let files = project(&bed, "ports: ['25:25', '993:993', '80:80'], volumes: ['./mail:/mail:z', './keys:/keys:Z']");
+    let added = workload(&bed, &format!("add shop {files} {SERVED} --url http://mail.test"));
+    assert!(added.json["warnings"][0].as_str().unwrap().contains("does not publish port 80"), "{}", added.text);
+    assert!(!added.text.contains("SELinux"), "{}", added.text);
+    added.done();
+    let bindings = bed.engine(0).inspect("shop-web-1")["HostConfig"]["PortBindings"].clone();
+    assert_eq!(bindings.as_object().unwrap().keys().collect::<Vec<_>>(), ["25/tcp", "993/tcp"]);
+    assert_eq!(workload(&bed, &format!("set shop {files}")).done()["status"]["revision"], 1, "its own ports are free");
+}
+
+#[test]
+fn a_workload_that_has_published_nothing_opens_no_port_beside_a_clash() {
+    let Some(bed) = bed() else { return };
+    workload(&bed, &format!("add shop {} --on ams-1 {SERVED}", project(&bed, "init: false"))).done();
+    let changed = workload(&bed, &format!("set shop {} --yes", project(&bed, "ports: ['5432:5432', '80:80']")));
+    assert!(changed.text.contains("none of the project's ports is published"), "{}", changed.text);
+    changed.done();
+    assert_eq!(bed.engine(0).run("docker port shop-web-1"), "");
+}
+
+#[test]
+fn a_port_of_the_node_or_of_another_program_is_refused_beforehand() {
+    let Some(bed) = bed() else { return };
+    bed.engine(0).run("docker run --detach --pull never --name stranger --publish 8080:80 web:1");
+    let address = bed.hosts.address(0);
+    let relay = address.rsplit(':').next().unwrap();
+    for (port, holder) in [(relay, "another program"), ("8080", "the container stranger")] {
+        let files = project(&bed, &format!("ports: ['{port}:80']"));
+        let checked = workload(&bed, &format!("check shop {files} --on ams-1"));
+        assert_eq!(checked.exit, 1, "{}", checked.text);
+        assert_eq!(checked.json["data"]["found"][0]["code"], "HOST_PORT_BUSY");
+        let refusal = workload(&bed, &format!("add shop {files} --on ams-1 {SERVED}")).failed(3, "HOST_PORT_BUSY");
+        assert!(refusal.contains(port) && refusal.contains(holder), "{refusal}");
+    }
+    assert_eq!(workload(&bed, "list").done()["workloads"], json!([]));
+}
+
+#[test]
+fn a_bind_directory_that_has_gone_is_a_problem() {
+    let Some(bed) = bed() else { return };
+    let place = bed.engine(0).path("place").display().to_string();
+    workload(&bed, &format!("add shop {} {SERVED}", project(&bed, &format!("volumes: ['{place}:/place']")))).done();
+    assert!(!workload(&bed, "check shop").text.contains("lacks the source"));
+    bed.engine(0).run("mv place away");
+    let checked = workload(&bed, "check shop");
+    assert!(checked.exit == 1 && checked.text.contains("lacks the source of its mount /place"), "{}", checked.text);
+}
+
+#[test]
+fn a_rollback_of_a_project_to_a_pruned_image_gives_the_reason_at_once() {
+    let Some(bed) = bed() else { return };
+    let engine = bed.engine(0);
+    bed.load(&Image::web("new:1", "two"));
+    let files = |image: &str| write(&bed, "compose.yaml", &format!("services: {{ web: {{ image: '{image}' }} }}"));
+    workload(&bed, &format!("add shop --compose {} --on ams-1 {SERVED}", files("web:1"))).done();
+    workload(&bed, &format!("set shop --compose {}", files("new:1"))).done();
+    // A prune spares the image until the old container is gone.
+    bed.eventually("the first image is gone", || {
+        !engine
+            .run("docker image prune --all --force >/dev/null; docker images --format {{.Repository}}")
+            .contains("web")
+    });
+    let said = workload(&bed, "rollback shop 1 --timeout 25");
+    assert!(said.exit == 1 && said.text.contains("no host and no registry has this version of web:1"), "{}", said.text);
+}

@@ -1,0 +1,287 @@
+//! Seeded days of an operator, done to one project under Compose and to the same under Postroad, on one host. Whatever
+//! differs after a step must be something that `workload check --compose` has named before.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use postroad_test_support::engines::{EngineBed, engine::compose_tool, image::Image};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use serde_json::Value;
+
+/// The names of the project under Compose, and under Postroad.
+const ALONE: &str = "alone";
+const MANAGED: &str = "managed";
+
+const SERVICE: &str = r"echo $NAME >>/journal/starts
+[ $NAME != seed ] || exit 0
+trap 'exit 0' TERM
+while true; do sleep 1 & wait $!; done";
+
+const PROJECT: &str = "x-all: &all
+  image: app:1
+  volumes: ['JOURNAL:/journal']
+  labels: { backup: nightly }
+services:
+  cache: { <<: *all, environment: { NAME: cache }, restart: on-failure }
+  db: { <<: *all, environment: { NAME: db }, restart: unless-stopped }
+  seed: { <<: *all, environment: { NAME: seed }, restart: 'no' }
+  web:
+    <<: *all
+    environment: { NAME: web, DEPLOY: 'VERSION' }
+    restart: always
+    volumes: ['JOURNAL:/journal', 'spool:/spool']
+  worker: { <<: *all, environment: { NAME: worker } }
+volumes: { spool: {} }
+";
+
+/// The services that keep running.
+const SERVERS: [&str; 4] = ["cache", "db", "web", "worker"];
+
+const LABELS: [&str; 8] = [
+    "backup",
+    "com.docker.compose.config-hash",
+    "com.docker.compose.container-number",
+    "com.docker.compose.oneoff",
+    "com.docker.compose.project",
+    "com.docker.compose.project.config_files",
+    "com.docker.compose.project.working_dir",
+    "com.docker.compose.service",
+];
+
+/// How long nothing has to happen before a step counts as over. A restart follows sooner.
+const QUIET: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Reboot,
+    RestartEngine,
+    Stop(&'static str),
+    Start(&'static str),
+    /// It writes a file outside the volumes.
+    Exec(&'static str),
+    Prune,
+    Update,
+}
+
+/// Every day has each kind of step twice, in an order and with services that the seed draws.
+fn draw_day(seed: u64) -> Vec<Step> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut day = Vec::new();
+    for _ in 0..2 {
+        let stopped = SERVERS[random.random_range(0..SERVERS.len())];
+        let written = SERVERS[random.random_range(0..SERVERS.len())];
+        let mut left = vec![Step::Reboot, Step::RestartEngine, Step::Stop(stopped), Step::Update];
+        day.push(Step::Exec(written));
+        while !left.is_empty() {
+            day.push(left.remove(random.random_range(0..left.len())));
+        }
+        // A prune would remove a stopped container, which nobody could start any more.
+        day.extend([Step::Start(stopped), Step::Prune]);
+    }
+    day
+}
+
+struct Pair {
+    bed: EngineBed,
+    /// What `check` has named.
+    named: Vec<Value>,
+    version: u32,
+    /// The seed and the steps so far, for the message of a failure.
+    story: String,
+}
+
+impl Pair {
+    /// Writes a project's file, and returns its path.
+    fn write(&self, project: &str) -> String {
+        let directory = self.bed.hosts.path(project);
+        fs::create_dir_all(directory.join("journal")).unwrap();
+        let journal = directory.join("journal").display().to_string();
+        let text = PROJECT.replace("VERSION", &self.version.to_string()).replace("JOURNAL", &journal);
+        fs::write(directory.join("compose.yaml"), text).unwrap();
+        directory.join("compose.yaml").display().to_string()
+    }
+
+    fn compose_up(&self, words: &str) {
+        self.bed
+            .engine(0)
+            .run(&format!("docker-compose --file {} up --detach --pull never {words}", self.write(ALONE)));
+    }
+
+    #[track_caller]
+    fn workload(&self, verb: &str, flags: &str) -> Value {
+        let mut said =
+            self.bed.hosts.say(0, &format!("workload {verb} {MANAGED} --compose {} {flags}", self.write(MANAGED)));
+        said.text += &self.story;
+        said.done()
+    }
+
+    /// Runs a command for both containers of a service, as a script would that knows Compose's names.
+    fn for_both(&self, service: &str, verb: &str, rest: &str) {
+        for project in [ALONE, MANAGED] {
+            self.bed.engine(0).run(&format!("docker {verb} {project}-{service}-1 {rest}"));
+        }
+    }
+
+    fn take(&mut self, step: Step) {
+        match step {
+            Step::Reboot => self.bed.reboot(0),
+            Step::RestartEngine => self.bed.engine(0).restart(),
+            Step::Stop(service) => self.for_both(service, "stop", ""),
+            Step::Start(service) => self.for_both(service, "start", ""),
+            Step::Exec(service) => self.for_both(service, "exec", "sh -c 'echo written >>/outside; sync'"),
+            Step::Prune => drop(self.bed.engine(0).run("docker system prune --force")),
+            Step::Update => {
+                self.version += 1;
+                self.compose_up("--no-deps web");
+                self.workload("set", "");
+            }
+        }
+    }
+
+    /// The names of a project's containers that run, without the project's own.
+    fn running(&self, project: &str) -> BTreeSet<String> {
+        let names = self.bed.engine(0).running();
+        names.iter().filter_map(|name| name.strip_prefix(project)).map(str::to_owned).collect()
+    }
+
+    /// A line for each start of a service since the last comparison.
+    fn starts(&self, project: &str) -> String {
+        fs::read_to_string(self.bed.hosts.path(project).join("journal/starts")).unwrap_or_default()
+    }
+
+    /// Waits until Postroad runs at least what Compose runs, and nothing happens any more.
+    fn settle(&self) {
+        self.bed.hosts.until(0, &format!("workload show {MANAGED}"), |shown| {
+            shown["status"]["state"].as_str().is_some_and(|state| state != "unknown")
+        });
+        let look = || [ALONE, MANAGED].map(|project| (self.running(project), self.starts(project)));
+        let mut seen = look();
+        let mut since = Instant::now();
+        self.bed.eventually(&format!("both have settled, in {}", self.story), || {
+            sleep(Duration::from_millis(200));
+            let now = look();
+            if now != seen {
+                seen = now;
+                since = Instant::now();
+            }
+            let [(expected, _), (found, _)] = &seen;
+            expected.is_subset(found) && since.elapsed() >= QUIET
+        });
+    }
+
+    /// Whether `check` has named a difference of this kind, for this service or for the whole project.
+    fn is_named(&self, kind: &str, service: &str) -> bool {
+        self.named.iter().any(|named| {
+            let services = named["services"].as_array().unwrap();
+            named["kind"] == kind && (services.is_empty() || services.iter().any(|listed| listed == service))
+        })
+    }
+
+    /// Compares which containers run, and how often each has started. Where Postroad may have started one more, Compose
+    /// gets the same, so that the next step begins with equal projects.
+    fn compare_runs(&self, is_shutdown: bool, stopped: Option<&str>) {
+        let expected = self.running(ALONE);
+        let found = self.running(MANAGED);
+        let mut behind = Vec::new();
+        for service in SERVERS.into_iter().chain(["seed"]) {
+            let [under_compose, under_postroad] =
+                [ALONE, MANAGED].map(|project| self.starts(project).lines().filter(|line| *line == service).count());
+            let name = format!("-{service}-1");
+            let is_only_here = found.contains(&name) && !expected.contains(&name);
+            if under_compose == under_postroad && !is_only_here {
+                continue;
+            }
+            let kind = match service {
+                "seed" => "runs-again",
+                _ if stopped == Some(service) => "stop-ends",
+                _ => "returns",
+            };
+            assert!(
+                is_shutdown && (under_compose, under_postroad) == (0, 1) && self.is_named(kind, service),
+                "{service} has started {under_postroad} times, not {under_compose}, in {}\n{}",
+                self.story,
+                self.bed.logs()
+            );
+            if is_only_here {
+                behind.push(service);
+            }
+        }
+        for service in behind {
+            self.bed.engine(0).run(&format!("docker start {ALONE}-{service}-1"));
+            self.bed.eventually("it has started", || self.starts(ALONE).lines().any(|line| line == service));
+        }
+        assert_eq!(self.running(MANAGED), self.running(ALONE), "the names differ in {}", self.story);
+        for project in [ALONE, MANAGED] {
+            fs::write(self.bed.hosts.path(project).join("journal/starts"), "").unwrap();
+        }
+    }
+
+    /// Compares the labels of two containers that run, and their files outside volumes.
+    fn compare_containers(&self, service: &str, is_shutdown: bool) {
+        let engine = self.bed.engine(0);
+        let [expected, found] = [ALONE, MANAGED].map(|project| engine.inspect(&format!("{project}-{service}-1")));
+        for label in LABELS {
+            let value = |container: &Value| container["Config"]["Labels"][label].to_string().replace(MANAGED, ALONE);
+            let word = label.rsplit('.').next().unwrap();
+            let is_named =
+                self.named.iter().any(|named| named["kind"] == "labels" && named["message"].to_string().contains(word));
+            assert!(is_named || value(&found) == value(&expected), "{label} of {service} differs in {}", self.story);
+        }
+        let [expected, found] = [ALONE, MANAGED]
+            .map(|project| engine.run(&format!("docker exec {project}-{service}-1 sh -c 'cat /outside || true'")));
+        if found != expected {
+            let may_be_lost = is_shutdown && self.is_named("files-lost", service);
+            assert!(may_be_lost && found.is_empty(), "{service} has {found:?}, not {expected:?}, in {}", self.story);
+            engine.run(&format!("docker exec {ALONE}-{service}-1 rm /outside"));
+        }
+    }
+}
+
+fn live_a_day(seed: u64, mounts: &str) {
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
+    bed.start_fleet();
+    bed.load(&Image::busybox("app:1").script(SERVICE));
+    let mut pair = Pair { bed, named: Vec::new(), version: 1, story: format!("the day of seed {seed}:") };
+    let flags = format!("--on ams-1 --service web {mounts}");
+    pair.named = pair.workload("check", &flags)["differences"].as_array().unwrap().clone();
+    assert_eq!(pair.is_named("files-lost", "web"), !mounts.is_empty(), "{:?}", pair.named);
+    pair.compose_up("");
+    pair.workload("add", &format!("{flags} --prove-after 1"));
+    pair.settle();
+    pair.compare_runs(false, None);
+    let mut stopped = None;
+    for step in draw_day(seed) {
+        pair.story = format!("{} {step:?}", pair.story);
+        if let Step::Stop(service) = step {
+            stopped = Some(service);
+        }
+        pair.take(step);
+        pair.settle();
+        let is_shutdown = matches!(step, Step::Reboot | Step::RestartEngine);
+        pair.compare_runs(is_shutdown, stopped);
+        let running = pair.running(ALONE);
+        for service in SERVERS.into_iter().filter(|service| running.contains(&format!("-{service}-1"))) {
+            pair.compare_containers(service, is_shutdown);
+            if stopped == Some(service) {
+                stopped = None;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_day_of_a_project_on_one_host_differs_only_as_check_has_said() {
+    for seed in [1, 2] {
+        live_a_day(seed, "");
+    }
+}
+
+// A scratch mount gives each replica new containers, as a lease does, and needs no failover at a reboot.
+#[test]
+fn a_day_of_a_project_with_new_containers_differs_only_as_check_has_said() {
+    live_a_day(3, "--mount spool=scratch");
+}
