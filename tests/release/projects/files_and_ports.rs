@@ -60,10 +60,10 @@ fn check_names_the_differences_on_one_screen_and_makes_nothing() {
 }
 
 #[test]
-fn a_writable_file_is_deployed_until_the_host_changes_its_copy() {
+fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy() {
     let Some(bed) = bed() else { return };
     let engine = bed.engine(0);
-    let command = "[sh, -c, 'cp /conf /loaded; exec httpd -f -p 80 -h /www']";
+    let command = "[sh, -c, 'cp /conf /loaded; grep -v bad /conf && exec httpd -f -p 80 -h /www']";
     let files = project(&bed, &format!("volumes: ['./nginx.conf:/conf'], stop_grace_period: 1s, command: {command}"));
     write(&bed, "nginx.conf", "one");
     workload(&bed, &format!("add shop {files} {SERVED}")).done();
@@ -78,6 +78,10 @@ fn a_writable_file_is_deployed_until_the_host_changes_its_copy() {
     assert_eq!(deploy("one"), ("oneone".to_owned(), 1, false));
     assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
     assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
+    write(&bed, "nginx.conf", "bad");
+    let said = workload(&bed, &format!("set shop {files} --yes"));
+    assert_eq!(said.json["data"]["rollout"]["state"], "rolled-back", "{}", said.text);
+    assert_eq!(engine.run("docker exec shop-web-1 cat /loaded /conf"), "twotwo");
     engine.run("docker exec shop-web-1 sh -c 'echo own >/conf'");
     assert_eq!(deploy("three"), ("twoown".to_owned(), 2, true));
     assert_eq!(engine.inspect("shop-db-1")["Id"], database);

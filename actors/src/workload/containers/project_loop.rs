@@ -55,8 +55,8 @@ pub(super) struct ProjectLoop<'a, 'b> {
     engine: Arc<dyn ProjectEngine>,
     site: Site,
     stored: Stored,
-    /// Whether the containers that exist already may lack something for their start.
-    must_provide: bool,
+    /// The plan for which the engine has last provided what existing containers need.
+    provided: Option<Arc<ContainerPlan>>,
     /// What the keeper was last told of each running container, by the container's id.
     held: BTreeMap<String, Held>,
     hold: Hold,
@@ -116,7 +116,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             keeper,
             stored: Stored::new(Arc::clone(&engine)),
             engine,
-            must_provide: site.has_project_networks,
+            provided: None,
             site,
             held: BTreeMap::new(),
             hold: Hold::Complete,
@@ -225,9 +225,11 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         };
         self.stored.write(self.replica, &plan).await?;
         self.unseal_idle_originals().await;
-        if self.must_provide {
+        if !self.provided.as_ref().is_some_and(|provided| Arc::ptr_eq(provided, &plan)) {
             let provided = self.engine.provide(Arc::clone(&plan), self.site.clone()).await;
-            self.must_provide = provided.as_ref().is_err_and(is_worth_retrying);
+            if !provided.as_ref().is_err_and(is_worth_retrying) {
+                self.provided = Some(Arc::clone(&plan));
+            }
             if let Err(error) = provided {
                 return self.end_turn(vec![LaunchError { service: None, error }], MonotonicTime::ZERO);
             }

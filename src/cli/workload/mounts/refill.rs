@@ -22,8 +22,9 @@ use postroad_cluster::{
     id::Name,
     printable::{printable, some},
 };
-use postroad_services::workload::docker::{definition::with_fingerprints, mounts::archive};
+use postroad_services::workload::docker::{definition::{Fingerprints, with_fingerprints}, mounts::archive};
 
+use super::is_kept_by_node;
 use crate::cli::{confirm, passphrase};
 
 /// The largest archive. In Base64 it fits into one request.
@@ -66,27 +67,19 @@ pub(super) struct Kept<'a> {
 impl Kept<'_> {
     /// Notes the refills and the warnings, and has the definition replace the services whose files change.
     pub(super) fn plan(&self, settled: &mut Settled, definition: &mut Definition) -> Result<(), Failure> {
-        let mut fingerprints: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut deployed = Fingerprints::new();
+        // A workload that is added again finds the copies of the removed one.
+        for new in settled.new.iter().filter(|new| is_kept_by_node(new)) {
+            let source = &new.wanted.mount.source;
+            deployed.extend(self.inspect(source)?.and_then(|copy| Some((source.clone(), copy.updated?))));
+        }
         for (local, source) in settled.kept.clone() {
-            let local = Path::new(&local);
-            let copy = self.inspect(&source)?;
-            let mut updated = copy.as_ref().and_then(|copy| copy.updated.clone());
-            let is_covered = settled.refills.iter().any(|refill| Path::new(&source).starts_with(&refill.source));
-            if !is_covered {
-                let difference = self.find_difference(local, &source)?;
-                if let Some((refill, fingerprint)) = self.choose(local, &source, copy.as_ref(), difference.as_deref()) {
-                    settled.refills.push(refill);
-                    updated = Some(fingerprint);
-                } else if let Some(difference) = difference {
-                    settled.warnings.push(format!(
-                        "{difference}, and this update does not change the node's files. Copy them there, or have \
-                         every update deploy them with --mount PATH=config"
-                    ));
-                }
-            }
-            let Some(updated) = updated else { continue };
-            for mount in settled.mounts.iter().filter(|mount| Path::new(&mount.source).starts_with(&source)) {
-                fingerprints.entry(mount.service.clone()).or_default().push(updated.clone());
+            deployed.extend(self.plan_source(settled, Path::new(&local), &source)?.map(|updated| (source, updated)));
+        }
+        let mut fingerprints: BTreeMap<String, Fingerprints> = BTreeMap::new();
+        for (source, updated) in &deployed {
+            for mount in settled.mounts.iter().filter(|mount| Path::new(&mount.source).starts_with(source)) {
+                fingerprints.entry(mount.service.clone()).or_default().insert(source.clone(), updated.clone());
             }
         }
         if !fingerprints.is_empty()
@@ -95,6 +88,26 @@ impl Kept<'_> {
             *definition = labelled;
         }
         Ok(())
+    }
+
+    /// Returns the fingerprint of the files that this update or an earlier one has deployed into a source.
+    fn plan_source(&self, settled: &mut Settled, local: &Path, source: &str) -> Result<Option<String>, Failure> {
+        let copy = self.inspect(source)?;
+        let is_covered = settled.refills.iter().any(|refill| Path::new(source).starts_with(&refill.source));
+        if !is_covered {
+            let difference = self.find_difference(local, source)?;
+            if let Some((refill, fingerprint)) = self.choose(local, source, copy.as_ref(), difference.as_deref()) {
+                settled.refills.push(refill);
+                return Ok(Some(fingerprint));
+            }
+            if let Some(difference) = difference {
+                settled.warnings.push(format!(
+                    "{difference}, and this update does not change the node's files. Copy them there, or have every \
+                     update deploy them with --mount PATH=config"
+                ));
+            }
+        }
+        Ok(copy.and_then(|copy| copy.updated))
     }
 
     /// Nothing if the node does not write there, as in the directory of an adopted project.

@@ -34,6 +34,7 @@ use serde_json::{Value, json};
 use self::contents::{Contents, Object, member, object_at};
 use super::{
     inspect::{items, text},
+    names::FILES,
     obstacles::stored,
 };
 
@@ -139,14 +140,29 @@ pub fn without_ports(definition: &Definition, taken: &[SocketAddr]) -> Option<(D
     Some((Contents::Project(project).encode()?, left_out))
 }
 
+/// The fingerprints of deployed files, by the sources into which they have gone.
+#[doc(hidden)]
+pub type Fingerprints = BTreeMap<String, String>;
+
+/// Those of all services of a definition.
+pub(super) fn fingerprints(definition: &Definition) -> Fingerprints {
+    let mut all = Fingerprints::new();
+    let Ok(Contents::Project(project)) = Contents::decode(definition) else { return all };
+    for service in project.services.values() {
+        let label = text(&member(service, "labels")[FILES]);
+        all.extend(serde_json::from_str::<Fingerprints>(label).unwrap_or_default());
+    }
+    all
+}
+
 /// The definition of a project in which each of these services has a label with the fingerprints of its deployed files.
 /// Other files give another label, so the service is replaced and reads them.
 #[doc(hidden)]
-pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String, Vec<String>>) -> Option<Definition> {
+pub fn with_fingerprints(definition: &Definition, fingerprints: &BTreeMap<String, Fingerprints>) -> Option<Definition> {
     let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
     for (name, own) in fingerprints {
         let labels = object_at(project.services.get_mut(name)?, "labels");
-        labels.insert("postroad.files".to_owned(), json!(own.join(",")));
+        labels.insert(FILES.to_owned(), json!(json!(own).to_string()));
     }
     Contents::Project(project).encode()
 }

@@ -13,7 +13,7 @@ pub mod archive;
 pub(super) mod claims;
 pub(super) mod described;
 pub(super) mod holder;
-mod refill;
+pub(super) mod refill;
 pub(super) mod request;
 pub(crate) mod storage;
 #[cfg(test)]

@@ -24,6 +24,9 @@ pub(super) const SETTINGS: &str = "postroad.settings";
 /// A service's restart policy, as `docker update --restart` names it.
 pub(super) const RESTART: &str = "postroad.restart";
 
+/// In JSON, the fingerprint of the files that an update has deployed into each source of a service's mounts.
+pub(super) const FILES: &str = "postroad.files";
+
 /// The name that Compose would give a container.
 pub(super) const NAME: &str = "postroad.name";
 

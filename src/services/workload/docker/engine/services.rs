@@ -1,6 +1,6 @@
 //! The engine's calls for single services of a project.
 
-use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::{Path, PathBuf}, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
     engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture, EngineInfo, WakeFuture},
@@ -18,8 +18,8 @@ use super::{Shared, SystemEngine};
 use crate::workload::docker::{
     client::{Request, escaped},
     compose::services::services,
-    definition::setup::Setup,
-    mounts::volume::Volume,
+    definition::{fingerprints, setup::Setup},
+    mounts::{refill, storage::Lasting, volume::Volume},
     names::lasting_label,
     project::{creation::Creation, exits, export::export, naming},
 };
@@ -75,6 +75,17 @@ async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send
     let _ = timeout(WRITE_WAIT, writing).await;
 }
 
+/// Puts the files back that a later revision has replaced in the relative bind mounts of a plan.
+fn follow_deployed_files(lasting: &Lasting, plan: &ContainerPlan) {
+    let wanted = plan.definition.as_ref().map(fingerprints).unwrap_or_default();
+    for mount in plan.program.containers.iter().flat_map(|containers| &containers.mounts) {
+        let fingerprint = wanted.get(&mount.source).map(String::as_str);
+        if let Err(error) = refill::follow(lasting, Path::new(&mount.source), fingerprint) {
+            tracing::warn!(workload = %plan.workload, %error, "a mount keeps the files of another revision");
+        }
+    }
+}
+
 impl ProjectEngine for SystemEngine {
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError> {
         let mut all = services(plan)?;
@@ -93,7 +104,9 @@ impl ProjectEngine for SystemEngine {
             // The containers that exist need no image by its name.
             let ingredients = (BTreeMap::new(), shared.known_info().await?);
             let setup = shared.setup_at(&plan, &site, &ingredients);
-            shared.creation(&setup, &site).provide().await
+            shared.creation(&setup, &site).provide().await?;
+            let lasting = Lasting { all: shared.mounts.clone(), workload: plan.workload.clone() };
+            read(move || follow_deployed_files(&lasting, &plan)).await
         })
     }
 

@@ -3,19 +3,23 @@
 //! The copy carries the fingerprint of what a command has left there in an extended attribute, which moves with the
 //! data. Only a copy that still has exactly those files is overwritten unasked, so no update mixes files into live
 //! data.
+//!
+//! The host keeps the files of each update, and those from before the first, so that a rollback can put them back.
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::{self, DirBuilder, File},
     io::{self, Write as _},
-    path::Path,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
 };
 
+use data_encoding::HEXLOWER;
 use flate2::read::GzDecoder;
 use postroad_api::types::storage::Filling;
 use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, RenameFlags, XattrFlags, fgetxattr, fsetxattr, openat, renameat_with, setxattr, syncfs,
-    unlinkat,
+    AtFlags, CWD, Mode, OFlags, RenameFlags, XattrFlags, fgetxattr, fremovexattr, fsetxattr, openat, renameat_with,
+    setxattr, syncfs, unlinkat,
 };
 
 use super::{
@@ -25,6 +29,15 @@ use super::{
 
 const PLACED: &str = "user.postroad.placed";
 const UPDATED: &str = "user.postroad.updated";
+
+/// Where the versions of all copies are kept, beside the workloads' directories. No workload has such a name.
+const VERSIONS: &str = ".versions";
+
+/// The name of the version from before the first update. The others are named by their fingerprints.
+const FIRST: &str = "first";
+
+/// How many versions of a copy are kept beside that one: more than a workload has revisions.
+const VERSIONS_MAX: usize = 20;
 
 /// Marks files that are about to become a new copy. On a file system without attributes, an update asks instead.
 pub(super) fn mark_first(draft: &Path) {
@@ -58,21 +71,88 @@ pub(super) fn inspect(lasting: &Lasting, path: &Path) -> Option<Filling> {
 }
 
 pub(super) fn deploy(lasting: &Lasting, path: &Path, packed: &[u8], is_forced: bool) -> io::Result<()> {
-    let draft = lasting.incoming("refill")?;
-    let unpacked = archive::unpack(GzDecoder::new(packed), &draft, true);
-    let deployed = unpacked.and_then(|()| replace_files(lasting, path, &draft.join(ROOT), is_forced));
-    let _ = fs::remove_dir_all(draft);
-    deployed.map_err(|error| io::Error::new(error.kind(), format!("could not update {}: {error}", path.display())))
+    with_unpacked(lasting, path, packed, |new| {
+        let copy = inspect(lasting, path).unwrap_or_default();
+        if !copy.is_untouched() && !is_forced {
+            return Err(io::Error::other("it has just been changed on this host"));
+        }
+        let fingerprint = archive::fingerprint(new).ok_or_else(too_large)?;
+        if copy.present.is_some() {
+            let present = archive::for_node(path, Vec::new())?;
+            keep_version(lasting, path, copy.updated.as_deref().unwrap_or(FIRST), &present)?;
+        }
+        keep_version(lasting, path, &fingerprint, packed)?;
+        replace_files(lasting, path, new, copy.is_untouched(), Some(&fingerprint))
+    })
 }
 
-fn replace_files(lasting: &Lasting, path: &Path, new: &Path, is_forced: bool) -> io::Result<()> {
-    let is_untouched = inspect(lasting, path).is_some_and(|filling| filling.is_untouched());
-    if !is_untouched && !is_forced {
-        return Err(io::Error::other("it has just been changed on this host"));
+/// Gives an untouched copy the files of the update with the fingerprint `wanted`, or else those from before any update.
+/// A host that has not deployed those files itself leaves the copy as it is.
+pub(crate) fn follow(lasting: &Lasting, path: &Path, wanted: Option<&str>) -> io::Result<()> {
+    let Some(copy) = inspect(lasting, path) else { return Ok(()) };
+    let is_fingerprint = wanted.is_none_or(|wanted| wanted.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    if copy.updated.as_deref() == wanted || !copy.is_untouched() || !is_fingerprint {
+        return Ok(());
     }
-    let Some((files, fingerprint)) = archive::small_files(new).zip(archive::fingerprint(new)) else {
-        return Err(io::Error::other("the new files are too many or too large"));
-    };
+    match fs::read(versions(lasting, path).join(wanted.unwrap_or(FIRST))) {
+        Ok(packed) => with_unpacked(lasting, path, &packed, |files| replace_files(lasting, path, files, true, wanted)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn versions(lasting: &Lasting, path: &Path) -> PathBuf {
+    let digest = postroad_trust::sha256(&[path.as_os_str().as_encoded_bytes()]);
+    lasting.all.join(VERSIONS).join(HEXLOWER.encode(&digest[..16]))
+}
+
+fn keep_version(lasting: &Lasting, path: &Path, name: &str, packed: &[u8]) -> io::Result<()> {
+    // A container can write the attribute from which the name comes.
+    if name != FIRST && !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(());
+    }
+    let directory = versions(lasting, path);
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    fs::write(directory.join(name), packed)?;
+    let mut kept = Vec::new();
+    for entry in fs::read_dir(&directory)? {
+        let entry = entry?;
+        if entry.file_name() != FIRST {
+            kept.push((entry.metadata()?.modified()?, entry.path()));
+        }
+    }
+    kept.sort_unstable();
+    for (_, oldest) in &kept[..kept.len().saturating_sub(VERSIONS_MAX)] {
+        fs::remove_file(oldest)?;
+    }
+    Ok(())
+}
+
+/// Does something for the copy at `path` with the files of an archive.
+fn with_unpacked(
+    lasting: &Lasting,
+    path: &Path,
+    packed: &[u8],
+    work: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let draft = lasting.incoming("refill")?;
+    let done = archive::unpack(GzDecoder::new(packed), &draft, true).and_then(|()| work(&draft.join(ROOT)));
+    let _ = fs::remove_dir_all(draft);
+    done.map_err(|error| io::Error::new(error.kind(), format!("could not update {}: {error}", path.display())))
+}
+
+fn too_large() -> io::Error {
+    io::Error::other("the new files are too many or too large")
+}
+
+fn replace_files(
+    lasting: &Lasting,
+    path: &Path,
+    new: &Path,
+    is_untouched: bool,
+    updated: Option<&str>,
+) -> io::Result<()> {
+    let (files, fingerprint) = archive::small_files(new).zip(archive::fingerprint(new)).ok_or_else(too_large)?;
     let root = open(lasting, path, OFlags::RDONLY)?;
     // Files that somebody has added on the host stay.
     let earlier = if is_untouched { archive::small_files(path).unwrap_or_default() } else { BTreeMap::new() };
@@ -86,9 +166,12 @@ fn replace_files(lasting: &Lasting, path: &Path, new: &Path, is_forced: bool) ->
             write_file(lasting, &below(new, Path::new(name)), &below(path, Path::new(name)))?;
         }
     }
-    for attribute in [PLACED, UPDATED] {
-        let _ = fsetxattr(&root, attribute, fingerprint.as_bytes(), XattrFlags::empty());
-    }
+    // On a file system without attributes, the next update asks.
+    let _ = fsetxattr(&root, PLACED, fingerprint.as_bytes(), XattrFlags::empty());
+    let _ = match updated {
+        Some(updated) => fsetxattr(&root, UPDATED, updated.as_bytes(), XattrFlags::empty()),
+        None => fremovexattr(&root, UPDATED),
+    };
     Ok(syncfs(&root)?)
 }
 
@@ -141,10 +224,21 @@ mod tests {
         if has_attributes {
             deploy(&lasting, &copy, &pack(), false).unwrap();
             assert_eq!(["main", "sites/new", "old"].map(read), ["second", "new", ""]);
-            assert_eq!(inspect(&lasting, &copy).unwrap().updated, archive::fingerprint(&local));
+            let second = archive::fingerprint(&local);
+            assert_eq!(inspect(&lasting, &copy).unwrap().updated, second);
+            for (wanted, expected) in [
+                (Some("0123"), ["second", "new", ""]),
+                (None, ["a long first version", "", "old"]),
+                (second.as_deref(), ["second", "new", ""]),
+            ] {
+                follow(&lasting, &copy, wanted).unwrap();
+                assert_eq!(["main", "sites/new", "old"].map(read), expected, "{wanted:?}");
+            }
         }
 
         fs::write(copy.join("own"), "own").unwrap();
+        follow(&lasting, &copy, None).unwrap();
+        assert_eq!(read("own"), "own", "a rollback keeps what a program has written");
         fs::write(local.join("main"), "third").unwrap();
         assert!(deploy(&lasting, &copy, &pack(), false).is_err());
         deploy(&lasting, &copy, &pack(), true).unwrap();

@@ -203,9 +203,9 @@ fn differing(root: &Path, digests: BTreeMap<String, String>) -> Option<Vec<Strin
 }
 
 /// The directory of a workload's relative bind mounts. Containers write below it, so no link in it is followed.
-pub(super) struct Lasting {
-    pub(super) all: PathBuf,
-    pub(super) workload: Name,
+pub(crate) struct Lasting {
+    pub(crate) all: PathBuf,
+    pub(crate) workload: Name,
 }
 
 impl Lasting {
