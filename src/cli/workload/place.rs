@@ -39,10 +39,10 @@ pub(super) fn is_afar(client: &Client) -> bool {
     client.target().is_some_and(|target| !target.is_this_host())
 }
 
-/// The words by which a warning about SELinux is known.
+/// The words by which a warning about `SELinux` is known.
 pub(super) const SELINUX: &str = "for SELinux";
 
-/// Whether one of these nodes has SELinux, or does not say. An empty `on` means every node.
+/// Whether one of these nodes has `SELinux`, or does not say. An empty `on` means every node.
 pub(super) fn may_have_selinux(client: &Client, on: &[String]) -> bool {
     let Ok(mut hosts) = jobs::engines(client).and_then(|page| Hosts::choose(&page, None, on)) else { return true };
     let Ok(answers) = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux)) else { return true };

@@ -390,7 +390,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
                 Ok(()) => {}
                 Err(error) if error.is_transient() => return Err(error),
                 Err(_) => {
-                    self.replica.with_project(|project| project.services.note_name_taken(self.host.clock.now(), &id))
+                    self.replica.with_project(|project| project.services.note_name_taken(self.host.clock.now(), &id));
                 }
             }
         }
