@@ -1,7 +1,7 @@
 //! Roots of Debian with chosen packages, from which images are made without a registry.
 
 use std::{
-    fs,
+    fs::{self, File},
     path::PathBuf,
     process::{Command, Stdio},
 };
@@ -16,6 +16,9 @@ pub fn debian_root(included: &str) -> PathBuf {
     let cache = paths::cache();
     let suite = run(". /etc/os-release; echo $VERSION_CODENAME");
     let archive = cache.join(format!("debian-{suite}-{included}.tar"));
+    // Several tests may want the same root at once.
+    let turn = File::create(archive.with_extension("lock")).unwrap();
+    turn.lock().unwrap();
     if !archive.exists() {
         run(&format!(
             "shopt -s nullglob; apt-config dump Acquire >apt.conf
