@@ -129,7 +129,7 @@ fn a_service_is_replaced_behind_nginx_from_its_original_and_a_bad_version_stays_
     engine.run("docker restart shop-app-1");
     shop.await_page("2");
     shop.say("workload disable shop --on ams-1 --yes").done();
-    engine.run("until docker exec shop-db-1 wget -qO- -T 2 http://proxy/ | grep -qx 1; do sleep 1; done");
+    engine.run("until docker exec shop-db-1 timeout 2 wget -qO- http://proxy/ | grep -qx 1; do sleep 1; done");
     assert_eq!([shop.pid("db"), shop.pid("proxy")], untouched);
 }
 
