@@ -168,10 +168,11 @@ pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
         BTreeSet::new()
     }
 
-    /// Tells the containers of a project where its services are. It fails if a proxy has not taken that over.
+    /// Tells the containers of a project where its services are. Returns the ids of those that were to reload,
+    /// and have no proxy that could. It fails if a proxy has not taken the change over.
     #[doc(hidden)]
-    fn announce(&self, _announcement: Announcement) -> EngineFuture<()> {
-        Box::pin(std::future::ready(Ok(())))
+    fn announce(&self, _announcement: Announcement) -> EngineFuture<BTreeSet<String>> {
+        Box::pin(std::future::ready(Ok(BTreeSet::new())))
     }
 
     /// The links that the containers reach by name from now on, whether they run already or not.

@@ -116,7 +116,12 @@ fn lines(
             }
             (true, None, _) => lines.push(format!("~ {name} has no gap: its new container starts beside the old one")),
             (false, _, Some(other)) => lines.push(format!("! {name} has a gap, because it restarts with {other}")),
-            (false, _, None) => {}
+            (false, _, None) => {
+                let overlaps = |other: &&String| replaced.contains(*other) && gaps.get(*other) == Some(&None);
+                if let Some(other) = traits.follows.iter().find(overlaps) {
+                    lines.push(format!("! {name} restarts with {other}, unless it is nginx or HAProxy, which reload"));
+                }
+            }
         }
     }
     lines
@@ -149,7 +154,7 @@ mod tests {
         for (new, redefined, expected) in [
             (&old, "", vec![]),
             (&old, "migrate", vec![]),
-            (&old, "migrate web", vec!["~ web has no gap"]),
+            (&old, "migrate web", vec!["! proxy restarts with web, unless", "~ web has no gap"]),
             (
                 &old,
                 "db",

@@ -170,6 +170,7 @@ fn scripts_find_containers_and_networks_by_the_names_and_labels_of_compose() {
             ("docker exec blog-db sh -c 'echo $COLOR'".to_owned(), "red"),
             (format!("{compose} exec -T web sh -c 'echo $COLOR'"), "red"),
             (format!("docker ps {labels} --format {{{{.Names}}}} | sort"), "blog-db\nblog-web-1"),
+            (format!("{compose} run --rm -T web true 2>/dev/null; docker exec blog-db sh -c 'echo $COLOR'"), "red"),
             ("docker run --rm --pull never --network blog_default web:1 wget -qO- http://db/".to_owned(), "one"),
         ] {
             assert_eq!(bed.engine(0).run(&script), expected, "{script}, adopted: {is_adopted}");
@@ -216,6 +217,24 @@ fn a_start_does_not_wait_for_the_interval_of_a_health_check() {
     }
     let verdict = &bed.engine(0).inspect("blog-db-1")["State"]["Health"]["Status"];
     assert_eq!(verdict, "starting", "the engine has not run the check yet");
+}
+
+#[test]
+fn a_service_may_share_the_network_of_another_or_the_name_of_its_host() {
+    let Some(bed) = bed(1) else { return };
+    bed.load(&Image::web("exposed:1", "two").set("ExposedPorts", json!({ "80/tcp": {} })));
+    let idle = "image: 'web:1', command: [sleep, '600'], stop_grace_period: 1s";
+    add(
+        &bed,
+        &format!(
+            "services:
+  vpn: {{ {idle} }}
+  web: {{ image: 'exposed:1', network_mode: 'service:vpn' }}
+  agent: {{ {idle}, network_mode: host, uts: host }}"
+        ),
+    );
+    assert_eq!(bed.engine(0).run("docker exec blog-vpn-1 wget -qO- http://127.0.0.1/"), "two");
+    assert_eq!(bed.engine(0).running(), ["blog-agent-1", "blog-vpn-1", "blog-web-1"]);
 }
 
 #[test]

@@ -18,9 +18,9 @@ pub(super) fn look_at_ports(replica: &Replica, containers: &[Container]) {
 
 pub(super) async fn announce(host: &Host, replica: &Replica, announcement: Announcement) {
     let content = announcement.content.clone();
-    let failure = replica.network.announce(announcement).await.err().map(|error| error.message);
-    if let Some(error) = &failure {
+    let outcome = replica.network.announce(announcement).await.map_err(|error| error.message);
+    if let Err(error) = &outcome {
         tracing::warn!(workload = %replica.id.workload, error, "a service may not know where the others are");
     }
-    replica.with_project(|project| project.services.note_announced(host.clock.now(), content, failure));
+    replica.with_project(|project| project.services.note_announced(host.clock.now(), content, outcome));
 }

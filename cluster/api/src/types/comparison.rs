@@ -24,6 +24,11 @@ pub struct Origin {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_names: Option<BTreeMap<String, String>>,
+    /// The hash by which Compose knows that a container of each service is up to date. Without it, `docker compose run`
+    /// would recreate the services that it needs.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub hashes: BTreeMap<String, String>,
     /// Whether `start-first` in its files counts. Release 0.3.0 has ignored that key, so its workloads need a consent.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -436,7 +436,7 @@ impl ReplicaNetwork for Namespaces {
         found.and_then(SimContainer::listening_port).into_iter().collect()
     }
 
-    fn announce(&self, announcement: Announcement) -> EngineFuture<()> {
+    fn announce(&self, announcement: Announcement) -> EngineFuture<BTreeSet<String>> {
         let this = self.access.clone();
         Box::pin(async move {
             let Announcement { content, reloaded, .. } = announcement;
@@ -448,7 +448,7 @@ impl ReplicaNetwork for Namespaces {
                     this.engines.truth().machine(this.host).resolve(id, &content.pinned);
                 }
             }
-            Ok(())
+            Ok(BTreeSet::new())
         })
     }
 

@@ -1,5 +1,6 @@
 //! A project has Compose's life: its containers last, what has finished stays so, and a stop by hand holds.
 
+use postroad_cluster::workload::limits::OUTLIVES_NODE;
 use postroad_simulations::replicas::SimEngines;
 
 use super::{services::pid, *};
@@ -139,7 +140,8 @@ fn the_gate_of_lasting_containers_never_opens_again_under_a_lease() {
         let on = [A, B].map(|index| world.hosts[index].id.unwrap()).into();
         let spec = Box::new(WorkloadSpec { on, ..known.spec });
         change(&world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
-        sleep(seconds(60)).await;
+        // The lease counts only once the keeper's earlier deadline has passed.
+        sleep(OUTLIVES_NODE + seconds(60)).await;
         assert!(record(&world).has_lease());
 
         delay_a_restart(&world).await;

@@ -20,6 +20,7 @@ pub(super) fn compare(stored: &[u8], wanted: &[u8]) -> Comparison {
     comparison.origin = old.remove("origin").and_then(|origin| serde_json::from_value(origin).ok()).unwrap_or_default();
     // The command reads these from the files anew.
     comparison.origin.container_names = None;
+    comparison.origin.hashes.clear();
     comparison.services = old.get("services").map(read_traits);
     if let Some(mut new) = project(wanted) {
         comparison.services = new.get("services").map(read_traits);

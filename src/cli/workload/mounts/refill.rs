@@ -22,7 +22,10 @@ use postroad_cluster::{
     id::Name,
     printable::{printable, some},
 };
-use postroad_services::workload::docker::{definition::{Fingerprints, with_fingerprints}, mounts::archive};
+use postroad_services::workload::docker::{
+    definition::{Fingerprints, with_fingerprints},
+    mounts::archive,
+};
 
 use super::is_kept_by_node;
 use crate::cli::{confirm, passphrase};

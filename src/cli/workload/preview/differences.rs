@@ -99,7 +99,7 @@ impl Project<'_> {
         self.add_visitors(&mut all);
         all.add(
             "compose-up",
-            "docker compose up must not be used: its containers are stopped",
+            "docker compose up must not be used, nor run with other files than were deployed",
             "Update it with workload set. docker exec, stop and start work while the workload runs",
         );
         self.add_gaps(&mut all);
@@ -291,7 +291,7 @@ impl Project<'_> {
         }
         let hint = "The node applies the restart rules, so after a reboot nothing starts without it";
         all.add("inspect", "docker inspect shows the restart policy no, and a mount at /run/postroad", hint);
-        all.add("labels", "the labels config_files, working_dir and config-hash are not your files'", "");
+        all.add("labels", "the labels config_files and working_dir are not your files'", "");
     }
 }
 

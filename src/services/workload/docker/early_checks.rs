@@ -27,9 +27,10 @@ use super::{
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How long the checks must pass in a row while a container that exposes a port listens on none. The usual images of
-/// databases fill a new volume with a server that has only a local socket, and that passes their usual checks.
-const UNLISTENING_FOR: Duration = Duration::from_secs(10);
+/// How long a container that exposes a port and listens on none is left alone: as long as the engine's default interval
+/// would leave it. The usual images of databases fill a new volume with a server that has only a local socket and passes
+/// their usual checks, and the check of a broker may create files that its server then cannot read.
+const UNLISTENING_FOR: Duration = HEALTH_DEFAULT;
 
 /// How often a container that has passed is looked at, to see whether the engine has a verdict of its own.
 const VERDICT_INTERVAL: Duration = Duration::from_secs(30);
@@ -79,17 +80,12 @@ impl EarlyChecks {
 
     async fn check(self: Arc<Self>, run: Run, pid: u32) {
         let began = Instant::now();
-        let mut passing_since: Option<Instant> = None;
         while let Some(config) = self.awaiting_verdict(&run).await {
-            if self.passes_now(&run.0, &config).await {
-                let since = *passing_since.get_or_insert_with(Instant::now);
-                if !is_set(&config["ExposedPorts"]) || listens(pid) || since.elapsed() >= UNLISTENING_FOR {
-                    lock(&self.runs).insert(run.clone(), true);
-                    self.passes.send_replace(());
-                    break;
-                }
-            } else {
-                passing_since = None;
+            let is_due = !is_set(&config["ExposedPorts"]) || listens(pid) || began.elapsed() >= UNLISTENING_FOR;
+            if is_due && self.passes_now(&run.0, &config).await {
+                lock(&self.runs).insert(run.clone(), true);
+                self.passes.send_replace(());
+                break;
             }
             sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }

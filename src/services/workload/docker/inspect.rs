@@ -6,7 +6,7 @@ use postroad_actors::ports::{
     engine::{Container, ContainerHealth, ContainerState, EngineError, EngineErrorKind, ReplicaId, Selection},
     services::{Condition, Endpoint, Need},
 };
-use postroad_core::collect::StableSort;
+use postroad_core::collect::{Collect, StableSort};
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
@@ -137,7 +137,9 @@ fn endpoints(networks: &Value) -> Vec<Endpoint> {
         let keys = ["IPAddress", "GlobalIPv6Address"];
         let addresses: Vec<IpAddr> = keys.into_iter().filter_map(|key| text(&endpoint[key]).parse().ok()).collect();
         if !addresses.is_empty() && network != "bridge" {
-            let aliases = items(&endpoint["Aliases"]).iter().map(|alias| text(alias).to_owned()).collect();
+            // From API 1.45 on, only the second list has the container's host name.
+            let names = items(&endpoint["Aliases"]).iter().chain(items(&endpoint["DNSNames"]));
+            let aliases = names.map(|alias| text(alias).to_owned()).collect_set().into_iter().collect();
             all.push(Endpoint { network: network.clone(), addresses, aliases });
         }
     }

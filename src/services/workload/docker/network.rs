@@ -179,7 +179,7 @@ impl ReplicaNetwork for ContainerNetwork {
         container.pid().map(process::listening_ports).unwrap_or_default()
     }
 
-    fn announce(&self, announcement: Announcement) -> EngineFuture<()> {
+    fn announce(&self, announcement: Announcement) -> EngineFuture<BTreeSet<String>> {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
             let announced = spawn_blocking(move || shared.announce(&announcement)).await;
@@ -228,7 +228,7 @@ impl Running {
 
 impl Shared {
     /// Pins the names, and then has the proxies reload. One container's failure keeps no other from its turn.
-    fn announce(&self, announcement: &Announcement) -> Result<(), String> {
+    fn announce(&self, announcement: &Announcement) -> Result<BTreeSet<String>, String> {
         let Announcement { content, running, reloaded } = announcement;
         let mut outcome = Ok(());
         // The names of links go into the same files.
@@ -239,10 +239,14 @@ impl Shared {
             outcome = outcome.and(pins::write(container, &pinned));
         }
         drop(writing);
+        let mut without_proxy = BTreeSet::new();
         for container in running.iter().filter(|container| reloaded.contains(&container.id)) {
-            outcome = outcome.and(proxies::reload(container));
+            match proxies::reload(container) {
+                Ok(0) => _ = without_proxy.insert(container.id.clone()),
+                reloads => outcome = outcome.and(reloads.map(drop)),
+            }
         }
-        outcome
+        outcome.map(|()| without_proxy)
     }
 
     /// Opens and closes listeners until they are as wanted. What fails is tried again by the next call.

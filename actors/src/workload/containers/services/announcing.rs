@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{Services, overlap::Choice};
+use super::{Services, overlap::Choice, records::Life};
 use crate::ports::{
     engine::Container,
-    services::{Announced, Announcement},
+    services::{Announced, Announcement, Service},
 };
 
 impl Services {
@@ -74,12 +74,34 @@ impl Services {
         moved
     }
 
+    /// Restarts those of these containers whose services have asked to restart with one that has moved. They may keep
+    /// its old address.
+    fn restart_followers(&mut self, moved: &str, ids: &BTreeSet<String>) {
+        for container in self.containers.clone() {
+            let follows = |service: &Service| !service.is_one_off && service.follows.iter().any(|other| other == moved);
+            let is_follower = self.service(&container.service).is_some_and(follows);
+            let is_steady = self.is_wanted(&container) && !self.overlaps.contains_key(&container.service);
+            if is_follower && is_steady && ids.contains(&container.id) {
+                self.container_records.entry(container.id).or_default().life = Life::Healing;
+            }
+        }
+    }
+
     /// An announcement is tried once. After a failure some proxy may still use the former containers, so those stay.
-    pub(in super::super) fn note_announced(&mut self, now: MonotonicTime, content: Announced, failure: Option<String>) {
-        if let Some(why) = failure {
-            for service in self.moved_services(&content) {
-                if self.reject(now, &service) {
-                    self.note_fault(&service, format!("its service {service} cannot get the connections: {why}"));
+    /// A success has the ids of the containers in which nothing could be reloaded.
+    pub(in super::super) fn note_announced(
+        &mut self,
+        now: MonotonicTime,
+        content: Announced,
+        outcome: Result<BTreeSet<String>, String>,
+    ) {
+        for service in self.moved_services(&content) {
+            match &outcome {
+                Ok(without_proxy) => self.restart_followers(&service, without_proxy),
+                Err(why) => {
+                    if self.reject(now, &service) {
+                        self.note_fault(&service, format!("its service {service} cannot get the connections: {why}"));
+                    }
                 }
             }
         }

@@ -27,6 +27,8 @@ struct Bench {
     taken_name: String,
     /// Why a proxy does not reload, if it does not.
     reload_failure: Option<String>,
+    /// The ids of the containers that have no proxy.
+    without_proxy: BTreeSet<String>,
 }
 
 fn service(name: &str, needs: &[(&str, Condition)]) -> Service {

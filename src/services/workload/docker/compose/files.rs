@@ -61,6 +61,20 @@ impl Tool {
         };
         (found, built)
     }
+
+    /// The hashes of a model whose `env_file`s are resolved. Compose 2 hashes that when it creates a container, but the
+    /// unresolved one when it is asked.
+    pub(super) async fn resolved_hashes(&self, options: &[&str], model: &Value) -> Option<BTreeMap<String, String>> {
+        let asking = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
+        let words: Vec<OsString> = options.iter().chain(&asking).map(OsString::from).collect();
+        let said = self.read(&words, &model.to_string().replace('$', "$$"), false).await.ok()?;
+        Some(read_hashes(&said.output))
+    }
+}
+
+fn read_hashes(output: &[u8]) -> BTreeMap<String, String> {
+    let lines = String::from_utf8_lossy(output);
+    lines.lines().filter_map(|line| line.split_once(' ')).map(|(name, hash)| (name.into(), hash.into())).collect_map()
 }
 
 impl Source<'_> {
@@ -96,11 +110,13 @@ impl Source<'_> {
         } else {
             vec!["--profile=*".to_owned()]
         };
+        let options: Vec<&str> = options.iter().map(String::as_str).collect();
         if !options.is_empty() {
-            model = self.model(found, &options.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            model = self.model(found, &options).await?;
             origin::select(&mut model, &mut origin);
         }
-        self.complete(found, &options.iter().map(String::as_str).collect::<Vec<_>>(), &mut model).await?;
+        origin.hashes = self.tool.resolved_hashes(&options, &model).await.unwrap_or_default();
+        self.complete(found, &options, &mut model).await?;
         origin.finished.clone_from(&before.finished);
         project::keep_finished(&mut model, &mut origin.finished);
         Some((model, Origin { files: origin::names(&self.files), ..origin }))
@@ -117,12 +133,7 @@ impl Source<'_> {
         let mut words = self.words(&self.files, options);
         words.extend(["config", "--hash", "*"].map(OsString::from));
         let said = self.tool.read(&words, "", false).await?;
-        let lines = String::from_utf8_lossy(&said.output);
-        Ok(lines
-            .lines()
-            .filter_map(|line| line.split_once(' '))
-            .map(|(name, hash)| (name.into(), hash.into()))
-            .collect_map())
+        Ok(read_hashes(&said.output))
     }
 
     /// The variables from which secrets and configs take their values.

@@ -1,7 +1,7 @@
 //! Describes a project that runs. Its containers' labels lead to its files, and the files have to say what runs:
 //! otherwise the first failover would be an update that nobody has asked for.
 
-use std::{collections::BTreeSet, ffi::OsString, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use postroad_actors::ports::original::{Description, Origin, SourceState, WantedMount};
 use postroad_cluster::{
@@ -102,7 +102,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     // Without the hashes, every container is compared key by key.
     let mut hashes: Hashes = source.hashes(options).await.unwrap_or_default().into_iter().collect_set();
     if all.iter().any(|member| !member.has_hash(&hashes)) {
-        hashes.extend(resolved_hashes(tool, options, &model).await.unwrap_or_default());
+        hashes.extend(tool.resolved_hashes(options, &model).await.unwrap_or_default());
     }
     if source.complete(&mut found, options, &mut model).await.is_none() {
         return found;
@@ -125,25 +125,16 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
             container::state(&mut found, &member.container, is_podman);
         }
     }
-    let origin =
-        Origin { container_names: project.origin.container_names.clone(), follows_start_first: true, ..origin };
+    let origin = Origin {
+        container_names: project.origin.container_names.clone(),
+        hashes: all
+            .iter()
+            .map(|member| (member.service().to_owned(), member.label(HASH_LABEL).to_owned()))
+            .collect_map(),
+        follows_start_first: true,
+        ..origin
+    };
     found.define(&Contents::Project(Project { origin, ..project }))
-}
-
-/// The hashes of a model whose `env_file`s are resolved. Compose 2 hashes that when it creates a container, but the
-/// unresolved one when it is asked.
-async fn resolved_hashes(tool: &Tool, options: &[&str], model: &Value) -> Option<Hashes> {
-    let asking = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
-    let words: Vec<OsString> = options.iter().chain(&asking).map(OsString::from).collect();
-    let said = tool.read(&words, &model.to_string().replace('$', "$$"), false).await.ok()?;
-    let lines = String::from_utf8_lossy(&said.output);
-    Some(
-        lines
-            .lines()
-            .filter_map(|line| line.split_once(' '))
-            .map(|(name, hash)| (name.into(), hash.into()))
-            .collect_set(),
-    )
 }
 
 /// Makes those services one-off that have ended well and that the engine would not start again, and returns them.

@@ -1,6 +1,12 @@
 //! The engine's calls for single services of a project.
 
-use std::{collections::BTreeMap, io, path::{Path, PathBuf}, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use postroad_actors::ports::{
     engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture, EngineInfo, WakeFuture},

@@ -22,9 +22,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a reload may take. A master that cannot use its configuration only logs that.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
 
-/// Completes when each proxy in the container has new workers.
-pub(super) fn reload(container: &Container) -> Result<(), String> {
-    let Some(first) = container.pid() else { return Ok(()) };
+/// Completes when each proxy in the container has new workers, and returns how many proxies there are.
+pub(super) fn reload(container: &Container) -> Result<usize, String> {
+    let Some(first) = container.pid() else { return Ok(0) };
+    let mut count = 0;
     let processes = || process::in_container(first, &container.id);
     for master in processes() {
         let Some(signal) = signal_for(master) else { continue };
@@ -40,8 +41,9 @@ pub(super) fn reload(container: &Container) -> Result<(), String> {
         if !await_new_worker(&before, workers) {
             return Err(failed("its output says why"));
         }
+        count += 1;
     }
-    Ok(())
+    Ok(count)
 }
 
 fn await_new_worker(before: &BTreeSet<u32>, workers: impl Fn() -> BTreeSet<u32>) -> bool {

@@ -27,7 +27,9 @@ use crate::workload::docker::{
     },
     inspect::{items, text},
     mounts::request as mounts,
-    names::{COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DRAFT, NAME, Names, WORKLOAD},
+    names::{
+        COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DRAFT, NAME, Names, WORKLOAD,
+    },
     template,
 };
 
@@ -124,12 +126,13 @@ impl Creation<'_> {
         let further = endpoints.get(1..).unwrap_or_default();
         let mut id = String::new();
         for number in numbers {
-            let labels = [
+            let mut labels = vec![
                 (COMPOSE_PROJECT, naming.project.clone()),
                 (COMPOSE_NUMBER, number.to_string()),
                 (COMPOSE_NEEDS, needs_label(stored)),
                 (NAME, naming.container(service, number)),
             ];
+            labels.extend(project.origin.hashes.get(name).map(|hash| (COMPOSE_HASH, hash.clone())));
             let body = request(template, stored, &labels, endpoints.first());
             let draft = format!("{}{DRAFT}-{name}-{number}", self.setup.name);
             id = template::create(self.client, &draft, &body, further).await?;
@@ -194,7 +197,13 @@ fn endpoints(template: &Value) -> Vec<(String, Value)> {
 /// The body of `POST /containers/create` for a copy with further labels. `stored` are the settings of its service.
 fn request(template: &Value, stored: &Object, labels: &[(&str, String)], first: Option<&(String, Value)>) -> Value {
     let (mut config, mut host) = template::settings(template);
-    if text(member(&config, "Hostname")) == short_id(template) {
+    // The engine has added these itself, and refuses them in a request for a container with a shared namespace.
+    let shares_network = text(member(&host, "NetworkMode")).starts_with("container:");
+    if shares_network {
+        config.remove("ExposedPorts");
+    }
+    if shares_network || *member(&host, "UTSMode") == "host" || text(member(&config, "Hostname")) == short_id(template)
+    {
         config.remove("Hostname");
     }
     for (key, value) in labels {

@@ -26,12 +26,12 @@ impl Bench {
         let Announcement { content, reloaded, .. } = announcement;
         let has_moved = content.pinned != self.services.announced.pinned;
         let mut name = content.pinned.first().map_or_else(|| "unpin".to_owned(), |id| format!("pin {id}"));
-        let mut failure = None;
+        let mut outcome = Ok(BTreeSet::new());
         if !reloaded.is_empty() {
             name.push_str(" and reload");
-            failure.clone_from(&self.reload_failure);
+            outcome = self.reload_failure.clone().map_or_else(|| Ok(self.without_proxy.clone()), Err);
         }
-        self.services.note_announced(self.now(), content, failure);
+        self.services.note_announced(self.now(), content, outcome);
         has_moved.then_some(name)
     }
 
@@ -194,6 +194,15 @@ fn a_new_container_fails_when_it_does_not_listen_in_time_or_a_proxy_does_not_rel
     assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload, pin app1 and reload");
     assert_eq!(bench.failure(), "its service app cannot get the connections: no reload");
     assert_eq!(bench.wait(TRIAL).steps(), "");
+}
+
+#[test]
+fn a_service_that_asks_to_restart_with_another_does_so_at_the_switch_if_it_cannot_reload() {
+    let mut bench = Bench::overlapping();
+    bench.without_proxy.insert("web2".to_owned());
+    assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload, stop web, start web");
+    assert_eq!(bench.failure(), "");
+    assert_eq!(bench.wait(TRIAL).steps(), "stop app, remove app, unpin");
 }
 
 #[test]
