@@ -149,7 +149,11 @@ impl Preview {
     }
 
     fn text(&self, name: &Name, is_verbose: bool, style: Style) -> String {
-        let place = if self.on.is_empty() { "any node".to_owned() } else { some(&self.on) };
+        let place = match self.on.as_slice() {
+            [] => "any node".to_owned(),
+            [only] => format!("{only}, without failover,"),
+            several => some(several),
+        };
         let heading = if self.differences.is_empty() {
             format!("{name} cannot be added")
         } else {

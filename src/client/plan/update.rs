@@ -136,6 +136,7 @@ fn named(Difference { service, key, .. }: &Difference) -> String {
     let name = match (service.as_str(), key.as_str()) {
         ("", _) => key.clone(),
         (_, "") => format!("the service {service}"),
+        (_, "labels.postroad.files") => format!("{service}: its mounted files"),
         _ => format!("{service}: {key}"),
     };
     printable(&name).into_owned()

@@ -141,6 +141,12 @@ fn a_database_stays_stopped_for_its_backup_and_starts_again() {
         engine.run(&format!("kill -KILL {first}"));
         bed.eventually("it returns after a crash", || ![0, first].contains(&process()));
         assert_eq!(engine.inspect("blog-db")["Id"], id);
+
+        engine.run("docker stop blog-db");
+        bed.eventually("the status says so", || bed.hosts.say(0, "status").text.contains("was stopped by hand"));
+        engine.run("docker container prune --force");
+        bed.eventually("the hint works after a prune", || engine.try_run("docker start blog-db").is_ok());
+        settles(&bed, 0);
     }
 }
 

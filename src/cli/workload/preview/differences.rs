@@ -99,7 +99,7 @@ impl Project<'_> {
         self.add_visitors(&mut all);
         all.add(
             "compose-up",
-            "docker compose up must not be used, nor run with other files than were deployed",
+            "the node stops containers that docker compose up or run creates in place of its own",
             "Update it with workload set. docker exec, stop and start work while the workload runs",
         );
         self.add_gaps(&mut all);
@@ -256,7 +256,7 @@ impl Project<'_> {
         all.add_for(
             "returns",
             self.select(returns),
-            "started again after a reboot, and without a policy after a crash",
+            "until finished, restarted after a reboot, and without a policy after a crash",
             "restart: \"no\" keeps a service down that nothing needs",
         );
         all.add_for(

@@ -59,7 +59,13 @@ async fn follow(client: &Client, wake: &watch::Sender<()>) -> Infallible {
 
 async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible, EngineError> {
     // Without the filter, each health check of any container would make three events.
-    let wanted = filters(&[("type", "container"), ("event", "start"), ("event", "die"), ("event", "health_status")]);
+    let wanted = filters(&[
+        ("type", "container"),
+        ("event", "start"),
+        ("event", "die"),
+        ("event", "destroy"),
+        ("event", "health_status"),
+    ]);
     let mut events = client.stream(Request::get(format!("/events?{wanted}"))).await?.patient();
     // For whatever has happened without a subscription.
     wake.send_replace(());

@@ -125,6 +125,8 @@ impl ReplicaStatus {
             _ if self.is_stopping() => format!("{revision} is stopping"),
             (Some(_), _) => format!("{revision} has started and is not healthy yet"),
             _ if self.next_slot.is_some() => format!("{revision} serves until its successor is healthy"),
+            // In a project this also says which other service is still starting.
+            (None, Some(why)) if !self.services.is_empty() => format!("{revision} serves, but {why}"),
             (None, Some(why)) => format!("{revision} has failed a health check: {why}"),
             (None, None) => format!("{revision} is healthy"),
         }
