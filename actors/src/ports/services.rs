@@ -399,6 +399,8 @@ pub struct News {
     /// The latest failure that counts against the replica's version.
     pub failure: Option<String>,
     pub has_main_ended: bool,
+    /// Whether the new containers of another service than the main one have got its connections.
+    pub has_switched: bool,
     /// Whether the containers of an earlier version have all been replaced.
     pub is_renewed: bool,
 }

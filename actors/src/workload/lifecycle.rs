@@ -126,6 +126,8 @@ impl Workloads {
             // this period runs out for a service that keeps exiting.
             if news.has_main_ended && replica.serves {
                 self.replicas.check_anew(workload, replica.epoch);
+            } else if news.has_switched && replica.serves {
+                self.replicas.begin_trial_anew(workload, replica.epoch);
             }
             if news.is_renewed {
                 self.failures.mark_output(&self.replicas, workload).await;

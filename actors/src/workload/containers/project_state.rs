@@ -120,6 +120,7 @@ impl Project {
             news.failure = fresh.failure;
         }
         news.has_main_ended |= fresh.has_main_ended;
+        news.has_switched |= fresh.has_switched;
         news.is_renewed |= fresh.is_renewed;
     }
 
@@ -163,7 +164,7 @@ mod tests {
             (News::default(), News::default(), News::default()),
             (failure("first"), News::default(), failure("first")),
             (failure("first"), failure("second"), failure("second")),
-            (main_ended, renewed, News { failure: None, has_main_ended: true, is_renewed: true }),
+            (main_ended, renewed, News { has_main_ended: true, is_renewed: true, ..News::default() }),
         ] {
             let mut project = Project::new(&HeldProject::default(), String::new());
             project.add_news(first);

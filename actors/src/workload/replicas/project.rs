@@ -194,6 +194,13 @@ impl Replicas {
         }
     }
 
+    /// Begins the trial of a replica again. Its checks pass through the main service, and have so far reached only the
+    /// old containers of a service behind that.
+    pub(in crate::workload) fn begin_trial_anew(&self, workload: &Name, epoch: Epoch) {
+        self.update(workload, epoch, |replica| replica.begin_run(replica.serves));
+        self.inform_checker(workload);
+    }
+
     /// Takes all work from a replica whose main service has to pass its check again.
     pub(in crate::workload) fn check_anew(&self, workload: &Name, epoch: Epoch) {
         self.update(workload, epoch, |replica| replica.begin_run(false));

@@ -54,6 +54,7 @@ impl Services {
         } else {
             self.service_record(name).unready_since = None;
             self.switch(now, name, true);
+            self.news.has_switched |= !self.is_main(name);
         }
     }
 
