@@ -22,5 +22,5 @@ pub(super) async fn announce(host: &Host, replica: &Replica, announcement: Annou
     if let Err(error) = &outcome {
         tracing::warn!(workload = %replica.id.workload, error, "a service may not know where the others are");
     }
-    replica.with_project(|project| project.services.note_announced(host.clock.now(), content, outcome));
+    replica.with_project(|project| project.services.note_announced(host.clock.now(), content, &outcome));
 }

@@ -93,10 +93,10 @@ impl Services {
         &mut self,
         now: MonotonicTime,
         content: Announced,
-        outcome: Result<BTreeSet<String>, String>,
+        outcome: &Result<BTreeSet<String>, String>,
     ) {
         for service in self.moved_services(&content) {
-            match &outcome {
+            match outcome {
                 Ok(without_proxy) => self.restart_followers(&service, without_proxy),
                 Err(why) => {
                     if self.reject(now, &service) {

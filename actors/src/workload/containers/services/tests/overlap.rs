@@ -31,7 +31,7 @@ impl Bench {
             name.push_str(" and reload");
             outcome = self.reload_failure.clone().map_or_else(|| Ok(self.without_proxy.clone()), Err);
         }
-        self.services.note_announced(self.now(), content, outcome);
+        self.services.note_announced(self.now(), content, &outcome);
         has_moved.then_some(name)
     }
 
