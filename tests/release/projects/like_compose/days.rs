@@ -247,7 +247,8 @@ fn live_a_day(seed: u64, mounts: &str) {
     bed.load(&Image::busybox("app:1").script(SERVICE));
     let mut pair = Pair { bed, named: Vec::new(), version: 1, story: format!("the day of seed {seed}:") };
     let flags = format!("--on ams-1 --service web {mounts}");
-    pair.named = pair.workload("check", &flags)["differences"].as_array().unwrap().clone();
+    let checked = pair.workload("check", &flags);
+    pair.named.clone_from(checked["differences"].as_array().unwrap());
     assert_eq!(pair.is_named("files-lost", "web"), !mounts.is_empty(), "{:?}", pair.named);
     pair.compose_up("");
     pair.workload("add", &format!("{flags} --prove-after 1"));
