@@ -298,7 +298,9 @@ impl Engine for Access {
 
     fn remove(&self, replica: ReplicaId) -> EngineFuture<()> {
         self.on_machine(Request::Change, move |machine| {
-            if machine.has_escapes && machine.containers.values().any(|it| it.is_listed_as(&replica) && it.runs()) {
+            let runs =
+                machine.containers.values().any(|container| container.is_listed_as(&replica) && container.runs());
+            if machine.has_escapes && runs {
                 return Err(EngineError::unavailable("the container cannot be killed"));
             }
             machine.containers.retain(|_, container| !container.is_listed_as(&replica));

@@ -34,9 +34,11 @@ impl SimEngines {
         self.build(host, program);
         let run = |service: &String| {
             self.change(|truth| {
-                let (id, restart_policy) = (truth.create(host, name, None, program, service), "always".to_owned());
-                let containers = &mut truth.machine(host).containers;
-                containers.entry(id.clone()).and_modify(|it| it.seen.restart_policy.clone_from(&restart_policy));
+                let id = truth.create(host, name, None, program, service);
+                let restart_policy = "always".to_owned();
+                if let Some(container) = truth.machine(host).containers.get_mut(&id) {
+                    container.seen.restart_policy.clone_from(&restart_policy);
+                }
                 self.begin(truth, host, &id);
                 OriginalContainer { id, service: service.clone(), restart_policy }
             })
@@ -100,7 +102,7 @@ impl SimEngines {
     /// The containers of a workload on a host exit with status 1.
     pub fn exit(&self, workload: &Name, host: Host) {
         self.change(|truth| {
-            let own = truth.machine(host).containers.iter().filter(|(_, it)| it.workload == *workload);
+            let own = truth.machine(host).containers.iter().filter(|(_, container)| container.workload == *workload);
             let own: Vec<String> = own.map(|(id, _)| id.clone()).collect();
             for id in own {
                 self.end(truth, host, &id, 1);

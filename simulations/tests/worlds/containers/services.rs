@@ -94,9 +94,8 @@ fn a_project_moves_when_its_main_service_has_exited_and_its_engine_hangs() {
     run(|| async {
         let world = project(83, Policy::STRICT, false).await;
         world.engines.fail(host(A), Some(EngineFault::Hang));
-        world
-            .engines
-            .crash_container(host(A), &containers(&world, A).into_iter().find(|it| it.service == "web").unwrap().id);
+        let web = containers(&world, A).into_iter().find(|container| container.service == "web").unwrap();
+        world.engines.crash_container(host(A), &web.id);
         runs_only(&world, B, "v1", 45).await;
         assert_sound(&world);
     });
