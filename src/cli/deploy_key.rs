@@ -1,85 +1,79 @@
 //! `postroad deploy-key`: the line of `authorized_keys` with which an ssh key can only deploy.
 
+mod files;
+mod hosts;
+mod lines;
+mod own_keys;
+mod public_key;
+mod report;
+
 use std::{fmt::Display, path::PathBuf};
 
 use axum::http::Method;
 use clap::Args;
-use data_encoding::BASE64;
 use postroad_api::{endpoint, envelope, request::TIMEOUT, types::deploy_key::DeployKey};
 use postroad_cluster::id::Name;
 use postroad_host::{
     api::exchange,
-    input,
     output::{errors::Failure, result::Output},
 };
 use serde_json::json;
 use tokio::{net::UnixStream, time::timeout};
 
+use self::lines::Grant;
 use super::Context;
-
-/// More than the longest public key.
-const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// More than the node's answer to a key.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// Print a line for ssh's list of authorized keys, with which a key can only deploy
+/// Install or revoke an ssh key that can only deploy, or print its line
 #[derive(Debug, Args)]
-#[command(after_help = "Example: postroad deploy-key ci.pub --workload shop\n\n\
-                        Append the line to ~/.ssh/authorized_keys on each control node, for root or a user with \
-                        sudo. To revoke the key, delete it there, and end its open ssh connections. The key can give these workloads new versions of \
-                        their images, follow a rollout, roll back and read logs. Its images run with the workloads' \
-                        secrets and data, so it can read those.")]
+#[command(after_help = "Example: postroad deploy-key ci.pub --workload shop --install\n\n\
+                        --install and --revoke edit ~/.ssh/authorized_keys of each login of the context, and fail if \
+                        a host or a control node is left out. After --revoke, end the key's open ssh connections. \
+                        Without either flag, the command prints the line for that file.\n\n\
+                        The key can give these workloads new versions of their images, follow a rollout, roll back \
+                        and read logs. Its images run with the workloads' secrets and data, so it can read those.")]
 pub struct Command {
     /// The file with the public half of an ssh key
     #[arg(value_name = "PUBLIC_KEY")]
     file: PathBuf,
-    /// A workload to which the key may deploy; repeat for each
-    #[arg(long, value_name = "NAME", required = true)]
+    /// A workload to which the key may deploy; repeat for each. Only --revoke needs none
+    #[arg(long, value_name = "NAME", required_unless_present = "revoke")]
     workload: Vec<Name>,
     /// What the audit calls the key
     #[arg(long, value_name = "NAME", default_value = "ci")]
     name: Name,
+    /// Put the key on every host of the context, in place of its earlier line
+    #[arg(long)]
+    install: bool,
+    /// Remove the key from every host of the context
+    #[arg(long, conflicts_with_all = ["install", "workload", "name"])]
+    revoke: bool,
 }
 
 impl Command {
-    /// Makes the line. It asks no node, since the line is all that there is of a key.
+    /// Prints, installs or revokes the line. The cluster stores nothing, since the line is all that there is of a key.
     ///
     /// # Errors
-    /// When the file has no public key.
-    pub fn run(&self, _: &Context) -> Result<Output, Failure> {
-        let invalid = |why: &dyn Display| {
-            Failure::usage(format!("{} is not the public half of an ssh key: {why}", self.file.display()))
-                .hint("Make a key with ssh-keygen -t ed25519 -N '' -f ci, and name ci.pub")
-        };
-        let text = input::read_text(&self.file, FILE_BYTES_MAX).map_err(|error| invalid(&error))?;
-        let key = public_key(&text).map_err(|why| invalid(&why))?;
-        let name = &self.name;
-        let workloads = self.workload.iter().map(Name::as_str).collect::<Vec<_>>();
-        let flags = workloads.join(" --workload ");
-        let line = format!("restrict,command=\"postroad connect --key {name} --workload {flags}\" {key} {name}");
-        Ok(Output::new(json!({ "name": name, "workloads": workloads, "line": line }), line))
-    }
-}
-
-/// The type and the bytes of the one key in a file, without its comment.
-fn public_key(text: &str) -> Result<String, &'static str> {
-    if text.contains("PRIVATE KEY") {
-        return Err("it is the private half");
-    }
-    let lines: Vec<&str> =
-        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    let [line] = lines[..] else { return Err("it must have one line with a key") };
-    let mut words = line.split_whitespace();
-    let (kind, encoded) = words.next().zip(words.next()).ok_or("it has only one word")?;
-    // The bytes begin with the length and the name of their type (RFC 4253, 6.6).
-    let named = [&(kind.len() as u32).to_be_bytes(), kind.as_bytes()].concat();
-    let is_plain = kind.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-@.".contains(&byte));
-    match BASE64.decode(encoded.as_bytes()) {
-        Ok(bytes) if is_plain && bytes.starts_with(&named) && bytes.len() > named.len() => {
-            Ok(format!("{kind} {encoded}"))
+    /// When the file has no public key, or there is no context. A host that fails sets the output's exit status.
+    pub fn run(&self, context: &Context) -> Result<Output, Failure> {
+        let key = public_key::read(&self.file)?;
+        // Base64 has no hyphen, so this can only match the type.
+        if (self.install || self.revoke) && key.contains("-cert-") {
+            let message = format!("{} is a certificate, and sshd lists only keys", self.file.display());
+            return Err(Failure::usage(message).hint("Name the file of the public key itself"));
         }
-        _ => Err("its line does not begin with a type and a key of that type"),
+        if self.revoke {
+            return Ok(hosts::apply(context, &key, None)?.of_revoke());
+        }
+        let grant = Grant { name: &self.name, workloads: &self.workload };
+        let line = grant.line(&key);
+        let data = json!({ "name": self.name, "workloads": self.workload, "line": line });
+        if self.install {
+            return Ok(hosts::apply(context, &key, Some(&grant))?.of_install(data));
+        }
+        Ok(Output::new(data, line))
     }
 }
 
@@ -99,23 +93,4 @@ pub(super) async fn limit(stream: &mut UnixStream, key: &DeployKey) -> Result<()
         Failure::refused("NODE_TOO_OLD", format!("the node does not take deploy keys: {}", failure.message))
             .hint("Upgrade the node")
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_type_and_its_key_get_into_the_line() {
-        let key = format!("ssh-ed25519 {}", BASE64.encode(b"\0\0\0\x0bssh-ed25519\0\0\0\x01k"));
-        for text in [key.clone(), format!("# for CI\r\n  {key} a \"comment\"\r\n\r\n")] {
-            assert_eq!(public_key(&text), Ok(key.clone()));
-        }
-        let private = "-----BEGIN OPENSSH PRIVATE KEY-----";
-        for text in
-            ["", private, &format!("{key}\n{key}"), &format!("pty {key}"), &key.replace("ssh-ed25519", "ssh-rsa")]
-        {
-            assert!(public_key(text).is_err(), "{text}");
-        }
-    }
 }

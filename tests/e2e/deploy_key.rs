@@ -1,5 +1,7 @@
 //! What a connection with a deploy key may ask. The release tests deploy with one, through sshd to Docker.
 
+mod install;
+
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     process::Stdio,

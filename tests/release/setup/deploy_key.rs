@@ -25,8 +25,10 @@ fn a_deploy_key_deploys_images_and_changes_nothing_else() {
         for name in able socket; do postroad workload add $name --compose $name.yaml --push --yes; done
         cd; ssh-keygen -q -t ed25519 -N '' -f ci; mkdir -m 700 ci-bin ci-run
         printf '#!/bin/sh\nexec /usr/bin/ssh -F none -i ~/ci -o IdentitiesOnly=yes "$@"\n' >ci-bin/ssh; chmod +x ci-bin/ssh
-        postroad deploy-key ci.pub --workload shop --workload able --workload socket --name pipeline |
-            ssh admin@ams-1 'cat >>.ssh/authorized_keys'"#,
+        ssh admin@ams-1 'truncate -s -1 .ssh/authorized_keys'
+        export POSTROAD_CONTEXT=admin@ams-1
+        postroad deploy-key ci.pub --workload able --install
+        postroad deploy-key ci.pub --workload shop --workload able --workload socket --name pipeline --install"#,
     );
     let ci = |script: &str| datacenter.attempt(LAPTOP, &format!("{AS_CI}\n{script}"));
     let done = |script: &str| datacenter.run(LAPTOP, &format!("{AS_CI}\n{script}"));
@@ -77,4 +79,10 @@ fn a_deploy_key_deploys_images_and_changes_nothing_else() {
     }
     assert_eq!(state(), before);
     assert!(!ci("ssh admin@ams-1 id </dev/null").output.contains("uid="));
+
+    let ended = ci("postroad deploy-key ~/ci.pub --revoke");
+    assert!(ended.exit == Some(3) && ended.output.contains("HOST_FORCES_COMMAND"), "{ended:?}");
+    datacenter.run(LAPTOP, "postroad --context admin@ams-1 deploy-key ci.pub --revoke; ssh admin@ams-1 true");
+    let ended = ci("ssh -o BatchMode=yes admin@ams-1 true </dev/null");
+    assert!(ended.errors.contains("Permission denied"), "{ended:?}");
 }

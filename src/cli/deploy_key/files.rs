@@ -1,0 +1,95 @@
+//! Reads and replaces a login's files of authorized keys, by running `files.sh` on its host.
+
+use std::{io, process::Stdio, time::Duration};
+
+use data_encoding::BASE64;
+use postroad_client::ssh::{Target, last_words};
+use postroad_cluster::printable::shell_word;
+use postroad_host::output::errors::Failure;
+use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
+
+/// ssh may ask for a passphrase, for which sshd waits this long. It notices a dead host itself, and much sooner.
+const HOST_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// The lines around the script's output. What lies outside them is from the login's scripts.
+const BEGINS: &str = "\npostroad-begins\n";
+const ENDS: &str = "postroad-ends\n";
+
+/// A file in `~/.ssh`. One that is missing has no content.
+pub(super) struct KeyFile {
+    name: String,
+    /// The checksum by which the host notices that something else has changed the file since.
+    version: String,
+    pub(super) content: Vec<u8>,
+}
+
+impl KeyFile {
+    fn parse(line: &str) -> Option<Self> {
+        let (name, rest) = line.split_once(' ')?;
+        let (version, encoded) = rest.split_once(' ')?;
+        let content = BASE64.decode(encoded.as_bytes()).ok()?;
+        Some(Self { name: name.to_owned(), version: version.to_owned(), content })
+    }
+}
+
+/// `authorized_keys`, and then `authorized_keys2` if the login has one.
+pub(super) fn read(target: &Target) -> Result<Vec<KeyFile>, Failure> {
+    let output = run(target, &["read"], &[])?;
+    let files: Option<Vec<KeyFile>> = output.lines().map(KeyFile::parse).collect();
+    match files {
+        Some(files) if !files.is_empty() => Ok(files),
+        _ => Err(not_edited("the host's answer is garbled")),
+    }
+}
+
+/// Replaces a file in one step, unless it has changed since it was read.
+pub(super) fn write(target: &Target, file: &KeyFile, content: &[u8]) -> Result<(), Failure> {
+    let size = content.len().to_string();
+    run(target, &["write", file.name.as_str(), file.version.as_str(), size.as_str()], content).map(drop)
+}
+
+/// Runs a step of the script, and returns what it has printed.
+fn run(target: &Target, step: &[&str], input: &[u8]) -> Result<String, Failure> {
+    let mut words = vec!["sh", "-c", include_str!("files.sh"), "sh"];
+    words.extend_from_slice(step);
+    let command = Command::from(target.command(&words)?);
+    let ended = postroad_client::runtime()?.block_on(async { timeout(HOST_TIMEOUT, feed(command, input)).await });
+    let Ok(ended) = ended else {
+        let message = format!("{target} did not answer within {} s", HOST_TIMEOUT.as_secs());
+        let hint = format!("Check that this works: ssh {} true", shell_word(target.as_str()));
+        return Err(Failure::timed_out(message).hint(hint));
+    };
+    let ended = ended.map_err(|error| target.not_started(&error))?;
+    if let Some(lost) = target.lost(ended.status, &ended.stderr) {
+        return Err(lost);
+    }
+    let stdout = String::from_utf8_lossy(&ended.stdout);
+    let Some((_, rest)) = stdout.split_once(BEGINS) else {
+        return Err(Failure::refused("HOST_FORCES_COMMAND", format!("{target} does not let this login run commands"))
+            .hint("Log in with a key that has no command in authorized_keys"));
+    };
+    match rest.split_once(ENDS) {
+        Some((output, _)) => Ok(output.to_owned()),
+        None => Err(not_edited(&last_words(&ended.stderr))),
+    }
+}
+
+/// Runs a command with this input. Dropping the future ends the command.
+async fn feed(mut command: Command, input: &[u8]) -> io::Result<std::process::Output> {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn()?;
+    let stdin = child.stdin.take();
+    let send = async move {
+        if let Some(mut stdin) = stdin {
+            // A command that stops reading says why.
+            let _ = stdin.write_all(input).await;
+        }
+    };
+    let ((), ended) = tokio::join!(send, child.wait_with_output());
+    ended
+}
+
+fn not_edited(why: &str) -> Failure {
+    Failure::failed("FILE_UNWRITABLE", format!("could not edit the login's authorized keys: {why}"))
+        .hint("Remove the cause, or edit the file on the host")
+}

@@ -1,0 +1,146 @@
+//! Installs or revokes a deploy key on every host of the context.
+
+use postroad_api::endpoint;
+use postroad_client::ssh::Target;
+use postroad_cluster::id::{Name, Role};
+use postroad_host::output::errors::Failure;
+
+use super::{
+    files::{self, KeyFile},
+    lines::{self, Grant},
+    own_keys,
+    report::{HostReport, Outcome, Report},
+};
+use crate::cli::Context;
+
+const MAKE_A_KEY: &str = "Make a key only for deploys: ssh-keygen -t ed25519 -N '' -f ci";
+
+/// Installs the key with a grant, or revokes it if there is none.
+pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> Result<Report, Failure> {
+    let targets = targets(context)?;
+    let saved = context.saved()?;
+    if grant.is_some()
+        && let Some(target) = targets.iter().find(|target| own_keys::is_offered_to(target, key))
+    {
+        let message = format!("your ssh logs in to {target} with this key, so limiting it could lock you out");
+        return Err(Failure::refused("NOT_ALLOWED", message).hint(MAKE_A_KEY));
+    }
+
+    // Hosts are asked one after another, since ssh may ask a question for each. All are read before any is changed,
+    // because a key with which somebody logs in to one host must be limited on none.
+    let readings: Vec<Result<Vec<KeyFile>, Failure>> = targets.iter().map(files::read).collect();
+    let is_refused = grant.is_some() && readings.iter().flatten().any(|files| is_ordinary_key(files, key));
+
+    let mut hosts = Vec::new();
+    let mut answering = Vec::new();
+    let mut warnings = Vec::new();
+    for (target, reading) in targets.into_iter().zip(readings) {
+        if let Ok(files) = &reading {
+            answering.push(target.clone());
+            if !files.iter().any(|file| lines::find(&file.content, key).has_other_keys) {
+                warnings.push(format!(
+                    "{target} has no other key in ~/.ssh/authorized_keys, so check that its sshd reads that file"
+                ));
+            }
+        }
+        let result = match reading {
+            Err(failure) => Err(failure),
+            // Even a line as a deploy key stays then. sshd takes the first line, so the ordinary one would take over.
+            Ok(files) if is_ordinary_key(&files, key) => Err(ordinary_key(grant.is_some())),
+            Ok(_) if is_refused => Ok(Outcome::Skipped),
+            Ok(files) => edit(&target, &files, key, grant),
+        };
+        let saved_host = saved.iter().flat_map(|saved| &saved.hosts).find(|host| host.target == target);
+        let node = match saved_host {
+            Some(host) => Some(host.node.clone()),
+            None if answering.contains(&target) => ask_name(context, &target),
+            None => None,
+        };
+        hosts.push(HostReport { target, node, result });
+    }
+
+    let without_login = match controls_without_login(context, &hosts, answering) {
+        Ok(names) => Some(names),
+        Err(failure) => {
+            warnings.push(format!("could not check that the context has every control node: {}", failure.message));
+            None
+        }
+    };
+    Ok(Report { hosts, without_login, warnings, context: saved.map(|saved| saved.name) })
+}
+
+fn targets(context: &Context) -> Result<Vec<Target>, Failure> {
+    let Some(hosts) = context.route()?.hosts() else {
+        return Err(Failure::usage("--install and --revoke use the ssh logins of a context, and none is in use")
+            .hint("Add --context with a context's name, or with the control nodes: --context root@ams-1,root@fra-1"));
+    };
+    if hosts.named.is_some() {
+        return Err(Failure::usage("--install and --revoke concern every host of the context").hint("Leave --node out"));
+    }
+    Ok(hosts.targets())
+}
+
+fn is_ordinary_key(files: &[KeyFile], key: &str) -> bool {
+    files.iter().any(|file| lines::find(&file.content, key).is_ordinary_key)
+}
+
+fn ordinary_key(is_install: bool) -> Failure {
+    let failure = Failure::refused("NOT_ALLOWED", "the key is an ordinary key of this login, so nothing was changed");
+    if is_install {
+        failure.hint(MAKE_A_KEY)
+    } else {
+        failure.hint("If nobody needs it to log in, delete its lines from ~/.ssh/authorized_keys on the host")
+    }
+}
+
+/// Changes the files of one login. Only the first file gets a new line, since not every sshd reads the second.
+fn edit(target: &Target, files: &[KeyFile], key: &str, grant: Option<&Grant<'_>>) -> Result<Outcome, Failure> {
+    let mut had_key = false;
+    let mut has_changed = false;
+    for (position, file) in files.iter().enumerate() {
+        let has_key = lines::find(&file.content, key).is_deploy_key;
+        let content = match grant {
+            Some(grant) if position == 0 && !has_key => lines::append(&file.content, &grant.line(key)),
+            _ => lines::replace(&file.content, key, grant),
+        };
+        had_key |= has_key;
+        if content != file.content {
+            files::write(target, file, &content)?;
+            has_changed = true;
+        }
+    }
+    Ok(match grant {
+        Some(_) if !has_changed => Outcome::Unchanged,
+        Some(_) if had_key => Outcome::Replaced,
+        Some(_) => Outcome::Installed,
+        None if had_key => Outcome::Revoked,
+        None => Outcome::Absent,
+    })
+}
+
+/// The name of a host's node, which a list of targets does not tell.
+fn ask_name(context: &Context, target: &Target) -> Option<Name> {
+    let (status, _) = context.through(vec![target.clone()]).call(endpoint::STATUS_SHOW.request()).ok()?;
+    Some(status.node.name)
+}
+
+/// The names of the control nodes that are none of these hosts.
+fn controls_without_login(
+    context: &Context,
+    hosts: &[HostReport],
+    answering: Vec<Target>,
+) -> Result<Vec<String>, Failure> {
+    if answering.is_empty() {
+        return Err(Failure::unreachable("no host could be asked"));
+    }
+    let mut known = Vec::new();
+    for host in hosts {
+        let Some(node) = &host.node else {
+            return Err(Failure::unreachable(format!("the node on {} did not tell its name", host.target)));
+        };
+        known.push(node.as_str());
+    }
+    let (list, _) = context.through(answering).call(endpoint::NODE_LIST.request())?;
+    let controls = list.nodes.into_iter().filter(|node| node.roles.contains(&Role::Control));
+    Ok(controls.map(|node| node.name).filter(|name| !known.contains(&name.as_str())).collect())
+}

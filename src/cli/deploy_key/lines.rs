@@ -1,0 +1,192 @@
+//! Finds and changes a key's lines in the content of `authorized_keys`. All other lines keep their bytes.
+
+use postroad_cluster::id::Name;
+
+/// What sshd takes for the end of a field.
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// What a deploy key may do, and what the audit calls it.
+pub(super) struct Grant<'a> {
+    pub(super) name: &'a Name,
+    pub(super) workloads: &'a [Name],
+}
+
+impl Grant<'_> {
+    /// The line for a key, which is given as its type and its bytes.
+    pub(super) fn line(&self, key: &str) -> String {
+        self.line_after(key, &[])
+    }
+
+    /// The line that replaces one with the `earlier` options. Those stay, since dropping `from` would widen access.
+    fn line_after(&self, key: &str, earlier: &[&str]) -> String {
+        let name = self.name;
+        let flags = self.workloads.iter().map(Name::as_str).collect::<Vec<_>>().join(" --workload ");
+        let command = format!("command=\"postroad connect --key {name} --workload {flags}\"");
+        let mut options = earlier.to_vec();
+        if !options.iter().any(|option| option.eq_ignore_ascii_case("restrict")) {
+            options.insert(0, "restrict");
+        }
+        match options.iter().position(|option| is_deploy_command(option)) {
+            Some(position) => options[position] = &command,
+            None => options.push(&command),
+        }
+        format!("{} {key} {name}", options.join(","))
+    }
+}
+
+/// What the lines of a file are to one key.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Found {
+    /// Whether a line makes it a deploy key.
+    pub(super) is_deploy_key: bool,
+    /// Whether a line lets it in for anything else. Somebody may depend on that line to log in.
+    pub(super) is_ordinary_key: bool,
+    /// Whether a line is for another key.
+    pub(super) has_other_keys: bool,
+}
+
+pub(super) fn find(content: &[u8], key: &str) -> Found {
+    let mut found = Found::default();
+    for line in String::from_utf8_lossy(content).lines().filter(|line| !is_comment(line)) {
+        match options_for(line, key) {
+            Some(options) if options.iter().copied().any(is_deploy_command) => found.is_deploy_key = true,
+            Some(_) => found.is_ordinary_key = true,
+            None => found.has_other_keys = true,
+        }
+    }
+    found
+}
+
+/// The content with the grant in place of the key's first line as a deploy key, and without its further ones. Without a
+/// grant, all of them go.
+pub(super) fn replace(content: &[u8], key: &str, mut grant: Option<&Grant<'_>>) -> Vec<u8> {
+    let mut replaced = Vec::new();
+    for bytes in content.split_inclusive(|byte| *byte == b'\n') {
+        let line = String::from_utf8_lossy(bytes);
+        let options = options_for(&line, key).unwrap_or_default();
+        if !options.iter().copied().any(is_deploy_command) {
+            replaced.extend_from_slice(bytes);
+        } else if let Some(grant) = grant.take() {
+            let end = if line.ends_with("\r\n") { "\r\n" } else { "\n" };
+            replaced.extend_from_slice(grant.line_after(key, &options).as_bytes());
+            replaced.extend_from_slice(end.as_bytes());
+        }
+    }
+    replaced
+}
+
+/// The content with a further line. Without a line end before it, it would become the comment of the last key.
+pub(super) fn append(content: &[u8], line: &str) -> Vec<u8> {
+    let mut appended = content.to_vec();
+    if !content.is_empty() && !content.ends_with(b"\n") {
+        appended.push(b'\n');
+    }
+    appended.extend_from_slice(line.as_bytes());
+    appended.push(b'\n');
+    appended
+}
+
+fn is_comment(line: &str) -> bool {
+    let line = line.trim_ascii_start();
+    line.is_empty() || line.starts_with('#')
+}
+
+fn is_deploy_command(option: &str) -> bool {
+    let Some((name, value)) = option.split_once('=') else { return false };
+    name.eq_ignore_ascii_case("command") && value.contains("postroad connect ") && value.contains(" --key")
+}
+
+/// The options of a line, if sshd takes it for this key. A key that stands in another key's comment does not count.
+fn options_for<'a>(line: &'a str, key: &str) -> Option<Vec<&'a str>> {
+    if is_comment(line) {
+        return None;
+    }
+    // Only the bytes are compared, since sshd knows several names for the type of an RSA key.
+    let (_, encoded) = key.split_once(' ')?;
+    let begins_with_key = |text: &str| text.split_ascii_whitespace().nth(1) == Some(encoded);
+    let line = line.trim_start_matches(BLANKS);
+    if begins_with_key(line) {
+        return Some(Vec::new());
+    }
+    let (options, rest) = split_options(line)?;
+    begins_with_key(rest).then_some(options)
+}
+
+/// The options with which a line begins, and the rest. Commas and blanks within quotes belong to their option.
+fn split_options(line: &str) -> Option<(Vec<&str>, &str)> {
+    let mut options = Vec::new();
+    let mut start = 0;
+    let mut is_quoted = false;
+    for (position, letter) in line.char_indices() {
+        if letter == '"' && !line[..position].ends_with('\\') {
+            is_quoted = !is_quoted;
+        } else if !is_quoted && letter == ',' {
+            options.push(&line[start..position]);
+            start = position + 1;
+        } else if !is_quoted && BLANKS.contains(&letter) {
+            options.push(&line[start..position]);
+            return Some((options, &line[position..]));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "ssh-ed25519 Q0k=";
+
+    /// The text with a key, and the commands of an old and a new grant, in place of their short forms.
+    fn spelled(text: &str) -> String {
+        text.replace("<key>", KEY)
+            .replace("<old>", "command=\"postroad connect --key ci --workload blog\"")
+            .replace("<new>", "command=\"postroad connect --key ci --workload shop\"")
+    }
+
+    #[test]
+    fn a_line_is_read_as_sshd_reads_it() {
+        for (text, is_deploy_key, is_ordinary_key, has_other_keys) in [
+            ("\r\n  # <key>\n#restrict,<old> <key>", false, false, false),
+            ("restrict,<old> <key> ci", true, false, false),
+            (" \tfrom=\"a,b\",environment=\"A=\\\" b\",<old>\t<key>\r\n", true, false, false),
+            ("<key>\r\n", false, true, false),
+            ("<key> restrict,<old>", false, true, false),
+            ("from=\"10.0.0.1\" <key>", false, true, false),
+            ("command=\"postroad connect\" <key>", false, true, false),
+            ("restrict,<old> <key>\n<key>", true, true, false),
+            ("restrict,<old> <key>more", false, false, true),
+            ("restrict,command=\"open <key>", false, false, true),
+            // This is what `cat >>` makes of a file without a final line end.
+            ("ssh-ed25519 T1A= ann@laptoprestrict,<old> <key> ci\n", false, false, true),
+        ] {
+            let expected = Found { is_deploy_key, is_ordinary_key, has_other_keys };
+            assert_eq!(find(spelled(text).as_bytes(), KEY), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_lines_of_the_deploy_key_change() {
+        let name: Name = "ci".parse().unwrap();
+        let workloads: [Name; 1] = ["shop".parse().unwrap()];
+        let grant = Grant { name: &name, workloads: &workloads };
+        for (before, installed, revoked) in [
+            ("a\r\nrestrict,<old> <key> x\r\nb", "a\r\nrestrict,<new> <key> ci\r\nb", "a\r\nb"),
+            ("restrict,<old> <key>\n\n<old> <key>", "restrict,<new> <key> ci\n\n", "\n"),
+            ("from=\"a,b\",<old> <key>", "restrict,from=\"a,b\",<new> <key> ci\n", ""),
+            ("<key>\n#<old> <key>", "<key>\n#<old> <key>", "<key>\n#<old> <key>"),
+        ] {
+            let content = |text: &str| [b"# caf\xe9\0\n".as_slice(), spelled(text).as_bytes()].concat();
+            assert_eq!(replace(&content(before), KEY, Some(&grant)), content(installed), "{before:?}");
+            assert_eq!(replace(&content(installed), KEY, Some(&grant)), content(installed), "{before:?}");
+            assert_eq!(replace(&content(before), KEY, None), content(revoked), "{before:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_line_begins_a_line() {
+        for (before, after) in [("", "new\n"), ("a", "a\nnew\n"), ("a\n", "a\nnew\n"), ("a\r\n", "a\r\nnew\n")] {
+            assert_eq!(append(before.as_bytes(), "new"), after.as_bytes(), "{before:?}");
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads the public half of an ssh key from its file.
+
+use std::{fmt::Display, path::Path};
+
+use data_encoding::BASE64;
+use postroad_host::{input, output::errors::Failure};
+
+/// More than the longest public key.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// The type and the bytes of the key in a file, with a space between them.
+pub(super) fn read(file: &Path) -> Result<String, Failure> {
+    let invalid = |why: &dyn Display| {
+        Failure::usage(format!("{} is not the public half of an ssh key: {why}", file.display()))
+            .hint("Make a key with ssh-keygen -t ed25519 -N '' -f ci, and name ci.pub")
+    };
+    let text = input::read_text(file, FILE_BYTES_MAX).map_err(|error| invalid(&error))?;
+    parse(&text).map_err(|why| invalid(&why))
+}
+
+/// The type and the bytes of the one key in a file, without its comment.
+fn parse(text: &str) -> Result<String, &'static str> {
+    if text.contains("PRIVATE KEY") {
+        return Err("it is the private half");
+    }
+    let lines: Vec<&str> =
+        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let [line] = lines[..] else { return Err("it must have one line with a key") };
+    let mut words = line.split_whitespace();
+    let (kind, encoded) = words.next().zip(words.next()).ok_or("it has only one word")?;
+    // The bytes begin with the length and the name of their type (RFC 4253, 6.6).
+    let named = [&(kind.len() as u32).to_be_bytes(), kind.as_bytes()].concat();
+    let is_plain = kind.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-@.".contains(&byte));
+    match BASE64.decode(encoded.as_bytes()) {
+        Ok(bytes) if is_plain && bytes.starts_with(&named) && bytes.len() > named.len() => {
+            Ok(format!("{kind} {encoded}"))
+        }
+        _ => Err("its line does not begin with a type and a key of that type"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_type_and_its_key_get_into_the_line() {
+        let key = format!("ssh-ed25519 {}", BASE64.encode(b"\0\0\0\x0bssh-ed25519\0\0\0\x01k"));
+        for text in [key.clone(), format!("# for CI\r\n  {key} a \"comment\"\r\n\r\n")] {
+            assert_eq!(parse(&text), Ok(key.clone()));
+        }
+        let private = "-----BEGIN OPENSSH PRIVATE KEY-----";
+        for text in
+            ["", private, &format!("{key}\n{key}"), &format!("pty {key}"), &key.replace("ssh-ed25519", "ssh-rsa")]
+        {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! What an installation or a revocation has done on each host, for people and for scripts.
+
+use postroad_client::ssh::Target;
+use postroad_cluster::{id::Name, refusal::Kind};
+use postroad_host::output::{errors::Failure, result::Output};
+use serde_json::{Value, json};
+
+/// What has become of the key on a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Installed,
+    Replaced,
+    Unchanged,
+    Skipped,
+    Revoked,
+    Absent,
+}
+
+impl Outcome {
+    /// The word for scripts, and the text for people.
+    const fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Installed => ("installed", "the key is installed"),
+            Self::Replaced => ("replaced", "the key's line is replaced"),
+            Self::Unchanged => ("unchanged", "the key was installed already"),
+            Self::Skipped => ("skipped", "left as it was, since another host has the key as an ordinary key"),
+            Self::Revoked => ("revoked", "the key is revoked"),
+            Self::Absent => ("absent", "this login does not have the key"),
+        }
+    }
+}
+
+pub(super) struct HostReport {
+    pub(super) target: Target,
+    pub(super) node: Option<Name>,
+    pub(super) result: Result<Outcome, Failure>,
+}
+
+impl HostReport {
+    fn text(&self) -> String {
+        match &self.result {
+            Ok(outcome) => format!("{}: {}", self.target, outcome.words().1),
+            Err(failure) => format!("{}: failed: {failure}", self.target),
+        }
+    }
+
+    fn data(&self) -> Value {
+        let outcome = self.result.as_ref().map_or("failed", |outcome| outcome.words().0);
+        let error = self.result.as_ref().err().map(|failure| failure.envelope()["error"].clone());
+        json!({ "target": self.target.as_str(), "node": self.node, "outcome": outcome, "error": error })
+    }
+}
+
+pub(super) struct Report {
+    pub(super) hosts: Vec<HostReport>,
+    /// The control nodes for which the context has no login, if the cluster could be asked.
+    pub(super) without_login: Option<Vec<String>>,
+    pub(super) warnings: Vec<String>,
+    /// The name of the context, unless it is a list of targets.
+    pub(super) context: Option<Name>,
+}
+
+impl Report {
+    /// The output of an installation, with the fields of `data`.
+    pub(super) fn of_install(&self, data: Value) -> Output {
+        let mut output = self.output(data);
+        if output.exit.is_some() {
+            output.human.push_str("\nThe installation is not complete. Remove the causes, and run the command again.");
+        }
+        output
+    }
+
+    /// The output of a revocation.
+    pub(super) fn of_revoke(&self) -> Output {
+        let mut output = self.output(json!({}));
+        if output.exit.is_some() {
+            output.human.push_str("\nThe key may still work. Remove the causes, and run the command again.");
+        } else if self.hosts.iter().all(|host| host.result == Ok(Outcome::Absent)) {
+            let warning = "no host had the key. Check that this is its file, and that CI logs in as the same users";
+            output.warnings.push(warning.to_owned());
+        } else {
+            output.human.push_str("\nThe key's open ssh connections stay until you end them.");
+        }
+        output
+    }
+
+    fn output(&self, mut data: Value) -> Output {
+        let mut lines: Vec<String> = self.hosts.iter().map(HostReport::text).collect();
+        let mut exit = self.hosts.iter().find_map(|host| host.result.as_ref().err()).map(|failure| failure.kind);
+        for node in self.without_login.iter().flatten() {
+            let step = match &self.context {
+                Some(name) => format!("Add it: postroad context add {name} TARGET"),
+                None => "Add its target to --context".to_owned(),
+            };
+            lines.push(format!("{node}: the context has no login for this control node. {step}"));
+            exit = exit.or(Some(Kind::NotFound));
+        }
+        data["hosts"] = Value::Array(self.hosts.iter().map(HostReport::data).collect());
+        data["controls_without_login"] = json!(self.without_login);
+        data["complete"] = Value::Bool(exit.is_none());
+        Output { exit, ..Output::new(data, lines.join("\n")) }.warn(self.warnings.clone())
+    }
+}

@@ -1,0 +1,125 @@
+//! `--install` and `--revoke`, with a stand-in for ssh that gives each host a home directory of its own.
+
+use std::{
+    fmt::Write as _,
+    fs,
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use postroad_test_support::{hosts::Hosts, paths};
+use serde_json::{Value, json};
+
+const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAAWs=";
+
+/// The operator's key, and a last line without an end.
+const BEFORE: &str = "ssh-ed25519 T1A= ann\r\n\r\nssh-ed25519 T1E= bob";
+
+/// A host answers if it has a home directory.
+const SSH: &str = r#"
+[ "$1" = -G ] && { echo 'identityfile ~/own'; exit; }
+while [ "$1" != -- ]; do shift; done
+export HOME="$HOME/$2"
+[ -d "$HOME" ] || { echo 'No route to host' >&2; exit 255; }
+printf Welcome
+exec sh -c "$3"
+"#;
+
+fn write(path: &Path, text: &str, mode: u32) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+/// Makes the programs of the machine in `home`. On every host, `postroad` reaches the first node.
+fn write_programs(home: &Path, hosts: &Hosts) {
+    let mut postroad = String::from("#!/bin/sh\n");
+    for (name, value) in hosts.command(0, &[]).get_envs() {
+        writeln!(postroad, "export {}='{}'", name.display(), value.unwrap().display()).unwrap();
+    }
+    writeln!(postroad, "export POSTROAD_NODE_DATA='{}'", hosts.path("data-0").display()).unwrap();
+    writeln!(postroad, "exec '{}' \"$@\"", paths::program()).unwrap();
+    write(&home.join("bin/postroad"), &postroad, 0o755);
+    write(&home.join("bin/ssh"), &format!("#!/bin/sh{SSH}"), 0o755);
+}
+
+fn save_context(home: &Path, nodes: &[&str]) {
+    let mut text = String::new();
+    for node in nodes {
+        writeln!(text, "[[hosts]]\ntarget = \"{node}\"\nnode = \"{node}\"").unwrap();
+    }
+    write(&home.join(".config/postroad/contexts/harbour.toml"), &text, 0o600);
+}
+
+/// Runs the command, checks its exit status and each host's outcome, and returns its JSON.
+#[track_caller]
+fn expect(home: &Path, flags: &str, exit: i32, outcomes: &[&str]) -> Value {
+    let mut command = Command::new(paths::program());
+    command.env_clear().env("HOME", home).env("XDG_RUNTIME_DIR", home).env("POSTROAD_CONTEXT", "harbour");
+    command.env("PATH", format!("{}/bin:/usr/bin:/bin", home.display())).current_dir(home).stdin(Stdio::null());
+    let output = command.args(["--json", "deploy-key", "ci.pub"]).args(flags.split(' ')).output().unwrap();
+    let said: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let hosts = said["data"]["hosts"].as_array().into_iter().flatten();
+    let found: Vec<&str> = hosts.map(|host| host["outcome"].as_str().unwrap()).collect();
+    assert_eq!(found, outcomes, "{said}");
+    assert_eq!(output.status.code(), Some(exit), "{said}");
+    said
+}
+
+#[test]
+fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
+    let mut hosts = Hosts::new(1);
+    hosts.init_cluster();
+    let directory = tempfile::tempdir().unwrap();
+    let home = directory.path();
+    write_programs(home, &hosts);
+    write(&home.join("ci.pub"), KEY, 0o644);
+    save_context(home, &["par-1", "ams-1", "fra-1"]);
+    // ams-1 has a symbolic link, fra-1 has no directory for keys, and par-1 is down.
+    let linked = home.join("ams-1/keys");
+    write(&linked, BEFORE, 0o640);
+    fs::create_dir(home.join("ams-1/.ssh")).unwrap();
+    symlink("../keys", home.join("ams-1/.ssh/authorized_keys")).unwrap();
+    fs::create_dir(home.join("fra-1")).unwrap();
+    let made = home.join("fra-1/.ssh/authorized_keys");
+    let read = |path: &Path| fs::read_to_string(path).unwrap();
+
+    let said = expect(home, "--workload blog --install", 4, &["failed", "installed", "installed"]);
+    assert_eq!(said["data"]["hosts"][0]["error"]["code"], "NOT_REACHABLE");
+    fs::create_dir(home.join("par-1")).unwrap();
+    expect(home, "--workload shop --install", 0, &["installed", "replaced", "replaced"]);
+    let said = expect(home, "--workload shop --install", 0, &["unchanged"; 3]);
+    assert_eq!(said["data"]["controls_without_login"], json!([]), "{said}");
+    let line = format!("restrict,command=\"postroad connect --key ci --workload shop\" {KEY} ci\n");
+    assert_eq!(read(&linked), format!("{BEFORE}\n{line}"));
+    assert_eq!(read(&made), line);
+    assert_eq!([mode(&linked), mode(&made), mode(&home.join("fra-1/.ssh"))], [0o640, 0o600, 0o700]);
+
+    // The control node is not in the context.
+    save_context(home, &["fra-1"]);
+    let said = expect(home, "--revoke", 3, &["revoked"]);
+    assert_eq!(said["data"]["controls_without_login"], json!(["ams-1"]));
+    assert_eq!(said["data"]["complete"], false);
+    save_context(home, &["par-1", "ams-1", "fra-1"]);
+    expect(home, "--revoke", 0, &["revoked", "revoked", "absent"]);
+    assert_eq!(read(&linked), format!("{BEFORE}\n"));
+
+    // Somebody logs in with the key.
+    let second = home.join("fra-1/.ssh/authorized_keys2");
+    write(&second, KEY, 0o600);
+    expect(home, "--workload shop --install", 3, &["skipped", "skipped", "failed"]);
+    expect(home, "--revoke", 3, &["absent", "absent", "failed"]);
+    assert_eq!(read(&second), KEY);
+    fs::remove_file(second).unwrap();
+    write(&home.join("own.pub"), KEY, 0o644);
+    assert_eq!(expect(home, "--workload shop --install", 3, &[])["error"]["code"], "NOT_ALLOWED");
+    for flags in ["--install", "--revoke --install", "--revoke --workload shop", "--revoke --context localhost"] {
+        expect(home, flags, 2, &[]);
+    }
+    assert_eq!(read(&linked), format!("{BEFORE}\n"));
+}
