@@ -1,16 +1,15 @@
 //! `--url`: a workload's address on every ingress node, with its DNS records and its certificate.
 
+mod records;
+
 use std::{
-    collections::BTreeSet,
-    net::{IpAddr, ToSocketAddrs as _},
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
 };
 
 use postroad_api::{
     Failure, endpoint,
-    types::{
-        CertificateEnable, Workload, WorkloadSpec,
-        hosts::{Host, HostPage},
-    },
+    types::{CertificateEnable, Workload, WorkloadSpec, hosts::HostPage},
 };
 use postroad_client::{
     options::workload::Flags,
@@ -25,6 +24,7 @@ use postroad_core::collect::Collect as _;
 use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
+use self::records::{Values, ask_host, is_private, values};
 use crate::cli::{Context, certificate::LETS_ENCRYPT, confirm};
 
 /// Gives the draft's ingress nodes the URLs of the flags.
@@ -81,13 +81,19 @@ pub(in crate::cli) fn publish(
     let names = names.filter(|(name, _)| name.parse::<IpAddr>().is_err()).collect_set();
     let mut lines = Vec::new();
     let mut records = Vec::new();
+    let mut values_by_node: BTreeMap<&String, Values> = BTreeMap::new();
     for (name, node) in names {
-        let ips = page.hosts.iter().find(|host| host.node == *node).map(ips).unwrap_or_default();
-        if ips.is_empty() {
-            lines.push(format!("  {name}  A  the public address of {node}"));
+        let found =
+            values_by_node.entry(node).or_insert_with(|| match page.hosts.iter().find(|host| host.node == *node) {
+                Some(host) => values(host, || ask_host(context, node)),
+                None => Values { ips: BTreeSet::new(), lacks_ipv4: true },
+            });
+        if found.lacks_ipv4 {
+            let doubt = if found.ips.is_empty() { "" } else { ", if it has one of IPv4" };
+            lines.push(format!("  {name}  A  the public address of {node}{doubt}"));
             records.push(json!({ "name": name, "type": "A", "value": null, "node": node }));
         }
-        for ip in ips {
+        for &ip in &found.ips {
             let kind = if ip.is_ipv4() { "A" } else { "AAAA" };
             let note = if is_private(ip) { "; a private address, so use its public one if it has one" } else { "" };
             lines.push(format!("  {name}  {kind}  {ip}  ({node}{note})"));
@@ -140,31 +146,9 @@ fn uncertified<'a>(page: &HostPage, new: &'a [(&String, HttpAddress)]) -> BTreeS
         .collect_set()
 }
 
-/// The addresses at which a node's ingress is most likely reached.
-fn ips(host: &Host) -> BTreeSet<IpAddr> {
-    let listeners = || host.ingress.iter().flat_map(|ingress| &ingress.listeners).map(std::net::SocketAddr::ip);
-    let own = listeners().filter(|ip| !ip.is_unspecified()).collect_set();
-    if !own.is_empty() {
-        return own;
-    }
-    let advertised = host.advertised.iter().filter_map(|address| address.to_socket_addrs().ok()).flatten();
-    // A record for IPv6 would lead nowhere if the ingress listens only on IPv4.
-    advertised
-        .map(|address| address.ip())
-        .filter(|ip| ip.is_ipv4() || listeners().any(|listener| listener.is_ipv6()))
-        .collect_set()
-}
-
-const fn is_private(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || matches!(ip.octets(), [100, 64..=127, ..]),
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use postroad_api::types::hosts::IngressSetup;
+    use postroad_api::types::hosts::{Host, IngressSetup};
     use postroad_cluster::id::NodeId;
 
     use super::*;
@@ -190,13 +174,25 @@ mod tests {
 
     #[test]
     fn a_record_names_an_address_on_which_the_ingress_listens() {
-        for (listener, advertised, expected) in [
-            ("0.0.0.0:80", "192.0.2.1:9443", "192.0.2.1"),
-            ("192.0.2.7:80", "10.0.0.1:9443", "192.0.2.7"),
-            ("0.0.0.0:80", "[2001:db8::1]:9443", ""),
-            ("[::]:80", "[2001:db8::1]:9443", "2001:db8::1"),
+        // The third column is what the host says. A `?` is a record whose value the operator has to find out.
+        for (listener, advertised, own, expected) in [
+            ("0.0.0.0:80", "192.0.2.1:9443", "192.0.2.9 2001:db8::1", "192.0.2.1"),
+            ("192.0.2.7:80", "10.0.0.1:9443", "", "192.0.2.7"),
+            ("0.0.0.0:80", "[2001:db8::1]:9443", "", "?"),
+            ("0.0.0.0:80", "[2001:db8::1]:9443", "192.0.2.1 2001:db8::1", "192.0.2.1"),
+            ("[::]:80", "[2001:db8::1]:9443", "10.0.0.1 192.0.2.1 2001:db8::2", "192.0.2.1 2001:db8::1"),
+            ("[::]:80", "[2001:db8::1]:9443", "2001:db8::1", "2001:db8::1"),
+            ("[::]:80", "[2001:db8::1]:9443", "", "2001:db8::1 ?"),
+            ("[::]:80", "192.0.2.1:9443", "192.0.2.1 fd00::1 2001:db8::1", "192.0.2.1 2001:db8::1"),
+            ("[::]:80", "192.0.2.1:9443", "192.0.2.1 fd00::1", "192.0.2.1"),
         ] {
-            assert_eq!(some(ips(&host(listener, advertised, false)).iter().map(ToString::to_string)), expected);
+            let own: Vec<IpAddr> = own.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
+            let found = values(&host(listener, advertised, false), || own);
+            let mut shown: Vec<String> = found.ips.iter().map(ToString::to_string).collect();
+            if found.lacks_ipv4 {
+                shown.push("?".to_owned());
+            }
+            assert_eq!(shown.join(" "), expected, "{listener} {advertised}");
         }
     }
 }

@@ -1,0 +1,73 @@
+//! The addresses that DNS records need for a node's ingress.
+//!
+//! The cluster knows one address of a node. An ingress that listens on all addresses may have one of the other family
+//! too, which only its host can tell.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _},
+};
+
+use postroad_api::types::hosts::Host;
+use postroad_core::collect::Collect as _;
+
+use crate::cli::Context;
+
+/// Prints the lasting addresses of the interfaces with a default route, which leaves out those of Docker and VPNs.
+const LIST_ADDRESSES: &str = "PATH=$PATH:/usr/sbin:/sbin; for family in -4 -6; do \
+    for device in $(ip $family route show default | sed -n 's/.* dev \\([^ ]*\\).*/\\1/p'); do \
+    ip -o $family address show dev $device scope global primary -deprecated -tentative | \
+    sed -n 's/.* inet6* \\([^ /]*\\).*/@postroad address \\1/p'; done; done";
+
+/// What precedes each address, since a login shell may print lines of its own.
+const MARK: &str = "@postroad address ";
+
+/// The values of a node's records.
+pub(super) struct Values {
+    pub(super) ips: BTreeSet<IpAddr>,
+    /// Whether the operator has to find out the address for an A record.
+    pub(super) lacks_ipv4: bool,
+}
+
+/// The addresses of a node's host, if the context has that host and it answers.
+pub(super) fn ask_host(context: &Context, node: &str) -> Vec<IpAddr> {
+    let Ok(Some(saved)) = context.saved() else { return Vec::new() };
+    let Some(host) = saved.hosts.iter().find(|host| host.node.as_str() == node) else { return Vec::new() };
+    let Ok(output) = host.target.consult(&["sh", "-c", LIST_ADDRESSES], &[]) else { return Vec::new() };
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().filter_map(|line| line.split_once(MARK)?.1.parse().ok()).collect()
+}
+
+/// The addresses at which a node's ingress is most likely reached. `ask_host` is called only if a family is missing.
+pub(super) fn values(host: &Host, ask_host: impl FnOnce() -> Vec<IpAddr>) -> Values {
+    let listeners: Vec<IpAddr> =
+        host.ingress.iter().flat_map(|ingress| &ingress.listeners).map(SocketAddr::ip).collect();
+    let bound = listeners.iter().copied().filter(|ip| !ip.is_unspecified()).collect_set();
+    if !bound.is_empty() {
+        return Values { ips: bound, lacks_ipv4: false };
+    }
+    // A record for IPv6 would lead nowhere if the ingress listens only on IPv4. One on `[::]` takes both.
+    let takes_ipv6 = listeners.iter().any(IpAddr::is_ipv6);
+    let advertised = host.advertised.iter().filter_map(|address| address.to_socket_addrs().ok()).flatten();
+    let mut ips = advertised.map(|address| address.ip()).filter(|ip| ip.is_ipv4() || takes_ipv6).collect_set();
+    let needs_ipv4 = !ips.iter().any(IpAddr::is_ipv4);
+    let needs_ipv6 = takes_ipv6 && !ips.iter().any(IpAddr::is_ipv6);
+    // A node that has named no listener has not answered, and its host may be down.
+    let own = if (needs_ipv4 || needs_ipv6) && !listeners.is_empty() { ask_host() } else { Vec::new() };
+    if needs_ipv4 {
+        // A private address is shown with a note, since the provider may map a public one to it.
+        ips.extend(own.iter().copied().filter(IpAddr::is_ipv4).min_by_key(|ip| is_private(*ip)));
+    }
+    if needs_ipv6 {
+        ips.extend(own.iter().copied().find(|ip| ip.is_ipv6() && !is_private(*ip)));
+    }
+    let lacks_ipv4 = ips.is_empty() || (needs_ipv4 && own.is_empty());
+    Values { ips, lacks_ipv4 }
+}
+
+pub(super) const fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || matches!(ip.octets(), [100, 64..=127, ..]),
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
+    }
+}
