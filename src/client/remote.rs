@@ -7,8 +7,10 @@
 //! host until it fails, turns out to be no control node, or seems to have lost its leader.
 
 mod memory;
+mod scouts;
 
 use std::{
+    collections::VecDeque,
     env, fs,
     io::{self, ErrorKind, IsTerminal as _, Read as _},
     os::{fd::OwnedFd, unix::net::UnixStream as StdStream},
@@ -22,13 +24,13 @@ use postroad_api::{Failure, envelope, status::contact::Contact};
 use postroad_cluster::printable::shell_word;
 use serde_json::Value;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::UnixStream,
     time::{sleep, timeout},
 };
 
 use self::memory::Memory;
-use crate::ssh::{Target, last_words};
+use crate::ssh::{Target, last_words, sudo};
 
 /// Begins the line that `postroad connect` writes first. The rest is an envelope of the API: data if the node's bytes
 /// follow, else the error.
@@ -43,7 +45,8 @@ const NOISE_BYTES_MAX: u64 = 64 << 10;
 /// How long a login may take. ssh notices a dead host itself, and sooner.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a login may take if ssh may ask for a passphrase or about a host key. sshd itself waits no longer.
+/// How long a login may take if ssh may ask for a passphrase or about a host key, or goes through a jump host. sshd
+/// itself waits no longer.
 const ASKED_LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long a command tries further hosts after it has found one without a leader. It is enough to skip two dead hosts.
@@ -174,13 +177,32 @@ impl Remote {
         let mut failures = Vec::new();
         let mut best: Option<(UnixStream, Login)> = None;
         let mut search_began: Option<Instant> = None;
-        for index in (first..self.targets.len()).chain(0..first) {
+        let mut untried: VecDeque<usize> = (first..self.targets.len()).chain(0..first).collect();
+        // These were given up because another host was faster. They get their full time if no other node answers.
+        let mut overtaken: VecDeque<usize> = VecDeque::new();
+        loop {
+            let next = if untried.is_empty() && best.is_none() { overtaken.pop_front() } else { untried.pop_front() };
+            let Some(index) = next else { break };
             if search_began.is_some_and(|began| began.elapsed() >= SEARCH_MAX) {
                 break;
             }
             // The target is passed over before the login, so that it stays so if the caller cancels this future.
             self.pass_over(index);
-            match dial(&self.targets[index], self.words, index).await {
+            let target = &self.targets[index];
+            let later: Vec<usize> = untried.iter().copied().collect();
+            let sends_scouts = !later.is_empty() && target.has_jump_host();
+            let dialled = tokio::select! {
+                biased;
+                dialled = dial(target, self.words, index) => dialled,
+                faster = scouts::first_to_answer(&self.targets, &later), if sends_scouts => {
+                    self.skip(index, &format!("{target} did not answer before {}", self.targets[faster]));
+                    overtaken.push_back(index);
+                    untried.retain(|other| *other != faster);
+                    untried.push_front(faster);
+                    continue;
+                }
+            };
+            match dialled {
                 Ok((stream, login)) if self.ends_search(&login) => {
                     self.choose(&login);
                     return Ok((stream, login));
@@ -314,11 +336,39 @@ fn start(mut command: Command) -> io::Result<(UnixStream, UnixStream, Child)> {
     Ok((stream, errors, command.stdin(theirs.try_clone()?).stdout(theirs).stderr(stderr).spawn()?))
 }
 
+/// Logs in, and once more with a password if the host's sudo wants one.
 async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStream, Login), Failure> {
-    let (mut stream, mut errors, child) = start(target.command(words)?).map_err(|error| target.not_started(&error))?;
+    let launch = sudo::launch(target, words);
+    match log_in(target, &launch, index).await? {
+        Attempt::Greeted(stream, login) => return Ok((stream, login)),
+        Attempt::SudoFailed(failure) => {
+            if launch.has_password() || !sudo::unlock_node(target)? {
+                return Err(failure);
+            }
+        }
+    }
+    let launch = sudo::launch(target, words);
+    match log_in(target, &launch, index).await? {
+        Attempt::Greeted(stream, login) => Ok((stream, login)),
+        Attempt::SudoFailed(failure) => Err(failure),
+    }
+}
+
+/// A login that has succeeded, or may with a password.
+enum Attempt {
+    Greeted(UnixStream, Login),
+    SudoFailed(Failure),
+}
+
+async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<Attempt, Failure> {
+    let command = target.command(&launch.words)?;
+    let (mut stream, mut errors, child) = start(command).map_err(|error| target.not_started(&error))?;
     let mut login = Login { index, greeting: Value::Null, child: Some(child) };
+    // If ssh has ended already, its errors say why.
+    let _ = stream.write_all(&launch.first_input).await;
     let mut stderr = Vec::new();
-    let patience = if io::stderr().is_terminal() { ASKED_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
+    let may_be_slow = io::stderr().is_terminal() || target.has_jump_host();
+    let patience = if may_be_slow { ASKED_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
     let greeted = {
         let greeted = timeout(patience, greeting(&mut stream));
         tokio::pin!(greeted);
@@ -332,19 +382,21 @@ async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStre
     match greeted {
         Ok(Some(Ok(greeting))) => {
             login.greeting = greeting;
-            Ok((stream, login))
+            Ok(Attempt::Greeted(stream, login))
         }
         Ok(Some(Err(failure))) => Err(on_host(target, failure)),
         Ok(None) => {
             let status = timeout(EXIT_TIMEOUT, exit(&mut login)).await.ok().flatten();
             let _ = timeout(EXIT_TIMEOUT, keep_end(&mut errors, &mut stderr)).await;
-            Err(status.and_then(|status| target.lost(status, &stderr)).unwrap_or_else(|| {
-                let message = format!("postroad connect failed on {target}: {}", last_words(&stderr));
-                Failure::unreachable(message).hint(match status.and_then(|status| status.code()) {
-                    Some(NOT_FOUND | UNKNOWN_WORDS) => "Install this release of postroad there, on the login's PATH",
-                    _ => &check,
-                })
-            }))
+            if let Some(lost) = status.and_then(|status| target.lost(status, &stderr)) {
+                return Err(lost);
+            }
+            let message = format!("postroad connect failed on {target}: {}", last_words(&stderr));
+            let failure = Failure::unreachable(message).hint(match status.and_then(|status| status.code()) {
+                Some(NOT_FOUND | UNKNOWN_WORDS) => "Install this release of postroad there, on the login's PATH",
+                _ => &check,
+            });
+            if sudo::has_failed(&stderr) { Ok(Attempt::SudoFailed(failure)) } else { Err(failure) }
         }
         Err(_) => {
             let seconds = patience.as_secs();

@@ -1,12 +1,17 @@
 //! Commands on other hosts, through the system's `ssh`, so that the user's configuration, agent and host keys apply.
 
 mod shared;
+pub mod sudo;
+pub(crate) mod terminal;
 
 use std::{
-    fmt, io,
-    process::{Command, ExitStatus},
+    env, fmt,
+    io::{self, Write as _},
+    process::{Command, ExitStatus, Output, Stdio},
     str::FromStr,
     sync::{Arc, OnceLock},
+    thread,
+    time::{Duration, Instant},
 };
 
 use postroad_api::Failure;
@@ -17,6 +22,9 @@ const THIS_HOST: &str = "localhost";
 
 /// The exit status of ssh's own errors.
 const SSH_FAILED: i32 = 255;
+
+/// How long a short command may take with its login. ssh may ask for a passphrase, for which sshd waits no longer.
+const CONSULT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The options that turn off what `scp` turns off too. A user's settings for interactive logins must not add a terminal
 /// or run another command.
@@ -38,8 +46,8 @@ const AS_ROOT: &str = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin
 #[derive(Clone, Debug)]
 pub struct Target {
     text: String,
-    /// The options for a shared connection. Finding them runs `ssh -G`, so clones share them.
-    options: Arc<OnceLock<Vec<String>>>,
+    /// Finding this out runs `ssh -G`, so clones share it.
+    connection: Arc<OnceLock<shared::Connection>>,
 }
 
 impl FromStr for Target {
@@ -69,7 +77,7 @@ impl FromStr for Target {
         if port.is_some_and(|port| !port.parse::<u16>().is_ok_and(|port| port > 0)) {
             return invalid("its port is not a number from 1 to 65535");
         }
-        Ok(Self { text: text.to_owned(), options: Arc::default() })
+        Ok(Self { text: text.to_owned(), connection: Arc::default() })
     }
 }
 
@@ -132,6 +140,27 @@ impl Target {
         Ok(shared::setting(&settings, "hostname").unwrap_or(self.host()).to_owned())
     }
 
+    /// The user who logs in, after ssh's configuration.
+    fn user(&self) -> Result<String, Failure> {
+        if self.is_this_host() {
+            return Ok(env::var("USER").unwrap_or_else(|_| "USER".to_owned()));
+        }
+        Ok(self.connection()?.user.clone())
+    }
+
+    /// Whether ssh goes through a `ProxyJump` or a `ProxyCommand`.
+    pub(crate) fn has_jump_host(&self) -> bool {
+        !self.is_this_host() && self.connection().is_ok_and(|connection| connection.has_jump_host)
+    }
+
+    fn connection(&self) -> Result<&shared::Connection, Failure> {
+        if let Some(connection) = self.connection.get() {
+            return Ok(connection);
+        }
+        let found = shared::connection(self)?;
+        Ok(self.connection.get_or_init(|| found))
+    }
+
     /// A command that runs these words on the host as the user who logs in. No shell expands them.
     pub fn command(&self, words: &[impl AsRef<str>]) -> Result<Command, Failure> {
         let words = words.iter().map(AsRef::as_ref);
@@ -142,22 +171,41 @@ impl Target {
             command.env("POSTROAD_CONTEXT", THIS_HOST);
             return Ok(command);
         }
-        let options = if let Some(options) = self.options.get() {
-            options
-        } else {
-            let found = shared::options(self)?;
-            self.options.get_or_init(|| found)
-        };
+        let options = &self.connection()?.options;
         let mut command = Command::new("ssh");
         command.args(NOT_A_LOGIN).args(options).args(self.destination());
         command.arg(words.map(quoted).collect::<Vec<_>>().join(" "));
         Ok(command)
     }
 
-    /// The same as root: through `sudo`, which must not need a password, unless root logs in.
+    /// The same as root: through `sudo`, unless root logs in. For one that needs a password, see [`sudo`].
     pub fn root_command(&self, words: &[impl AsRef<str>]) -> Result<Command, Failure> {
         let words: Vec<&str> = ["sh", "-c", AS_ROOT, "sh"].into_iter().chain(words.iter().map(AsRef::as_ref)).collect();
         self.command(&words)
+    }
+
+    /// Runs a short command as the user who logs in. Its input and its output have to fit into a pipe.
+    pub fn consult(&self, words: &[&str], input: &[u8]) -> Result<Output, Failure> {
+        let mut command = self.command(words)?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().map_err(|error| self.not_started(&error))?;
+        if let Some(mut stdin) = child.stdin.take() {
+            // A command that stops reading says why.
+            let _ = stdin.write_all(input);
+        }
+        let began = Instant::now();
+        while matches!(child.try_wait(), Ok(None)) {
+            if began.elapsed() >= CONSULT_TIMEOUT {
+                let _ = child.kill();
+                let _ = child.wait();
+                let message = format!("{self} did not answer within {} s", CONSULT_TIMEOUT.as_secs());
+                let hint = format!("Check that this works: ssh {} true", shell_word(self.as_str()));
+                return Err(Failure::unreachable(message).hint(hint));
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+        let output = child.wait_with_output().map_err(|error| self.not_started(&error))?;
+        self.lost(output.status, &output.stderr).map_or(Ok(output), Err)
     }
 
     /// The failure of a command that ssh could not run or has lost. Any other status is the command's own.

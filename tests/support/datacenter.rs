@@ -216,6 +216,8 @@ impl Terminal {
     }
 
     pub fn press(&mut self, keys: &str) {
+        // What the screen asks now has its answer.
+        self.answered = self.screen.len();
         // The command may have ended.
         let _ = self.shell.stdin.as_mut().unwrap().write_all(keys.as_bytes());
     }

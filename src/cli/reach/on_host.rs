@@ -11,7 +11,7 @@ use std::{
 
 use clap::ArgMatches;
 use nix::unistd::Uid;
-use postroad_client::ssh::{Target, last_words};
+use postroad_client::ssh::{Target, last_words, sudo};
 use postroad_cluster::printable::plain_text;
 use postroad_host::{
     input,
@@ -66,13 +66,28 @@ pub(super) fn own_words(line: &[OsString]) -> Vec<String> {
 
 /// Runs `postroad` with these words and this input on a host, for its own node.
 pub(in crate::cli) fn run(target: &Target, words: &[impl AsRef<str>], input: &str) -> Result<process::Output, Failure> {
-    let script = format!("echo {MARK}; echo {MARK} >&2; exec postroad --context {THIS_HOST} \"$@\"");
-    let words: Vec<&str> = ["sh", "-c", &script, "sh"].into_iter().chain(words.iter().map(AsRef::as_ref)).collect();
+    let mut line = vec!["postroad", "--context", THIS_HOST];
+    line.extend(words.iter().map(AsRef::<str>::as_ref));
+    let launch = sudo::launch(target, &line);
+    let ended = run_once(target, &launch, input)?;
+    // sudo comes before anything else that the command does, so running it again repeats nothing.
+    let is_locked = !launch.has_password() && !ended.status.success() && sudo::has_failed(&ended.stderr);
+    if is_locked && ended.stdout.is_empty() && sudo::unlock_node(target)? {
+        return run_once(target, &sudo::launch(target, &line), input);
+    }
+    Ok(ended)
+}
+
+fn run_once(target: &Target, launch: &sudo::Launch, input: &str) -> Result<process::Output, Failure> {
+    let script = format!("echo {MARK}; echo {MARK} >&2; exec \"$@\"");
+    let mut words = vec!["sh", "-c", script.as_str(), "sh"];
+    words.extend(launch.words.iter().map(String::as_str));
+    let input = [launch.first_input.as_slice(), input.as_bytes()].concat();
     let mut command = target.command(&words)?;
     let ended =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().and_then(|mut child| {
             // A failed write is ignored. A command that exits without reading its input reports the reason itself.
-            let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
+            let _ = child.stdin.take().map(|mut stdin| stdin.write_all(&input));
             child.wait_with_output()
         });
     let ended = ended.map_err(|error| target.not_started(&error))?;

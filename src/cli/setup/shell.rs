@@ -1,19 +1,24 @@
 //! Runs setup's two scripts on a host.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Write as _},
     process::{Child, Command, Output, Stdio},
     thread,
 };
 
-use postroad_client::ssh::{Target, last_words};
-use postroad_cluster::printable::{plain_line, plain_text};
+use postroad_client::ssh::{Target, last_words, sudo};
+use postroad_cluster::printable::{plain_line, plain_text, some};
 use postroad_host::output::errors::Failure;
 
 use super::{facts::Facts, program::Program, wanted::Seen};
 
 /// How many hosts are worked on at a time. A jump host's sshd drops logins beyond ten at once.
 const AT_ONCE: usize = 8;
+
+/// Runs its arguments with the bytes of descriptor 2 before its own input. The shell closes its copy of the output, so
+/// that the reader notices the end of the command.
+const FEED: &str = "exec 3<&0 4<&2 2>/dev/null; { cat <&4; exec cat <&3; } | \"$@\" & exec >&-; wait $!";
 
 pub(super) const AGAIN: &str = "Run the same command again: it goes on from here";
 
@@ -45,14 +50,20 @@ pub(super) fn log_in(target: &Target) -> Result<(), Failure> {
 
 pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result<Seen, Failure> {
     let words = ["sh", "-c", include_str!("look.sh"), "sh", program.loader.as_deref().unwrap_or_default()];
-    let output = finish(target, spawn(target, target.root_command(&words)?)?, &[])?;
+    let needs_root = |message: String| {
+        Failure::refused("HOST_NEEDS_ROOT", message).hint(
+            "Log in as root, or as a user whom sudo lets run any command. Type its password at a terminal, or else put \
+             \"USER ALL=(root) NOPASSWD: ALL\" into /etc/sudoers.d/zz-postroad there",
+        )
+    };
+    let mut output = finish(target, spawn_as_root(target, &words)?, &[])?;
+    if !output.status.success() && sudo::has_failed(&output.stderr) && sudo::unlock(target, needs_root)? {
+        output = finish(target, spawn_as_root(target, &words)?, &[])?;
+    }
     let facts = Facts::parse(&String::from_utf8_lossy(&output.stdout));
     if facts.text("uid") != "0" {
-        let message = format!("the login {target} cannot run commands as root: {}", last_words(&output.stderr));
-        return Err(Failure::refused("HOST_NEEDS_ROOT", message).hint(
-            "Log in as root, or let the user run sudo without a password, as later commands need too: put \
-             \"USER ALL=(root) NOPASSWD: ALL\" into /etc/sudoers.d/postroad",
-        ));
+        let why = last_words(&output.stderr);
+        return Err(needs_root(format!("the login {target} cannot run commands as root: {why}")));
     }
     if !facts.has("end") {
         return Err(failed(target, "look at the host", &output.stderr));
@@ -60,13 +71,62 @@ pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result
     Ok(Seen { target: target.clone(), dialled: target.host_name()?, is_named, facts })
 }
 
-/// The command for a step of `steps.sh`.
-pub(super) fn command(target: &Target, step: &[&str]) -> Result<Command, Failure> {
-    target.root_command(&[&["sh", "-c", include_str!("steps.sh"), "sh"], step].concat())
+/// What the operator should know of the hosts on which sudo has wanted a password.
+pub(super) fn password_notes(seen: &[Seen]) -> Vec<String> {
+    let mut hosts_by_advice: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for host in seen {
+        if host.is_named && sudo::launch(&host.target, &[]).has_password() {
+            hosts_by_advice.entry(sudo::advice(&host.target)).or_default().push(host.target.host());
+        }
+    }
+    let mut notes = Vec::new();
+    for (advice, hosts) in hosts_by_advice {
+        let hosts = some(hosts);
+        notes.push(format!("{hosts}: later commands need a terminal for sudo's password too, unless you {advice}"));
+    }
+    notes
+}
+
+fn step_words<'a>(step: &[&'a str]) -> Vec<&'a str> {
+    let mut words = vec!["sh", "-c", include_str!("steps.sh"), "sh"];
+    words.extend_from_slice(step);
+    words
+}
+
+/// The command for a step of `steps.sh`, for a caller that starts it and connects its input and output. Its errors are
+/// discarded.
+pub(super) fn quiet_command(target: &Target, step: &[&str]) -> Result<Command, Failure> {
+    let words = step_words(step);
+    let launch = sudo::launch(target, &words);
+    if !launch.has_password() {
+        let mut command = target.root_command(&words)?;
+        command.stderr(Stdio::null());
+        return Ok(command);
+    }
+    // The caller knows of no password, so that waits in a pipe, on the one descriptor that the caller leaves alone.
+    let (reader, mut writer) = io::pipe().map_err(|error| target.not_started(&error))?;
+    writer.write_all(&launch.first_input).map_err(|error| target.not_started(&error))?;
+    let login = target.command(&launch.words)?;
+    let mut command = Command::new("sh");
+    command.args(["-c", FEED, "sh"]).arg(login.get_program()).args(login.get_args()).stderr(reader);
+    Ok(command)
 }
 
 pub(super) fn begin(target: &Target, step: &[&str]) -> Result<Child, Failure> {
-    spawn(target, command(target, step)?)
+    spawn_as_root(target, &step_words(step))
+}
+
+fn spawn_as_root(target: &Target, words: &[&str]) -> Result<Child, Failure> {
+    let launch = sudo::launch(target, words);
+    if !launch.has_password() {
+        return spawn(target, target.root_command(words)?);
+    }
+    let mut child = spawn(target, target.command(&launch.words)?)?;
+    if let Some(stdin) = &mut child.stdin {
+        // If ssh has ended already, its errors say why.
+        let _ = stdin.write_all(&launch.first_input);
+    }
+    Ok(child)
 }
 
 /// Runs a step of `steps.sh`. `what` follows "could not".

@@ -1,7 +1,6 @@
 //! Takes the steps of a plan, and waits until the nodes are ready.
 
 use std::{
-    process::Stdio,
     thread,
     time::{Duration, Instant},
 };
@@ -140,8 +139,7 @@ impl Work<'_> {
                 begin("creating the cluster");
                 let mut words = remote::arguments(authority()?, name, host.address.as_deref().unwrap_or_default());
                 words.splice(0..0, ["run".to_owned(), program.to_owned()]);
-                let mut command = shell::command(target, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
-                command.stderr(Stdio::null());
+                let command = shell::quiet_command(target, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
                 remote::found(command, authority()?)?;
             }
             Step::Join { resumes } => {

@@ -17,6 +17,12 @@ use super::{Target, last_words};
 /// Enough for two lost packets, and short enough to wait for before the next host is tried.
 const CONNECT_SECONDS: u32 = 5;
 
+/// ssh's timeout also runs while it logs in to a jump host, or a proxy opens its tunnel. That can take many seconds.
+const JUMP_SECONDS: u32 = 30;
+
+/// At a terminal, a jump host may also ask for a passphrase or a second factor. Its sshd waits no longer for them.
+const ASKED_JUMP_SECONDS: u32 = 120;
+
 /// ssh gives a connection up after three of these without an answer.
 const ALIVE_SECONDS: u32 = 3;
 
@@ -25,6 +31,15 @@ const PERSIST_SECONDS: u32 = 120;
 
 /// A socket's path has at most 103 bytes on some systems. Its name takes 17, and ssh adds 17 while it makes it.
 const DIRECTORY_BYTES_MAX: usize = 69;
+
+/// How ssh reaches a target.
+#[derive(Debug)]
+pub(super) struct Connection {
+    /// The options for a shared connection.
+    pub(super) options: Vec<String>,
+    pub(super) has_jump_host: bool,
+    pub(super) user: String,
+}
 
 /// What ssh's configuration says about the target, one setting a line.
 pub(super) fn settings(target: &Target) -> Result<String, Failure> {
@@ -43,15 +58,17 @@ pub(super) fn setting<'a>(settings: &'a str, name: &str) -> Option<&'a str> {
     value.filter(|value| !matches!(*value, "none" | "0"))
 }
 
-pub(super) fn options(target: &Target) -> Result<Vec<String>, Failure> {
+pub(super) fn connection(target: &Target) -> Result<Connection, Failure> {
     let settings = settings(target)?;
+    let has_jump_host = ["proxyjump", "proxycommand"].iter().any(|proxy| setting(&settings, proxy).is_some());
+    let connect_seconds = match (has_jump_host, io::stderr().is_terminal()) {
+        (false, _) => CONNECT_SECONDS,
+        (true, false) => JUMP_SECONDS,
+        (true, true) => ASKED_JUMP_SECONDS,
+    };
     let mut options = Vec::new();
-    for (name, seconds) in [("connecttimeout", CONNECT_SECONDS), ("serveraliveinterval", ALIVE_SECONDS)] {
-        // The timeout would also run while a jump host asks for a passphrase or a second factor.
-        let may_ask = name == "connecttimeout"
-            && io::stderr().is_terminal()
-            && ["proxyjump", "proxycommand"].iter().any(|proxy| setting(&settings, proxy).is_some());
-        if setting(&settings, name).is_none() && !may_ask {
+    for (name, seconds) in [("connecttimeout", connect_seconds), ("serveraliveinterval", ALIVE_SECONDS)] {
+        if setting(&settings, name).is_none() {
             options.push(format!("-o{name}={seconds}"));
         }
     }
@@ -62,7 +79,8 @@ pub(super) fn options(target: &Target) -> Result<Vec<String>, Failure> {
         options.push(format!("-ocontrolpath={}/{:016x}", directory()?.display(), hasher.finish()));
         options.extend(["-ocontrolmaster=auto".to_owned(), format!("-ocontrolpersist={PERSIST_SECONDS}")]);
     }
-    Ok(options)
+    let user = setting(&settings, "user").unwrap_or_default().to_owned();
+    Ok(Connection { options, has_jump_host, user })
 }
 
 /// A directory of this user alone. Whoever could put a socket there would get the commands and their secrets.

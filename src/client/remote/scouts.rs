@@ -1,0 +1,74 @@
+//! Finds a host that answers, while the login to an earlier one takes long.
+//!
+//! Behind a jump host, no timeout tells a dead host from a slow jump host. So the login goes on, and *scouts* log in to
+//! the next hosts beside it. A scout runs nothing, and leaves ssh's shared connection open for the real login.
+
+use std::{
+    os::unix::process::CommandExt as _,
+    process::{Child, Stdio},
+    time::{Duration, Instant},
+};
+
+use tokio::time::sleep;
+
+use crate::ssh::{Target, terminal};
+
+/// How long each login has before the next one begins. It is what a dead host costs without a jump host.
+const HEAD_START: Duration = Duration::from_secs(5);
+
+/// Enough to get past two dead hosts.
+const SCOUTS_MAX: usize = 2;
+
+const POLL: Duration = Duration::from_millis(250);
+
+/// A login that ends when this is dropped.
+struct Scout {
+    index: usize,
+    child: Child,
+}
+
+impl Scout {
+    fn start(target: &Target, index: usize) -> Option<Self> {
+        let mut command = target.command(&["true"]).ok()?;
+        // Outside the terminal's process group, an ssh that wants to ask is stopped, and takes nobody's answer.
+        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Some(Self { index, child: command.spawn().ok()? })
+    }
+
+    fn has_arrived(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(Some(status)) if status.success())
+    }
+}
+
+impl Drop for Scout {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// The index of the first candidate that takes a login. If none does, the end of the earlier login ends this wait.
+pub(super) async fn first_to_answer(targets: &[Target], candidates: &[usize]) -> usize {
+    let mut waiting = candidates.iter().copied().take(SCOUTS_MAX);
+    let mut scouts: Vec<Scout> = Vec::new();
+    let mut next_start = Instant::now() + HEAD_START;
+    sleep(HEAD_START).await;
+    loop {
+        // A login that waits for the operator's passphrase is not slow.
+        if !terminal::is_reading_hidden() {
+            for scout in &mut scouts {
+                if scout.has_arrived() {
+                    return scout.index;
+                }
+            }
+            if Instant::now() >= next_start
+                && let Some(index) = waiting.next()
+            {
+                scouts.extend(Scout::start(&targets[index], index));
+                next_start = Instant::now() + HEAD_START;
+            }
+        }
+        sleep(POLL).await;
+    }
+}

@@ -1,0 +1,253 @@
+//! The password that sudo wants on a host: asked for at the terminal, and kept in this process's memory alone.
+//!
+//! A command is first run with `sudo -n`. If that [has failed](has_failed), [`unlock`] gets the password, and the
+//! command is run again as [`launch`] says. The password reaches sudo as the first line of standard input.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use postroad_api::Failure;
+
+use super::{Target, last_words, terminal};
+
+/// As many as sudo gives by default.
+const TRIES: usize = 3;
+
+/// Prints [`RAN`], and lets sudo say in English why it would not run a command.
+const PROBE: &str = "echo postroad-probe; LC_ALL=C sudo -n -- sh -c :";
+
+/// It is missing from the output if the key has a forced command.
+const RAN: &str = "postroad-probe";
+
+/// Succeeds if its input is the password. The input ends there, so sudo gets no second guess.
+const CHECK: &str = "LC_ALL=C sudo -k -S -p '' -- sh -c :";
+
+/// Runs its arguments as root, after sudo has read the password. The inner shell drops the input up to [`SEPARATOR`],
+/// so the program never gets the password, even if sudo has stopped asking for it.
+const WITH_PASSWORD: &str = "PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin; \
+                             p=$(command -v \"$1\") || p=$1; shift; exec sudo -k -S -p '' -- sh -c \
+                             'while read -r line; do [ \"$line\" = postroad-input ] && exec \"$@\"; done; exit 1' \
+                             sh \"$p\" \"$@\"";
+
+/// What stands between the password and the program's own input.
+const SEPARATOR: &[u8] = b"\npostroad-input\n";
+
+/// A command parses its targets in many places, and must ask only once. So this belongs to the process.
+static PASSWORDS: Mutex<Passwords> = Mutex::new(Passwords { of_targets: BTreeMap::new(), of_users: BTreeMap::new() });
+
+struct Passwords {
+    /// The password that sudo has accepted on each target, or why there is none.
+    of_targets: BTreeMap<String, Result<Vec<u8>, String>>,
+    /// What was typed last for each user. It is `None` once the operator has given up.
+    of_users: BTreeMap<String, Option<Vec<u8>>>,
+}
+
+/// What sudo makes of a password.
+enum Verdict {
+    Accepted,
+    Wrong,
+    /// Another password would not help. These are sudo's words.
+    Denied(String),
+}
+
+/// How to run a command on a host. It has no `Debug`, because it may hold a password.
+pub struct Launch {
+    /// The words for [`Target::command`].
+    pub words: Vec<String>,
+    /// What the command must get before its own input. It is one line of a terminal, so it fits into any pipe.
+    pub first_input: Vec<u8>,
+}
+
+impl Launch {
+    /// Whether the command runs through sudo with a password.
+    pub fn has_password(&self) -> bool {
+        !self.first_input.is_empty()
+    }
+
+    fn with_password(words: &[&str], password: &[u8]) -> Self {
+        let mut all = vec!["sh", "-c", WITH_PASSWORD, "sh"];
+        all.extend_from_slice(words);
+        Self { words: all.into_iter().map(str::to_owned).collect(), first_input: [password, SEPARATOR].concat() }
+    }
+}
+
+fn passwords() -> MutexGuard<'static, Passwords> {
+    PASSWORDS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// These words as root if the target was unlocked, and else as they are.
+pub fn launch(target: &Target, words: &[&str]) -> Launch {
+    let passwords = passwords();
+    match passwords.of_targets.get(target.as_str()) {
+        Some(Ok(password)) => Launch::with_password(words, password),
+        _ => Launch { words: words.iter().copied().map(str::to_owned).collect(), first_input: Vec::new() },
+    }
+}
+
+/// Whether the last line of a failed command's errors is from sudo. The rest of that line is in the login's language.
+pub fn has_failed(stderr: &[u8]) -> bool {
+    String::from_utf8_lossy(stderr).trim_end().lines().last().is_some_and(|line| line.starts_with("sudo"))
+}
+
+/// The advice by which later commands need no password on this target.
+pub fn advice(target: &Target) -> String {
+    let user = target.user().unwrap_or_else(|_| "USER".to_owned());
+    // The last rule that matches counts, and sudo reads the files in the order of their names.
+    format!(
+        "put \"{user} ALL=(root) NOPASSWD: /usr/local/bin/postroad, /usr/bin/postroad\" into /etc/sudoers.d/zz-postroad"
+    )
+}
+
+/// [`unlock`] for a command that wants to reach the host's node.
+pub fn unlock_node(target: &Target) -> Result<bool, Failure> {
+    unlock(target, |message| {
+        let advice = advice(target);
+        Failure::unreachable(message)
+            .hint(format!("Type the password at a terminal, or log in as root. To need none, {advice} there"))
+    })
+}
+
+/// Gets the password that sudo wants on this target. Returns false if sudo wants none, and so has failed for another
+/// reason. `refuse` makes the failure from the reason for which there is no password.
+pub fn unlock(target: &Target, refuse: impl Fn(String) -> Failure) -> Result<bool, Failure> {
+    // The lock is held while the operator is asked, so that other hosts wait for the same answer.
+    let mut passwords = passwords();
+    if !passwords.of_targets.contains_key(target.as_str()) {
+        let probe = target.consult(&["sh", "-c", PROBE], &[])?;
+        if !wants_password(&probe.stderr) {
+            return Ok(false);
+        }
+        let found = if !String::from_utf8_lossy(&probe.stdout).contains(RAN) {
+            Err(format!("sudo wants a password on {target}, and the forced command of this key cannot take one"))
+        } else if terminal::open().is_none() {
+            Err(format!("sudo wants a password on {target}, and there is no terminal on which to ask for it"))
+        } else {
+            passwords.find(target, &target.user()?, terminal::read_hidden, |password| check(target, password))?
+        };
+        passwords.of_targets.insert(target.as_str().to_owned(), found);
+    }
+    match passwords.of_targets.get(target.as_str()) {
+        Some(Err(why)) => Err(refuse(why.clone())),
+        _ => Ok(true),
+    }
+}
+
+impl Passwords {
+    /// Tries what was typed for the same user on another host, and then asks. The inner error says why no password
+    /// works, and the outer one that the host was lost.
+    fn find(
+        &mut self,
+        target: &Target,
+        user: &str,
+        mut ask: impl FnMut(&str) -> Option<Vec<u8>>,
+        check: impl Fn(&[u8]) -> Result<Verdict, Failure>,
+    ) -> Result<Result<Vec<u8>, String>, Failure> {
+        let none_accepted = format!("sudo wants a password on {target}, and has accepted none");
+        let mut earlier = match self.of_users.get(user) {
+            Some(None) => return Ok(Err(none_accepted)),
+            Some(Some(password)) => Some(password.clone()),
+            None => None,
+        };
+        let question = format!("Password of {user} for sudo on {}: ", target.host());
+        let mut asked = 0;
+        while asked < TRIES {
+            let password = if let Some(password) = earlier.take() {
+                password
+            } else {
+                let verdict = if asked == 0 { "" } else { "That password is wrong.\n" };
+                asked += 1;
+                let Some(typed) = ask(&format!("{verdict}{question}")) else { break };
+                typed
+            };
+            let found = match check(&password)? {
+                Verdict::Wrong => continue,
+                Verdict::Accepted => Ok(password.clone()),
+                Verdict::Denied(why) => Err(format!("the login {target} cannot run commands as root: {why}")),
+            };
+            self.of_users.insert(user.to_owned(), Some(password));
+            return Ok(found);
+        }
+        self.of_users.insert(user.to_owned(), None);
+        Ok(Err(none_accepted))
+    }
+}
+
+/// The first words are those of sudo, and the second those of sudo-rs.
+fn wants_password(stderr: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(stderr);
+    text.contains("a password is required") || text.contains("interactive authentication is required")
+}
+
+fn check(target: &Target, password: &[u8]) -> Result<Verdict, Failure> {
+    let mut line = password.to_vec();
+    line.push(b'\n');
+    let checked = target.consult(&["sh", "-c", CHECK], &line)?;
+    if checked.status.success() {
+        return Ok(Verdict::Accepted);
+    }
+    let said = String::from_utf8_lossy(&checked.stderr);
+    if said.contains("incorrect") || said.contains("try again") {
+        return Ok(Verdict::Wrong);
+    }
+    Ok(Verdict::Denied(last_words(&checked.stderr)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_password_is_asked_for_once_and_tried_only_for_the_same_user() {
+        // Each host is its user and its password. An empty answer gives up.
+        for (hosts, typed, expected) in [
+            ("ann:a ann:a ann:a", &["a"][..], "yes yes yes"),
+            ("ann:a ann:a", &["x", "a"], "yes yes"),
+            ("ann:a ann:b ann:b", &["a", "b"], "yes yes yes"),
+            ("ann:a bob:a", &["a", "a"], "yes yes"),
+            ("ann:a ann:a", &["x", "y", "z"], "no no"),
+            ("ann:a ann:a", &[""], "no no"),
+            ("ann:denied ann:a", &["a"], "no yes"),
+        ] {
+            let mut passwords = Passwords { of_targets: BTreeMap::new(), of_users: BTreeMap::new() };
+            let target: Target = "ams-1".parse().unwrap();
+            let mut answers = typed.iter();
+            let mut outcomes = Vec::new();
+            for host in hosts.split(' ') {
+                let (user, right) = host.split_once(':').unwrap();
+                let ask = |_: &str| {
+                    let answer = answers.next().expect("it asks too often");
+                    (!answer.is_empty()).then(|| answer.as_bytes().to_vec())
+                };
+                let check = |password: &[u8]| match right {
+                    "denied" => Ok(Verdict::Denied("it is not in the sudoers file".to_owned())),
+                    _ if password == right.as_bytes() => Ok(Verdict::Accepted),
+                    _ => Ok(Verdict::Wrong),
+                };
+                let found = passwords.find(&target, user, ask, check).unwrap();
+                outcomes.push(if found.is_ok() { "yes" } else { "no" });
+            }
+            assert_eq!(outcomes.join(" "), expected, "{hosts}");
+            assert_eq!(answers.next(), None, "{hosts}");
+        }
+    }
+
+    #[test]
+    fn a_program_gets_its_own_input_whether_or_not_sudo_reads_the_password() {
+        let directory = tempfile::tempdir().unwrap();
+        let launch = Launch::with_password(&["cat"], b"it's \\ $HOME");
+        assert!(!launch.words.concat().contains("$HOME"));
+        let input = directory.path().join("input");
+        fs::write(&input, [launch.first_input.as_slice(), b"first\nsecond".as_slice()].concat()).unwrap();
+        for reads in ["read -r password", ":"] {
+            let sudo = format!("sudo() {{ {reads}; shift 5; \"$@\"; }}");
+            let script = format!("{sudo}; {}", launch.words[2].replace("exec sudo", "sudo"));
+            let mut shell = std::process::Command::new("sh");
+            shell.args(["-c", script.as_str()]).args(&launch.words[3..]).stdin(fs::File::open(&input).unwrap());
+            assert_eq!(String::from_utf8_lossy(&shell.output().unwrap().stdout), "first\nsecond");
+        }
+    }
+}
