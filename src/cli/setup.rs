@@ -5,6 +5,7 @@
 mod configuration;
 mod docker;
 mod facts;
+mod firewall;
 mod fitness;
 mod plan;
 mod ports;
@@ -50,8 +51,8 @@ Next:
                         The command looks at each host, shows a plan, and asks. It then installs this program, \
                         writes the configuration and the systemd unit, and starts the nodes. The first three hosts \
                         become control nodes and relays. Later commands on this machine go to the cluster.\n\n\
-                        Hosts need systemd, and a login as root or with sudo that asks for no password. After an \
-                        interruption, run the same command again: it does only what is missing.")]
+                        Hosts need systemd, and a login as root or with sudo, whose password is asked for at a \
+                        terminal. After an interruption, run the same command again: it does only what is missing.")]
 pub struct Command {
     /// The cluster's name
     #[arg(value_name = "CLUSTER")]
@@ -198,7 +199,7 @@ impl Hosts {
         if !self.yes && passphrase::is_interactive() {
             questions::ask(&mut wanted, &seen, roster.as_ref())?;
         }
-        let plan = plan::plan(&wanted, &seen, roster.as_ref())?;
+        let mut plan = plan::plan(&wanted, &seen, roster.as_ref())?;
         let cluster = &wanted.cluster;
         let records = Records::plan(cluster, name, saved, self.authority.as_deref(), &plan, &seen)?;
         let here = records.describe();
@@ -218,6 +219,10 @@ impl Hosts {
         let warnings = work.prepare()?;
         records.save()?;
         work.complete()?;
+        // A node that was stopped can tell only now which address it has kept.
+        if plan.named().any(Host::keeps_unknown_address) {
+            plan.learn_addresses(&steps::roster(&client)?);
+        }
 
         let outcome = if changes { "is ready" } else { "is ready, and nothing had to be changed" };
         let mut parts = vec![format!("{cluster} {outcome}"), show::table(&plan, context.style)];
@@ -232,7 +237,10 @@ impl Hosts {
             "changed": changes,
             "nodes": show::nodes(&wanted, &plan),
         });
-        Ok(Output::new(data, parts.join("\n\n")).warn(warnings).warn(show::notes(&plan)))
+        Ok(Output::new(data, parts.join("\n\n"))
+            .warn(warnings)
+            .warn(show::notes(&plan))
+            .warn(shell::password_notes(&seen)))
     }
 }
 

@@ -5,6 +5,8 @@ mod interrupted;
 mod refused;
 mod tutorial;
 
+use std::time::{Duration, Instant};
+
 use postroad_test_support::datacenter::{
     Datacenter, LAPTOP, data,
     shop::{ADD, SETUP, UNATTENDED, until_served},
@@ -42,15 +44,19 @@ fn one_server_grows_to_three_without_a_restart_of_its_workload() {
     datacenter.run("fra-1", "ufw allow 22/tcp; ufw allow 80/tcp; ufw allow 443/tcp; ufw --force enable");
     datacenter.run("par-1", "mkdir /srv/old; echo old >/srv/old/index.html; systemd-run busybox httpd -f -h /srv/old");
     datacenter.until(LAPTOP, "curl --silent par-1", |page| page == "old");
+    datacenter.run("par-1", "for protocol in tcp udp; do iptables -A INPUT -p $protocol --dport 9443 -j DROP; done");
     let add = format!("postroad node add admin@fra-1 root@par-1 {UNATTENDED}");
     let closed = datacenter.attempt(LAPTOP, &add);
     let said = closed.said();
     println!("{said}");
     assert!(closed.exit == Some(3) && said.contains("HOST_PORT_CLOSED"), "{said}");
     let hint = said.split_once("HOST_PORT_CLOSED").unwrap().1;
-    let advised = hint.lines().find_map(|line| line.find("ufw allow").map(|at| &line[at..]));
-    assert!(hint.contains("fra-1"), "{said}");
-    datacenter.run("fra-1", advised.unwrap_or_else(|| panic!("no command for ufw: {said}")));
+    for (server, tool) in [("fra-1", "ufw allow"), ("par-1", "iptables -I")] {
+        let advised = hint.lines().find_map(|line| line.split_once(&format!("On {server}, run: ")));
+        let (_, command) = advised.unwrap_or_else(|| panic!("no command for {server}: {said}"));
+        assert!(command.starts_with(tool), "{said}");
+        datacenter.run(server, command);
+    }
 
     let added = datacenter.attempt(LAPTOP, &format!("{add} --json"));
     println!("{}", added.said());
@@ -81,4 +87,58 @@ fn a_server_sets_itself_up_and_another() {
     // Its own name leads to the loopback there, which the other server could not use.
     let address = format!("{}:9443", datacenter.control(&["address", "ams-1"]));
     assert!(list["nodes"].as_array().unwrap().iter().any(|node| node["advertised"] == address), "{list}");
+}
+
+/// Runs a command on a terminal, and types these passwords, for each of which it has to ask. Returns the screen.
+#[track_caller]
+fn run_with_passwords(datacenter: &Datacenter, command: &str, passwords: &[&str]) -> String {
+    const PROMPT: &str = "Password of careful for sudo on ";
+    let mut terminal = datacenter.terminal(command);
+    for (earlier, password) in passwords.iter().enumerate() {
+        let asked =
+            terminal.watch(|text| (text.matches(PROMPT).count() > earlier && text.ends_with(": ")).then_some(()));
+        assert!(asked.is_some(), "{}", terminal.text());
+        terminal.press(&format!("{password}\n"));
+    }
+    let ended = terminal.finish();
+    println!("$ {command}\n{}", ended.output);
+    assert_eq!(ended.exit, Some(0), "{}", datacenter.logs());
+    assert_eq!(ended.output.matches(PROMPT).count(), passwords.len());
+    assert!(passwords.iter().all(|password| !ended.output.contains(password)));
+    ended.output
+}
+
+#[test]
+fn a_login_may_need_a_password_for_sudo_or_a_slow_jump_host() {
+    const PASSWORD: &str = "tulip $HOME \\ kettle";
+    let Some(datacenter) = Datacenter::start(2) else { return };
+    for server in datacenter.servers() {
+        datacenter.run(server, &format!("usermod --password \"$(openssl passwd -6 '{PASSWORD}')\" careful"));
+    }
+    let setup = format!("postroad setup harbour careful@ams-1 careful@fra-1 {UNATTENDED}");
+    let screen = run_with_passwords(&datacenter, &setup, &["mistyped", PASSWORD]);
+    assert!(screen.contains("later commands need a terminal"));
+    run_with_passwords(&datacenter, "echo hush | postroad secret set token", &[PASSWORD]);
+    run_with_passwords(&datacenter, "postroad --node fra-1 config show", &[PASSWORD]);
+    // sudo logs each command line.
+    assert!(!datacenter.run("ams-1", "journalctl --output cat").contains("tulip"));
+    assert_eq!(datacenter.attempt(LAPTOP, "grep -r tulip .config").exit, Some(1));
+
+    let refused = datacenter.attempt(LAPTOP, "postroad --node ams-1 node list");
+    let said = refused.said();
+    assert!(refused.exit == Some(4) && said.contains("no terminal"), "{said}");
+    let (rule, rest) = said.split_once("put \"").unwrap().1.split_once("\" into ").unwrap();
+    let file = rest.split_whitespace().next().unwrap();
+    datacenter.run("ams-1", &format!("echo '{rule}' >{file}"));
+    datacenter.run(LAPTOP, "postroad --node ams-1 node list");
+
+    let slow = "Host fra-1\nProxyCommand sh -c \"sleep 7; exec ssh -W %h:%p root@ams-1\"";
+    datacenter.run(LAPTOP, &format!("echo '{slow}\nHost dead\nProxyCommand sleep 600' >.ssh/config"));
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 root@fra-1 {UNATTENDED}"));
+    // Another user gets a connection of its own. The dead host alone would take 30 s to fail.
+    let began = Instant::now();
+    let listed = datacenter.attempt(LAPTOP, "postroad --context dead,admin@fra-1 node list");
+    let said = listed.said();
+    assert!(listed.exit == Some(0) && said.contains("dead did not answer before admin@fra-1"), "{said}");
+    assert!(began.elapsed() < Duration::from_secs(30), "{said}");
 }

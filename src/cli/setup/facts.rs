@@ -1,6 +1,9 @@
 //! What `look.sh` has found on a host. The host may say anything, so its text is cleaned before it is shown.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use data_encoding::HEXLOWER;
 use postroad_api::status::node::Status;
@@ -33,7 +36,8 @@ impl Facts {
         self.0.contains_key(key)
     }
 
-    fn all(&self, key: &str) -> impl Iterator<Item = &str> {
+    /// The host's own words, which are not cleaned.
+    pub(super) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
         self.0.get(key).into_iter().flatten().map(String::as_str)
     }
 
@@ -59,6 +63,15 @@ impl Facts {
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.all("address").filter_map(|address| address.parse().ok())
+    }
+
+    /// Whether both are of one running system. Clones of a disk share `/etc/machine-id`, so that is not used.
+    /// Containers share a kernel's boot id, but not their namespace of processes. Clones of a running machine share
+    /// both, but not their addresses.
+    pub(super) fn is_same_machine(&self, other: &Self) -> bool {
+        let is_same = |key: &str| self.text(key) == other.text(key);
+        let addresses = |facts: &Self| facts.addresses().collect::<BTreeSet<_>>();
+        !self.text("boot").is_empty() && is_same("boot") && is_same("processes") && addresses(self) == addresses(other)
     }
 
     /// What listens on a port of `tcp` or `udp`.

@@ -8,6 +8,19 @@ pub(super) fn unfit(host: &Seen, why: &str, hint: &str) -> Failure {
     Failure::refused("HOST_UNFIT", format!("{} {why}", host.target)).hint(hint)
 }
 
+/// One machine has one node, by whichever names, addresses and users it is reached.
+pub(super) fn check_distinct(seen: &[Seen]) -> Result<(), Failure> {
+    let named: Vec<&Seen> = seen.iter().filter(|host| host.is_named).collect();
+    for (index, host) in named.iter().enumerate() {
+        if let Some(earlier) = named[..index].iter().find(|earlier| earlier.facts.is_same_machine(&host.facts)) {
+            let message =
+                format!("{} and {} are the same machine, which can be only one node", earlier.target, host.target);
+            return Err(Failure::refused("HOST_NAME_TAKEN", message).hint("Name each host once"));
+        }
+    }
+    Ok(())
+}
+
 /// Whether setup can run a node there at all.
 pub(super) fn check_system(host: &Seen) -> Result<(), Failure> {
     let facts = &host.facts;

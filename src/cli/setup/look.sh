@@ -16,6 +16,8 @@ if [ -e /run/postroad-setup.lock ] && has flock; then flock -w 600 /run/postroad
 fact system "$(uname -s)"
 fact machine "$(uname -m)"
 fact hostname "$(uname -n)"
+fact boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
+fact processes "$(readlink /proc/self/ns/pid 2>/dev/null)"
 fact glibc "$(getconf GNU_LIBC_VERSION 2>/dev/null)"
 [ -z "$1" ] || [ -e "$1" ] || fact lacks-loader
 [ -d /run/systemd/system ] && fact systemd
@@ -39,6 +41,29 @@ done
 ss -lntup 2>/dev/null | sed -n 's/^\([a-z]*\) .*:\([0-9][0-9]*\) .*users:(("\([^"]*\)".*/@postroad holder \1 \2 \3/p'
 if has ufw && ufw status 2>/dev/null | grep -q '^Status: active'; then fact ufw; fi
 systemctl is-active --quiet firewalld 2>/dev/null && fact firewalld
+# A rule against certain senders, as fail2ban makes them, closes no port. A stopped ufw leaves its empty chains behind.
+for tool in iptables ip6tables; do
+    $tool -w 5 -S INPUT 2>/dev/null | grep -vE -e ' -j (ACCEPT|LOG|f2b-|ufw)' -e '[^!] -s |--match-set' |
+        grep -qE '^-P INPUT DROP| -[jg] ' && fact $tool
+done
+nft list chains 2>/dev/null | while read -r kind first second rest; do
+    case "$kind $first $second $rest" in
+    "table "*) family=$first table=$second ;;
+    "chain "*) chain=$first ;;
+    "type filter hook input "*)
+        # The chains of firewalld and iptables are changed with those tools.
+        case "$family $table $chain" in
+        "inet firewalld "* | "arp "* | "bridge "*) continue ;;
+        ip*" INPUT")
+            [ "$family" != inet ] && iptables -V 2>&1 | grep -q nf_tables &&
+                iptables -S INPUT >/dev/null 2>&1 && continue
+            ;;
+        esac
+        nft list chain "$family" "$table" "$chain" 2>/dev/null | grep -v 'saddr [^!]' |
+            grep -qwE 'drop|reject|jump|goto' && fact nftables "$family $table $chain"
+        ;;
+    esac
+done
 
 # The file of the socket outlives the engine.
 if [ -S /run/docker.sock ] &&

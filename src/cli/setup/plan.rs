@@ -2,24 +2,23 @@
 //!
 //! Nothing records how far an earlier run got. Each step follows from the facts, so the same command goes on anywhere.
 
+mod address;
 #[cfg(test)]
 mod tests;
-
-use std::net::IpAddr;
 
 use postroad_client::ssh::Target;
 use postroad_cluster::{
     id::{Name, NodeId, Role},
     printable::some,
 };
-use postroad_host::output::{errors::Failure, shell::quoted};
+use postroad_host::output::errors::Failure;
 
 use super::{
     configuration::{Configuration, Edit},
     docker,
     fitness::{self, unfit},
     restic::{self, Restic},
-    wanted::{Enrolled, Roster, Seen, Wanted, highest, split, with_port},
+    wanted::{Enrolled, Roster, Seen, Wanted, highest, split},
 };
 use crate::cli::service::inspect::Membership;
 
@@ -52,7 +51,7 @@ pub(super) struct Host {
     pub(super) seen: Seen,
     pub(super) name: Name,
     pub(super) role: Role,
-    /// Where other nodes reach it. A plain node needs none.
+    /// Where other nodes reach it. A plain node needs none, and that of a stopped member may be unknown.
     pub(super) address: Option<String>,
     pub(super) site: Option<String>,
     pub(super) program: String,
@@ -89,6 +88,10 @@ impl Host {
     pub(super) fn is_new(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::Found | Step::Join { .. }))
     }
+
+    pub(super) fn keeps_unknown_address(&self) -> bool {
+        self.role != Role::Node && self.address.is_none()
+    }
 }
 
 impl Plan {
@@ -103,10 +106,17 @@ impl Plan {
     pub(super) fn enrolled(&self) -> impl Iterator<Item = &Enrolled> {
         self.roster.iter().flat_map(|roster| &roster.nodes)
     }
+
+    pub(super) fn learn_addresses(&mut self, roster: &Roster) {
+        for host in self.hosts.iter_mut().filter(|host| host.keeps_unknown_address()) {
+            host.address = roster.node(&host.name).and_then(|node| node.address.clone());
+        }
+    }
 }
 
 /// `roster` is what a control node has answered, if one runs.
 pub(super) fn plan(wanted: &Wanted, seen: &[Seen], roster: Option<&Roster>) -> Result<Plan, Failure> {
+    fitness::check_distinct(seen)?;
     let roster = roster.cloned().map_or_else(|| stopped_roster(wanted, seen), |roster| Ok(Some(roster)))?;
     let mut plan = Plan { hosts: Vec::new(), roster, notes: Vec::new() };
     let mut controls = plan.enrolled().filter(|node| node.role == Role::Control).count();
@@ -121,8 +131,10 @@ pub(super) fn plan(wanted: &Wanted, seen: &[Seen], roster: Option<&Roster>) -> R
         configurations.push(configuration);
     }
     check_mentions(wanted, &plan)?;
-    let addresses = plan.hosts.iter().map(|host| &host.address).chain(plan.enrolled().map(|node| &node.address));
-    let uses_ipv6 = addresses.flatten().any(|address| address.starts_with('['));
+    let has_ipv6 = plan.enrolled().filter_map(|node| node.address.as_ref()).any(|address| address.starts_with('['));
+    let gains_ipv6 =
+        plan.hosts.iter().zip(&configurations).any(|(host, configuration)| address::needs_ipv6(host, configuration));
+    let uses_ipv6 = has_ipv6 || gains_ipv6;
     for (host, configuration) in plan.hosts.iter_mut().zip(&configurations) {
         equip(wanted, host, configuration, uses_ipv6)?;
     }
@@ -271,46 +283,10 @@ fn place(
         *controls += usize::from(enrolled.is_none() && role == Role::Control);
     }
     if role != Role::Node {
-        let known = enrolled.and_then(|node| node.address.clone());
-        // A host that has taken a lost one's place need not have its address.
-        let known = if is_replacement(&host, configuration) { None } else { known };
-        let address = address(wanted, &host, configuration, known.clone())?;
-        if let Some(known) = known.filter(|known| *known != address) {
-            let why = format!("is known to the cluster at {known} already");
-            return Err(unfit(seen, &why, "Leave out --advertise: setup gives only new nodes their address"));
-        }
-        if let Some(other) = plan.hosts.iter().find(|other| other.address.as_ref() == Some(&address)) {
-            let why = format!("would have the address {address}, as {} does", other.target());
-            let hint = format!("Add --advertise {}", quoted(format!("{target}=ADDRESS")));
-            return Err(unfit(seen, &why, &hint));
-        }
-        host.address = Some(address);
+        let enrolled_at = enrolled.and_then(|node| node.address.as_deref());
+        host.address = address::choose(wanted, &host, configuration, enrolled_at, plan)?;
     }
     Ok(host)
-}
-
-/// Whether the host was re-enrolled by hand, and has never had a service.
-fn is_replacement(host: &Host, configuration: &Configuration) -> bool {
-    let facts = &host.seen.facts;
-    !host.is_new() && !facts.has("enabled") && !facts.has("active") && configuration.get("relay.advertised").is_none()
-}
-
-fn address(
-    wanted: &Wanted,
-    host: &Host,
-    configuration: &Configuration,
-    known: Option<String>,
-) -> Result<String, Failure> {
-    let seen = &host.seen;
-    let port = configuration.get("listen.relay").and_then(|listen| Some(split(&listen)?.1)).unwrap_or(CLUSTER_PORT);
-    let is_loopback = seen.dialled == "localhost" || seen.dialled.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let own = || seen.facts.addresses().min_by_key(IpAddr::is_ipv6).map(|address| address.to_string());
-    let address = given(&wanted.addresses, &seen.target, Some(&host.name)).cloned().or(known);
-    let address = address.or_else(|| configuration.get("relay.advertised"));
-    let address = address.or_else(|| if is_loopback { own() } else { Some(seen.dialled.clone()) });
-    address.and_then(|address| crate::cli::host_port(&with_port(&address, port)).ok()).ok_or_else(|| {
-        unfit(seen, "has no known address for other nodes", &format!("Add --advertise {}=ADDRESS", seen.target.host()))
-    })
 }
 
 /// Collects the keys that a host lacks.
@@ -364,7 +340,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
         edits.fill("domain.network", host.name.as_str());
     }
     if let Some(address) = host.address.clone()
-        && (is_new || is_replacement(host, configuration))
+        && (is_new || address::is_replacement(host, configuration))
     {
         let port = split(&address).map_or(CLUSTER_PORT, |(_, port)| port);
         edits.set("relay.advertised", address);

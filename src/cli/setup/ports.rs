@@ -10,6 +10,7 @@ use postroad_host::output::errors::Failure;
 use serde_json::json;
 
 use super::{
+    firewall,
     plan::{Host, Plan, Step},
     shell,
     wanted::{split, with_port},
@@ -32,18 +33,6 @@ struct Prober<'a> {
     host: &'a Host,
     child: Child,
     output: Option<BufReader<Take<ChildStdout>>>,
-}
-
-/// The commands that open ports such as `9443/udp` in the host's firewall, or in either if it is unknown.
-pub(super) fn opening(host: Option<&Host>, ports: &[String]) -> String {
-    let ufw = ports.iter().map(|port| format!("ufw allow {port}")).collect::<Vec<_>>().join(" && ");
-    let flags = ports.iter().map(|port| format!("--add-port={port}")).collect::<Vec<_>>().join(" ");
-    let firewalld = format!("firewall-cmd --permanent {flags} && firewall-cmd --reload");
-    match host.map(|host| &host.seen.facts) {
-        Some(facts) if facts.has("ufw") => ufw,
-        Some(facts) if facts.has("firewalld") => firewalld,
-        _ => format!("{ufw} (with firewalld: {firewalld}), or open it in your provider's firewall"),
-    }
 }
 
 /// Whether the plan has a new host, and another one to try it from or to be tried by it.
@@ -166,7 +155,8 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
         let address = &probe.address;
         let (name, port) = split(&probe.address).unwrap_or_default();
         let open = |protocols: &[&str]| {
-            opening(*host, &protocols.iter().map(|protocol| format!("{port}/{protocol}")).collect::<Vec<_>>())
+            let closed: Vec<(u16, &str)> = protocols.iter().map(|protocol| (port, *protocol)).collect();
+            firewall::advice(node, host.map(|host| &host.seen.facts), &closed)
         };
         let new = host.filter(|host| host.is_new());
         let other_address = new.map(|host| {
@@ -174,9 +164,11 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
             format!("--advertise {}={}", host.target().host(), own.as_deref().unwrap_or("ADDRESS"))
         });
         if !probe.with_udp {
-            warnings.extend(those(|reached| reached.resolves && !reached.tcp).map(|from| {
-                format!("{from} does not reach the ingress of {node} at {address}. On {node}, run: {}", open(&["tcp"]))
-            }));
+            warnings.extend(
+                those(|reached| reached.resolves && !reached.tcp).map(|from| {
+                    format!("{from} does not reach the ingress of {node} at {address}. {}", open(&["tcp"]))
+                }),
+            );
         } else if let Some(from) = those(|reached| !reached.resolves) {
             closed.push(format!("{name}, the address of {node}, is unknown to {from}"));
             hints.push(other_address.map_or_else(
@@ -185,7 +177,7 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
             ));
         } else if let Some(from) = those(|reached| !reached.tcp && !reached.udp) {
             closed.push(format!("{node} cannot be reached at {address} from {from}, over UDP or TCP"));
-            hints.push(format!("On {node}, run: {}", open(&["udp", "tcp"])));
+            hints.push(open(&["udp", "tcp"]));
             hints.extend(other_address.map(|flag| format!("If the address is wrong, give another: {flag}")));
         } else {
             for (from, protocol, effect) in [
@@ -195,7 +187,7 @@ fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<Strin
                 warnings.extend(from.map(|from| {
                     let shown = protocol.to_uppercase();
                     let open = open(&[protocol]);
-                    format!("{shown} port {port} of {node} is closed to {from}, so {effect}. On {node}, run: {open}")
+                    format!("{shown} port {port} of {node} is closed to {from}, so {effect}. {open}")
                 }));
             }
         }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     configuration::{self, Edit},
+    firewall,
     plan::{Host, Plan, Step},
     ports,
     wanted::Wanted,
@@ -32,7 +33,9 @@ pub(super) fn table(plan: &Plan, style: Style) -> String {
             (.., false) => "programs, images",
             _ => "programs, images, Compose",
         };
-        let [address, site] = [&host.address, &host.site].map(|value| value.as_deref().unwrap_or("-"));
+        let no_address = if host.keeps_unknown_address() { "unchanged" } else { "-" };
+        let address = host.address.as_deref().unwrap_or(no_address);
+        let site = host.site.as_deref().unwrap_or("-");
         let ingress = if host.has_ingress { "on" } else { "off" };
         table.row([host.name.as_str(), host.target().as_str(), role(host), address, site, runs, ingress]);
     }
@@ -144,14 +147,12 @@ pub(super) fn notes(plan: &Plan) -> Vec<String> {
                 notes.push(line);
             }
         }
-        let has_firewall = host.seen.facts.has("ufw") || host.seen.facts.has("firewalld");
-        let web: Vec<_> = host.opens.iter().skip(host.address.iter().len()).map(|port| format!("{port}/tcp")).collect();
-        if has_firewall && host.is_new() && !ports::are_checked(plan) && !web.is_empty() {
-            let open = ports::opening(Some(host), &web);
-            notes.push(format!(
-                "{} has a firewall, and no other host to try it from. For its ingress, run: {open}",
-                host.name
-            ));
+        let facts = &host.seen.facts;
+        let web: Vec<_> = host.opens.iter().skip(host.address.iter().len()).map(|port| (*port, "tcp")).collect();
+        if firewall::is_present(facts) && host.is_new() && !ports::are_checked(plan) && !web.is_empty() {
+            let name = host.name.as_str();
+            let open = firewall::advice(name, Some(facts), &web);
+            notes.push(format!("{name} has a firewall, and no other host to try its ingress from. {open}"));
         }
     }
     notes.extend(plan.notes.iter().cloned());

@@ -42,7 +42,7 @@ const CASES: [Case; 6] = [
         says: "9443",
         ..FIT
     },
-    Case { user: "careful", code: "HOST_NEEDS_ROOT", says: "sudo", ..FIT },
+    Case { user: "careful", code: "HOST_NEEDS_ROOT", says: "no terminal", ..FIT },
     Case {
         fault: "mv /usr/bin/sudo /srv",
         mend: "mv /srv/sudo /usr/bin",
@@ -79,6 +79,9 @@ fn an_unfit_server_is_refused_before_any_is_changed() {
         assert_refused(&datacenter, &command, all, &[code, "par-1", says]);
         datacenter.run("par-1", mend);
     }
+    let again = datacenter.control(&["address", "ams-1"]);
+    let twice = format!("postroad setup harbour root@ams-1 admin@{again} --name {again}=other {UNATTENDED}");
+    assert_refused(&datacenter, &twice, all, &["HOST_NAME_TAKEN", "the same machine"]);
     assert_refused(&datacenter, SETUP, all, &["NOT_CONFIRMED"]);
     assert_eq!(datacenter.run(LAPTOP, "find . -path './.config/*' -type f"), "", "no context and no authority");
 

@@ -93,6 +93,46 @@ fn a_host_in_a_lost_ones_place_gets_its_own_address() {
 }
 
 #[test]
+fn a_member_keeps_the_address_that_it_was_given_by_hand() {
+    let by_hand =
+        |name: &str, id: u64| format!("{};{};address 10.0.0.7", member(name, id, "ff", false), configured(""));
+    let written = |plan: &Plan| {
+        plan.hosts[0].edits().iter().find(|edit| edit.key == "relay.advertised").map(|edit| edit.value.clone())
+    };
+    // After a restore, no control node runs that could tell the address.
+    let restored = [host("a", &by_hand("a", 4))];
+    let mut kept = plan(&wanted(), &restored, None).unwrap();
+    assert_eq!(written(&kept), None);
+    kept.learn_addresses(&roster(&[("a", true)]));
+    assert_eq!(kept.hosts[0].address.as_deref(), Some("a:9443"));
+    let moved = Wanted { addresses: vec![("a".to_owned(), "10.0.0.8".to_owned())], ..wanted() };
+    assert_eq!(written(&plan(&moved, &restored, None).unwrap()).as_deref(), Some("10.0.0.8:9443"));
+
+    let mut running = roster(&[("a", true), ("b", false)]);
+    running.nodes[1].address = Some("10.0.0.7:9443".to_owned());
+    let reenrolled = plan(&wanted(), &[host("b", &by_hand("b", 5))], Some(&running)).unwrap();
+    assert_eq!(written(&reenrolled).as_deref(), Some("10.0.0.7:9443"));
+}
+
+#[test]
+fn one_machine_is_refused_as_two_nodes_and_its_clones_are_not() {
+    let renamed = Wanted { names: vec![("b".to_owned(), "other".parse().unwrap())], ..wanted() };
+    let first = "boot 1;processes pid:[1]";
+    for (second, is_refused) in [
+        (first, true),
+        // A clone of the disk, a container on the same kernel, and a clone of the running machine.
+        ("boot 2;processes pid:[1]", false),
+        ("boot 1;processes pid:[2]", false),
+        ("boot 1;processes pid:[1];address 192.0.2.8", false),
+    ] {
+        let hosts = [host("a", first), host("b", &format!("hostname a;{second}"))];
+        let failure = plan(&renamed, &hosts, None).err();
+        assert_eq!(failure.is_some(), is_refused, "{second}: {failure:?}");
+        assert!(failure.is_none_or(|failure| failure.message.contains("the same machine")));
+    }
+}
+
+#[test]
 fn the_steps_are_those_that_the_hosts_lack() {
     let empty = |name| host(name, "");
     let running = |name, id| host(name, &member(name, id, "ff", true));

@@ -1,0 +1,97 @@
+//! The advice that opens ports in the firewall that `look.sh` has found on a host.
+
+use super::facts::Facts;
+
+/// Whether the host filters what arrives.
+pub(super) fn is_present(facts: &Facts) -> bool {
+    facts.has("ufw")
+        || facts.has("firewalld")
+        || !iptables_tools(facts).is_empty()
+        || !nftables_chains(facts).is_empty()
+}
+
+/// Which of the two tools has rules that may drop a packet. Those of ufw and firewalld are theirs to change.
+fn iptables_tools(facts: &Facts) -> Vec<&'static str> {
+    if facts.has("ufw") || facts.has("firewalld") {
+        return Vec::new();
+    }
+    ["iptables", "ip6tables"].into_iter().filter(|tool| facts.has(tool)).collect()
+}
+
+/// Each chain as its family, table and name. The operator pastes these words, so they must mean nothing to a shell.
+fn nftables_chains(facts: &Facts) -> Vec<&str> {
+    let is_plain = |word: &str| {
+        word.starts_with(|letter: char| letter.is_ascii_alphabetic())
+            && word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+    };
+    facts.all("nftables").filter(|chain| chain.split(' ').count() == 3 && chain.split(' ').all(is_plain)).collect()
+}
+
+/// What opens these ports, each with `tcp` or `udp`. There are no facts of a host that was not looked at. Commands end
+/// their line, so that they can be copied.
+pub(super) fn advice(node: &str, facts: Option<&Facts>, ports: &[(u16, &str)]) -> String {
+    let names: Vec<String> = ports.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect();
+    let listed = names.join(" and ");
+    let Some(facts) = facts else {
+        return format!("Open {listed} in the firewall of {node}, and in your provider's");
+    };
+    if !is_present(facts) {
+        return format!("No firewall was found on {node}, so open {listed} in your provider's");
+    }
+    let mut commands = Vec::new();
+    if facts.has("ufw") {
+        commands.extend(names.iter().map(|name| format!("ufw allow {name}")));
+    }
+    if facts.has("firewalld") {
+        let flags: Vec<String> = names.iter().map(|name| format!("--add-port={name}")).collect();
+        commands.push(format!("firewall-cmd --permanent {} && firewall-cmd --reload", flags.join(" ")));
+    }
+    // A rule is inserted, because one at the end would come after the rule that drops the rest.
+    let mut files = Vec::new();
+    for tool in iptables_tools(facts) {
+        for (port, protocol) in ports {
+            commands.push(format!("{tool} -I INPUT -p {protocol} --dport {port} -j ACCEPT"));
+        }
+        files.push(if tool == "iptables" { "/etc/iptables/rules.v4" } else { "/etc/iptables/rules.v6" });
+    }
+    // A packet has to pass every chain, whatever another one has accepted.
+    for chain in nftables_chains(facts) {
+        for (port, protocol) in ports {
+            commands.push(format!("nft insert rule {chain} {protocol} dport {port} accept"));
+        }
+        files.push("/etc/nftables.conf");
+    }
+    files.dedup();
+    let run = format!("On {node}, run: {}", commands.join(" && "));
+    if files.is_empty() {
+        return run;
+    }
+    format!("{run}\nAdd these rules also to what {node} loads at boot, such as {}", files.join(" and "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_is_for_the_firewall_that_the_host_has() {
+        for (found, expected) in [
+            ("ufw;iptables;ip6tables", "On a, run: ufw allow 9443/udp"),
+            ("firewalld;iptables", "On a, run: firewall-cmd --permanent --add-port=9443/udp && firewall-cmd --reload"),
+            ("iptables", "On a, run: iptables -I INPUT -p udp --dport 9443 -j ACCEPT"),
+            ("ip6tables", "On a, run: ip6tables -I INPUT -p udp --dport 9443 -j ACCEPT"),
+            ("nftables inet filter input", "On a, run: nft insert rule inet filter input udp dport 9443 accept"),
+            (
+                "ufw;nftables ip own in",
+                "On a, run: ufw allow 9443/udp && nft insert rule ip own in udp dport 9443 accept",
+            ),
+            ("nftables inet $(id) input", "No firewall was found on a, so open 9443/udp in your provider's"),
+            ("", "No firewall was found on a, so open 9443/udp in your provider's"),
+        ] {
+            let facts = Facts::parse(&format!(";{found}").replace(';', "\n@postroad "));
+            let said = advice("a", Some(&facts), &[(9443, "udp")]);
+            assert_eq!(said.lines().next(), Some(expected));
+            assert_eq!(said.contains("at boot"), said.contains(" -I ") || said.contains("nft "), "{said}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The address at which other nodes reach a control node or relay.
+
+use std::net::IpAddr;
+
+use postroad_cluster::id::Role;
+use postroad_host::output::{errors::Failure, shell::quoted};
+
+use super::{CLUSTER_PORT, Host, Plan, given};
+use crate::cli::setup::{
+    configuration::Configuration,
+    fitness::unfit,
+    wanted::{Wanted, split, with_port},
+};
+
+/// The host's address. There is none if it keeps one that only its stopped node knows. `enrolled_at` is what a control
+/// node has said.
+pub(super) fn choose(
+    wanted: &Wanted,
+    host: &Host,
+    configuration: &Configuration,
+    enrolled_at: Option<&str>,
+    plan: &Plan,
+) -> Result<Option<String>, Failure> {
+    let seen = &host.seen;
+    let target = &seen.target;
+    let flag = given(&wanted.addresses, target, Some(&host.name)).cloned();
+    let stated = flag.clone().or_else(|| configuration.get("relay.advertised"));
+    // `restore` and `init` give the address to the cluster alone. One in the configuration would replace it.
+    if !host.is_new() && enrolled_at.is_none() && stated.is_none() {
+        return Ok(None);
+    }
+    // A host that has taken a lost one's place need not have its address, and keeps it only if it does.
+    let may_move = is_replacement(host, configuration);
+    let known = match enrolled_at {
+        Some(address) if !may_move || (flag.is_none() && is_own(host, address)) => Some(address.to_owned()),
+        _ => None,
+    };
+    let port = configuration.get("listen.relay").and_then(|listen| Some(split(&listen)?.1)).unwrap_or(CLUSTER_PORT);
+    let address = flag.or_else(|| known.clone()).or(stated).or_else(|| dialled(host));
+    let Some(address) = address.and_then(|address| crate::cli::host_port(&with_port(&address, port)).ok()) else {
+        let hint = format!("Add --advertise {}=ADDRESS", target.host());
+        return Err(unfit(seen, "has no known address for other nodes", &hint));
+    };
+    if let Some(known) = known.filter(|known| *known != address) {
+        let why = format!("is known to the cluster at {known} already");
+        return Err(unfit(seen, &why, "Leave out --advertise: setup gives only new nodes their address"));
+    }
+    if let Some(other) = plan.hosts.iter().find(|other| other.address.as_ref() == Some(&address)) {
+        let why = format!("would have the address {address}, as {} does", other.target());
+        let hint = format!("Add --advertise {}", quoted(format!("{target}=ADDRESS")));
+        return Err(unfit(seen, &why, &hint));
+    }
+    Ok(Some(address))
+}
+
+/// Whether the host has joined or was restored by hand, and has never had a service.
+pub(super) fn is_replacement(host: &Host, configuration: &Configuration) -> bool {
+    let facts = &host.seen.facts;
+    !host.is_new() && !facts.has("enabled") && !facts.has("active") && configuration.get("relay.advertised").is_none()
+}
+
+/// Whether other nodes need IPv6 to reach this host. If its address is unknown, its listener tells: a node that
+/// listens only for IPv4 is refused an address of IPv6.
+pub(super) fn needs_ipv6(host: &Host, configuration: &Configuration) -> bool {
+    if host.role == Role::Node {
+        return false;
+    }
+    let address = host.address.clone().or_else(|| configuration.get("listen.relay"));
+    address.is_some_and(|address| address.starts_with('['))
+}
+
+/// Whether one of the host's interfaces has this address.
+fn is_own(host: &Host, address: &str) -> bool {
+    let Some((name, _)) = split(address) else { return false };
+    let Ok(ip) = name.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
+    host.seen.facts.addresses().any(|own| own == ip)
+}
+
+/// What ssh dials, or one of the host's own addresses if that is the loopback.
+fn dialled(host: &Host) -> Option<String> {
+    let seen = &host.seen;
+    let is_loopback = seen.dialled == "localhost" || seen.dialled.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    if is_loopback {
+        return seen.facts.addresses().min_by_key(IpAddr::is_ipv6).map(|address| address.to_string());
+    }
+    Some(seen.dialled.clone())
+}
