@@ -35,8 +35,8 @@ enum Verb {
     /// Turn backups on or change where they go, and make the first ones
     #[command(after_help = "Example: postroad backups set s3:https://s3.example.org/bucket --key-file backups.key \
                             --env-file s3.env\n\n\
-                            Every control node and every host with data needs restic. A location, credentials or a \
-                            key that do not work are refused, and change nothing. Run again, the command makes a \
+                            Every control node and every host of workloads needs restic. A location, credentials or \
+                            a key that do not work are refused, and change nothing. Run again, the command makes a \
                             missing repository anew.")]
     Set(Set),
     /// List the last backup of the cluster and of each workload, or why it has failed
@@ -46,7 +46,7 @@ enum Verb {
     #[command(after_help = "Example: postroad backups run shop\n\n\
                             The exit status is 1 if one of them has failed.")]
     Run {
-        /// The workload [default: every workload with data, and the cluster]
+        /// The workload [default: every workload with data or images of its own, and the cluster]
         workload: Option<Name>,
         /// Return once the cluster has accepted the request
         #[arg(long)]

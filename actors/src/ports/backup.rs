@@ -25,7 +25,7 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     fn warm_up(&self, repository: Repository, data: WantedData) -> BackupFuture<()>;
 
     /// Stores a snapshot of files that do not change meanwhile, with the workload's images that no registry has. It
-    /// fails, and leaves no snapshot, if a file could not be read.
+    /// fails, and leaves no snapshot, if a file could not be read, or an image of a workload without data.
     fn back_up(&self, repository: Repository, content: BackupContent) -> BackupFuture<MadeBackup>;
 
     /// Stores a snapshot of the cluster's state, as a file that `postroad restore` opens with the repository's password.
@@ -41,7 +41,8 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>>;
 
     /// Downloads a snapshot into the workload's scratch directory, and gives the engine those of its images that it
-    /// lacks. The result has the roots of `data`, of which those that the snapshot lacks are missing.
+    /// lacks. The result has the roots of `data`, of which those that the snapshot lacks are missing. Without any
+    /// root, it fails if an image could not be loaded, or if the workload's own images are still lacking.
     fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>>;
 }
 

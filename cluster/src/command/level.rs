@@ -194,7 +194,8 @@ const fn of_change(change: &Change) -> Level {
         | Change::Leased(_) => Level::FIRST,
         Change::Rollout(RolloutStep::ReplicaStalled { .. })
         | Change::Data { step: DataStep::Committed { origin: Origin::PromotedIncomplete(_), .. }, .. }
-        | Change::Restore { .. } => Level(4),
+        | Change::Restore { .. }
+        | Change::ImageHost(_) => Level(4),
         Change::Rollout(
             RolloutStep::Restart(_) | RolloutStep::CommandBegun { .. } | RolloutStep::CommandEnded { .. },
         )

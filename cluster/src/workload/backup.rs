@@ -1,4 +1,4 @@
-//! Backups of the workloads' data and of the cluster's state, which restic keeps off the cluster.
+//! Backups of the workloads' data and images and of the cluster's state, which restic keeps off the cluster.
 //!
 //! The leader's [`scheduler`] begins a *run* for a workload. The host of the data carries it out, or hands it to the
 //! standby, and the scheduler writes the result into the log. So the age of the last backup is known on every control
@@ -14,6 +14,7 @@ use crate::{
     sealed::Sealed,
 };
 
+mod images;
 pub mod location;
 pub mod scheduler;
 
@@ -51,10 +52,12 @@ pub struct BackupTarget {
 /// The backups of one workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadBackups {
-    /// The password of its repository. The leader makes it as soon as the workload has data.
+    /// The password of its repository. The leader makes it as soon as there is something to back up.
     pub password: Option<Sealed>,
     pub log: BackupLog,
     pub run: Option<BackupRun>,
+    /// The node that the leader has chosen for the backups while the workload has no data.
+    pub image_host: Option<NodeId>,
 }
 
 /// How the backups to one repository have gone.
@@ -90,7 +93,7 @@ pub struct BackupRun {
     /// The entry that began it.
     pub id: Version,
     pub began: WallTime,
-    /// The node that has the data.
+    /// The node that has the data, or else the one that backs up the images.
     pub owner: NodeId,
     /// The standby, once that has got a fresh copy and is to back it up.
     pub standby: Option<NodeId>,
@@ -131,7 +134,7 @@ pub enum BackupCause {
     WrongPassword,
     Locked,
     Full,
-    /// The data could not be copied, or its host does not answer.
+    /// The data or the images could not be copied, or their host does not answer.
     Data,
     Other,
 }

@@ -94,6 +94,9 @@ pub enum Change {
     /// A step of the restore that this entry has begun.
     #[doc(hidden)]
     Restore { id: Version, step: RestoreStep },
+    /// This node backs up and restores the images of a workload without data.
+    #[doc(hidden)]
+    ImageHost(NodeId),
 }
 
 /// What the leader has found out about a workload's data.

@@ -49,6 +49,7 @@ mod data;
 mod event;
 mod facts;
 mod failback;
+mod image_host;
 mod images;
 mod knowledge;
 mod lease_changes;

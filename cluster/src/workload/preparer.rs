@@ -218,7 +218,8 @@ impl Preparer {
                     || has.volumes.is_empty() && !had.volumes.is_empty()
             }
             Job::HoldVolumes => had.volumes != has.volumes,
-            Job::Engine | Job::Revision { .. } => false,
+            Job::Revision { workload, .. } => had.restored.get(workload) != has.restored.get(workload),
+            Job::Engine => false,
         });
     }
 

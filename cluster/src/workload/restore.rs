@@ -2,6 +2,8 @@
 //!
 //! The host of the data first gets and verifies the moment while the workload runs. The leader then stops the workload,
 //! and the host writes the moment over its files. The files that it replaces stay as a held copy.
+//!
+//! Of a workload without data, one host only loads the images of a backup, and nothing stops.
 
 use std::collections::BTreeSet;
 
@@ -26,13 +28,20 @@ pub struct Restore {
     /// The entry that began it.
     pub id: Version,
     pub began: WallTime,
-    /// The node that has the data.
+    /// The node that has the data, or else the one that loads the images.
     pub node: NodeId,
     /// The roots that the workload had then. A change of them ends the restore.
     pub roots: Vec<DataRoot>,
     pub order: RestoreOrder,
     /// Whether the workload is stopped, so that its files can be written.
     pub is_writing: bool,
+}
+
+impl Restore {
+    /// Whether it writes the workload's own files. No other restore stops the workload, whatever its host reports.
+    pub(super) const fn replaces_files(&self) -> bool {
+        self.order.directory.is_none() && !self.roots.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

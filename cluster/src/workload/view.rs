@@ -94,6 +94,10 @@ pub struct WorkloadView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub volumes: BTreeMap<Version, BTreeSet<String>>,
+    /// The entry that began the last successful restore of each workload among the preparations.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub restored: BTreeMap<Name, Version>,
 }
 
 /// The replicas of a workload, as its consumers see them.
@@ -294,8 +298,11 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
         .flat_map(|preparation| preparation.revisions.values())
         .filter_map(ProgramSpec::definition);
     secrets.extend(definitions.filter_map(|at| Some((at, records.definitions.get(&at)?.clone()))));
+    let prepared = all().filter(|(name, _)| preparations.contains_key(*name));
+    let restored = prepared.filter_map(|(name, record)| Some((name.clone(), record.last_restored()?))).collect_map();
     WorkloadView {
         workloads,
+        restored,
         placements,
         secrets,
         targets: targets.collect_map(),

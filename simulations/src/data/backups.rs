@@ -80,7 +80,9 @@ impl BackupStore for SimDataHost {
         self.call_after(TRANSFER_TAKES, move |truth| {
             let files = Image::of(&truth.machine(host).disk, &roots);
             let is_spoiled = files != at_start;
-            if let Err(why) = truth.history.find(&at_start) {
+            if !roots.is_empty()
+                && let Err(why) = truth.history.find(&at_start)
+            {
                 truth.find("data-backup", format!("the backup from {host:?} shows no moment: {why}"));
             }
             truth.storage.add(&repository, SimBackup { taken, host, files, is_spoiled })

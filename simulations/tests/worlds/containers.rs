@@ -34,6 +34,7 @@ use crate::{
 mod adoption;
 mod backends;
 mod before_rollout;
+mod image_backups;
 mod life;
 mod overlaps;
 mod reloads;

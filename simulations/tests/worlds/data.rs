@@ -28,7 +28,7 @@ use crate::{
 };
 
 mod accidents;
-mod backups;
+pub(crate) mod backups;
 mod copier;
 mod copies;
 mod deleted_copies;

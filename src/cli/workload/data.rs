@@ -216,7 +216,7 @@ pub(super) fn introduction(workload: &Workload) -> Vec<String> {
 pub(super) fn remains(workload: &Workload) -> Vec<String> {
     let Some(owner) = data::owner(workload) else { return Vec::new() };
     if !data::has_data(&workload.spec) {
-        return Vec::new();
+        return workload.status.iter().flat_map(kept::remains).collect();
     }
     let mut lines = vec![format!("Its data stays on {owner}: {}", places(&workload.spec))];
     if let Some(data) = data::status(workload) {

@@ -69,7 +69,7 @@ impl Restore {
         let client = context.client()?;
         let answer = present::settled_workload(&client, &self.workload)?;
         let workload: Workload = read(&answer)?;
-        let (status, host) = data_of(&workload)?;
+        let (status, host) = host_of_restore(&workload)?;
         let Some(when) = when else {
             let mut moments = Moments::of_copies(status);
             moments.add_backups(&client, host);
@@ -123,7 +123,8 @@ impl Restore {
         for line in describe(moments.status, moment) {
             progress.line(line);
         }
-        if self.to.is_none() {
+        // Loading images replaces nothing, so there is nothing to confirm.
+        if self.to.is_none() && moments.status.has_data {
             for line in consequences(moments.status, host) {
                 progress.line(line);
             }
@@ -149,12 +150,24 @@ impl Restore {
     }
 }
 
-/// A workload's status, and the host of its data.
-fn data_of(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failure> {
+/// A workload's status, and the host that restores its data or its images.
+fn host_of_restore(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failure> {
     if let (Some(status), Some(host)) = (&workload.status, data::owner(workload))
         && status.has_data
     {
         return Ok((status, host.as_str()));
+    }
+    if let Some(status) = &workload.status
+        && let Some(backup) = &status.backup
+    {
+        let name = &status.name;
+        let Some(host) = &backup.host else {
+            let message = format!("no node that may run {name} has been chosen to load its images yet");
+            let hint =
+                format!("Try again in a few seconds; or see which nodes could: postroad workload explain {name}");
+            return Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, message, hint).into());
+        };
+        return Ok((status, host));
     }
     let (message, hint) = super::data::lack_of_standby(workload);
     Err(Refusal::new(code::DATA_NO_COPY, message, hint).into())

@@ -78,6 +78,43 @@ fn a_restore_brings_back_a_volume_and_an_image_that_no_registry_has() {
 }
 
 #[test]
+fn a_site_without_data_gets_its_image_back_on_every_host() {
+    let Some(mut bed) = EngineBed::fleet() else { return };
+    let Some(storage) = Storage::bucket(&bed.hosts) else { return };
+    bed.engine(FRA).load(&Image::web("site:1", "only here"));
+    let add = "workload add site --image site:1 --port 80 --replicas 2 --on fra-1 --on par-1 --prove-after 1";
+    bed.hosts.say(0, add).done();
+    let backup = bed.hosts.say(0, &storage.set_line()).done()["workloads"]["site"].take();
+    assert!(backup["last"]["bytes"].as_u64().unwrap() > 1_000_000, "{backup}");
+    let running = || [FRA, PAR].map(|host| bed.engine(host).running());
+    let before = running();
+    bed.hosts.say(0, "workload restore site --at latest").done();
+    assert_eq!(running(), before);
+    bed.hosts.say(0, "workload restore site --at latest --to /srv/restored").failed(3, "DATA_NO_COPY");
+
+    for host in [FRA, PAR] {
+        bed.power_off(host);
+        bed.power_on(host);
+        let engine = bed.engine(host);
+        engine.run("docker rm --force $(docker ps --all --quiet); docker system prune --all --force");
+        assert_eq!(engine.run("docker images --quiet"), "");
+    }
+    for host in [FRA, PAR] {
+        bed.hosts.start(host);
+    }
+    await_moment(&bed.hosts, "site", "backup");
+    let failed = bed.hosts.say(0, "backups run site");
+    assert!(failed.exit == 1 && failed.text.contains("lacks the image site:1"), "{}", failed.text);
+
+    let restored = bed.hosts.say(0, "workload restore site --at latest").done();
+    let first = backup["last"]["snapshot"].as_str().unwrap();
+    assert!(restored["moment"]["snapshot"].as_str().unwrap().starts_with(first), "{restored}");
+    bed.hosts.until(0, "workload show site", |site| site["status"]["state"] == "running");
+    assert_eq!([FRA, PAR].map(|host| bed.engine(host).running().len()), [1, 1]);
+    bed.hosts.say(0, "backups run site").done();
+}
+
+#[test]
 fn a_full_repository_gives_its_cause_and_keeps_the_last_backup() {
     let Some(fleet) = DataHosts::start_with(1) else { return };
     let hosts = fleet.hosts();

@@ -38,6 +38,9 @@ struct Opened {
 impl ErrandRunner {
     /// The errand of the host that has the data.
     pub(super) async fn back_up_data(&self) -> ErrandState {
+        if self.view.has_only_images() {
+            return self.end_backup(self.back_up_images().await);
+        }
         let (opened, data) = match self.prepare_data().await {
             Ok(prepared) => prepared,
             Err(error) => return self.end_backup(Err(error)),
@@ -59,10 +62,20 @@ impl ErrandRunner {
         self.end_backup(result)
     }
 
+    /// Images do not change, so nothing is paused or copied for them.
+    async fn back_up_images(&self) -> BackupResult {
+        let Opened { store, repository, .. } = self.open_repository().await?;
+        self.announce(ErrandState::Uploading);
+        let taken = self.runner.workloads.node.wall();
+        let content = BackupContent { data: self.wanted(DataPurpose::Look), is_staged: false, taken };
+        let made = store.back_up(repository.clone(), content).await;
+        expire_after(&*store, repository, made).await
+    }
+
     fn end_backup(&self, result: BackupResult) -> ErrandState {
         let workload = &self.runner.workload;
         match &result {
-            Ok(made) => tracing::info!(%workload, snapshot = made.snapshot, "the workload's data is backed up"),
+            Ok(made) => tracing::info!(%workload, snapshot = made.snapshot, "the workload is backed up"),
             Err(error) => tracing::warn!(%workload, reason = error.reason, "the backup of the workload has failed"),
         }
         ErrandState::BackedUp(result)

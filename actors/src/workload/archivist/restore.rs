@@ -34,20 +34,21 @@ impl ErrandRunner {
             return ErrandState::Restored(Ok(Restored::default()));
         }
         let written = match &order.directory {
+            _ if self.view.has_only_images() => self.load_images(order).await,
             Some(directory) => Box::pin(self.write_to_directory(order, directory)).await,
             None => Box::pin(self.write_in_place(id, order, writing_allowed)).await,
         };
         self.runner.read_kept(&mut *self.runner.lock_site().await).await;
         match written {
             Ok(untouched) => {
-                tracing::info!(%workload, directory = order.directory, "a moment of the workload's data is restored");
+                tracing::info!(%workload, directory = order.directory, "a moment of the workload is restored");
                 ErrandState::Restored(Ok(Restored { untouched }))
             }
             // Only the freeing of room has failed, which tidying repeats.
             Err(_) if self.has_finished(id) => ErrandState::Restored(Ok(Restored::default())),
             Err(error) => {
                 let (_, reason) = trouble(&error);
-                tracing::warn!(%workload, reason, "the restore of the workload's data has failed");
+                tracing::warn!(%workload, reason, "the restore of the workload has failed");
                 ErrandState::Restored(Err(reason))
             }
         }
@@ -66,6 +67,13 @@ impl ErrandRunner {
             store.fetch(repository, snapshot.clone(), self.wanted(DataPurpose::Look)).await
         };
         downloaded.await.map(Some).map_err(|error| Error::Failed(error.reason))
+    }
+
+    /// The download gives the images to this host's engine, and the other hosts get them from there.
+    async fn load_images(&self, order: &RestoreOrder) -> Result<Vec<String>, Error> {
+        self.announce(ErrandState::Fetching);
+        self.download(order).await?;
+        Ok(Vec::new())
     }
 
     /// Gets and verifies the moment. Returns the names of the roots that it lacks.

@@ -35,6 +35,8 @@ pub(crate) struct Custody {
 pub(crate) struct CustodyState {
     /// What the custodian has last published about the data.
     pub(crate) standing: Standing,
+    /// Whether the custody was made for the backups of images, on a host that had no record of any data.
+    pub(super) began_with_images: bool,
     /// The result of the latest check of the roots before a start.
     pub(super) root_check: RootCheck,
     /// A standby's copy whose files are gone, although the record may still name it.

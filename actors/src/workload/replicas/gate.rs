@@ -103,13 +103,15 @@ impl Replicas {
     /// The custody of a workload's data. A workload has one if this host had a record of the data when the node
     /// started, or from the first snapshot in which the data has an owner, backups or a restore.
     pub(in crate::workload) fn custody(&self, workload: &Name) -> Option<Arc<Custody>> {
-        let has_view = self.node.snapshot().is_some_and(|known| {
-            let view = &known.content.workloads;
-            view.data.contains_key(workload) || view.archivists.get(workload).is_some_and(ArchivistView::has_work)
-        });
+        let accepted = self.node.snapshot();
+        let view = accepted.as_ref().map(|accepted| &accepted.content.workloads);
+        let archivist = view.and_then(|view| view.archivists.get(workload));
+        let has_data_view = view.is_some_and(|view| view.data.contains_key(workload));
         let mut custodies = lock(&self.custodies);
-        if has_view {
-            return Some(Arc::clone(custodies.entry(workload.clone()).or_default()));
+        if (has_data_view || archivist.is_some_and(ArchivistView::has_work)) && !custodies.contains_key(workload) {
+            let custody = Custody::default();
+            custody.state().began_with_images = archivist.is_some_and(ArchivistView::has_only_images);
+            custodies.insert(workload.clone(), Arc::new(custody));
         }
         custodies.get(workload).cloned()
     }
@@ -124,6 +126,12 @@ impl Replicas {
         let Some(accepted) = self.node.snapshot() else { return GateState::Open };
         let view = &accepted.content.workloads;
         let Some(added) = added(view, workload) else { return GateState::Open };
+        // A host that backs up images, or has done so, has no data to guard. Its trouble with backups must bar no start.
+        let has_only_images =
+            view.archivists.get(workload).map_or(state.began_with_images, ArchivistView::has_only_images);
+        if has_only_images && !view.data.contains_key(workload) {
+            return GateState::Open;
+        }
         GateState::decide(state, roots, self.node.me, added, view.data.get(workload))
     }
 

@@ -59,19 +59,21 @@ fn describe_log(input: &StatusInput<'_>, log: &BackupLog, since: WallTime, minut
         is_stale: without_backup > STALE_AFTER,
         next: Some(next_due(log, since, minute_of_day).max(input.now)),
         obstacle: None,
+        host: None,
     }
 }
 
 impl View<'_> {
-    /// Nothing while backups are off, or if the workload has no data.
+    /// Nothing while backups are off, or if the workload has nothing to back up.
     pub(super) fn backup(&self, name: &Name, record: &WorkloadRecord) -> Option<Box<BackupStatus>> {
         let settings = self.input.agreed.as_ref()?.workloads.backups.settings.as_ref()?;
-        if !record.has_data() {
+        if !record.needs_backups() {
             return None;
         }
         let log = &record.backups.log;
         let since = record.made.max(settings.since);
         let mut status = describe_log(self.input, log, since, settings.target.minute_of_day);
+        status.host = record.backup_host().map(|host| self.input.name(host));
         status.obstacle = obstacle(record).map(str::to_owned);
         if let Some(run) = &record.backups.run {
             status.running = Some(self.running_backup(name, record, run));
@@ -95,14 +97,18 @@ impl View<'_> {
 fn obstacle(record: &WorkloadRecord) -> Option<&'static str> {
     let ownership = record.ownership.as_deref();
     if record.restores.current.is_some() {
-        Some("its data is being restored")
+        Some("it is being restored")
     } else if ownership.is_some_and(|ownership| ownership.change.is_some()) {
         Some("its data is passing to another node")
     } else if ownership.is_some_and(|ownership| ownership.is_doubted) {
         Some("its hosts have not shown yet who owns its data")
-    } else if record.data_host().is_none() {
+    } else if record.awaits_images_of_rollout() {
+        Some("it is being updated")
+    } else if record.backup_host().is_some() {
+        None
+    } else if record.has_data() {
         Some("the node that had its data was removed")
     } else {
-        None
+        Some("no node has been chosen for its images yet")
     }
 }

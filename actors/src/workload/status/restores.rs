@@ -113,6 +113,7 @@ impl View<'_> {
             directory: restore.order.directory.clone(),
             began: restore.began,
             is_writing: restore.is_writing,
+            has_only_images: restore.roots.is_empty(),
             waits_for,
         }
     }
@@ -132,6 +133,7 @@ impl View<'_> {
             began: restore.began,
             ended: outcome.ended,
             was_writing: restore.is_writing,
+            has_only_images: restore.roots.is_empty(),
             failure: if is_written { None } else { outcome.result.clone().err() },
             untouched: outcome.result.as_ref().map(|restored| restored.untouched.clone()).unwrap_or_default(),
         }

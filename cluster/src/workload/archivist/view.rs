@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// What a node that has a workload's data, or may get it, sees.
+/// What a node sees that has a workload's data, may get it, or backs up the images of a workload without data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivistView {
     /// The entry that added the workload.
@@ -28,7 +28,7 @@ pub struct ArchivistView {
     pub earlier_ages: Vec<Duration>,
     /// The held copies that this host may delete.
     pub released: Vec<WallTime>,
-    /// Only the host of the data and its standby get this.
+    /// Only the host of the backups and the standby get this.
     pub repository: Option<RepositoryView>,
     pub errand: Option<Errand>,
 }
@@ -53,7 +53,7 @@ pub struct Errand {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
     /// Send the standby a fresh copy, which that node then backs up. Without a standby, or if that fails, make a copy on
-    /// this host and back it up.
+    /// this host and back it up. Without data, back up the images.
     BackUpData,
     /// Back up this standby's copy.
     BackUpCopy,
@@ -152,6 +152,12 @@ impl ArchivistView {
     pub const fn has_work(&self) -> bool {
         self.repository.is_some() || self.errand.is_some()
     }
+
+    /// Whether the workload has no data, so that its backups have nothing but images.
+    #[must_use]
+    pub const fn has_only_images(&self) -> bool {
+        self.roots.is_empty()
+    }
 }
 
 impl WorkloadRecord {
@@ -166,24 +172,35 @@ impl WorkloadRecord {
         }
     }
 
+    /// The node that lists, begins and restores its backups: the one that has the data, or else one that has the images.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backup_host(&self) -> Option<NodeId> {
+        self.data_host().or_else(|| self.image_host())
+    }
+
     /// The same, unless that is changing or in doubt.
-    pub(in crate::workload) fn settled_data_host(&self) -> Option<NodeId> {
-        let host = self.data_host()?;
+    pub(in crate::workload) fn settled_backup_host(&self) -> Option<NodeId> {
+        let host = self.backup_host()?;
         let is_settled = self.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(host));
         (is_settled && self.adoption_under_way().is_none()).then_some(host)
     }
 
     /// The node on which a backup can begin now.
     pub(in crate::workload) fn host_for_backup(&self) -> Option<NodeId> {
-        if self.restores.current.is_some() { None } else { self.settled_data_host() }
+        if self.restores.current.is_some() || self.awaits_images_of_rollout() {
+            None
+        } else {
+            self.settled_backup_host()
+        }
     }
 
-    /// The nodes from which a copy can be restored: the host of the data, and those that get copies from it.
+    /// The nodes from which a moment can be restored: the host of the backups, and those that get copies from it.
     #[doc(hidden)]
     #[must_use]
     pub fn hosts_of_copies(&self) -> Vec<NodeId> {
         let receivers = self.ownership.iter().flat_map(|ownership| ownership.receivers());
-        self.data_host().into_iter().chain(receivers).collect()
+        self.backup_host().into_iter().chain(receivers).collect()
     }
 
     pub(in crate::workload) fn archivist_view(
@@ -191,13 +208,14 @@ impl WorkloadRecord {
         node: NodeId,
         settings: Option<&BackupSettings>,
     ) -> Option<ArchivistView> {
-        let is_host = self.data_host() == Some(node);
+        let host = self.backup_host();
+        let is_host = host == Some(node);
         if !is_host && !self.data_nodes().contains(&node) {
             return None;
         }
         let is_standby = self.ownership.as_ref().is_some_and(|ownership| ownership.standby == Some(node));
         let released = self.restores.released.iter().filter(|(host, _)| *host == node);
-        let runs_on = self.data_host().unwrap_or(node);
+        let runs_on = host.unwrap_or(node);
         Some(ArchivistView {
             added: self.added,
             roots: self.data_roots(),

@@ -57,11 +57,11 @@ pub struct Agreed {
     pub workloads: BTreeMap<Name, Subject>,
 }
 
-/// A workload with data.
+/// A workload with data, or with images that no registry has.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Subject {
     pub made: WallTime,
-    /// The node that has the data. Nothing while that is in question, or while the data is being restored.
+    /// The node that makes its backups. Nothing while that is in question, or during a restore.
     pub host: Option<NodeId>,
     pub has_password: bool,
     pub log: BackupLog,
@@ -118,7 +118,7 @@ impl Agreed {
     pub fn of(records: &WorkloadRecords) -> Option<Self> {
         let settings = records.backups.settings.as_ref()?;
         let mut workloads = BTreeMap::new();
-        for (name, record) in records.workloads.iter().filter(|(_, record)| record.has_data()) {
+        for (name, record) in records.workloads.iter().filter(|(_, record)| record.needs_backups()) {
             let backups = &record.backups;
             let subject = Subject {
                 made: record.made,

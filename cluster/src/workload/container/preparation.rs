@@ -67,11 +67,18 @@ impl WorkloadRecord {
         self.targets().chain(self.standbys.iter().copied()).chain(receivers)
     }
 
-    /// The nodes on which its images were pinned, that of the newest revision first. A node may come more than once.
+    /// The node that gets its images from a backup, and those on which they were pinned, that of the newest revision
+    /// first. A node may come more than once.
     pub fn image_sources(&self) -> impl Iterator<Item = NodeId> {
         let programs = self.history.revisions.iter().rev().map(|revision| &revision.template.program);
         let pinned = programs.filter_map(|program| program.containers.as_ref()?.pinned_on);
-        pinned.chain(self.adoption.as_ref().map(|adoption| adoption.original.node))
+        self.image_host().into_iter().chain(pinned).chain(self.adoption.as_ref().map(|adoption| adoption.original.node))
+    }
+
+    /// The entry that began its last restore, if that has succeeded. It may have brought images that hosts have lacked.
+    pub(crate) fn last_restored(&self) -> Option<Version> {
+        let outcome = self.restores.outcome.as_ref()?;
+        outcome.result.is_ok().then_some(outcome.restore.id)
     }
 
     /// What a node learns of the volumes with data that any revision in the history names. A rollback may return to

@@ -9,7 +9,7 @@ use super::{
     candidates, command_steps,
     data::{self, doubt, moves, promotions, restores},
     facts::Facts,
-    failback, lease_changes, lost_voters, only_node, placements, preparation,
+    failback, image_host, lease_changes, lost_voters, only_node, placements, preparation,
     reason::Reason,
     renewal, restart_steps, rollout_steps, spares, stop, voter_changes,
 };
@@ -30,6 +30,8 @@ const CONCERNS: &[(&str, Concern)] = &[
     ("data-failover", promotions::begin_automatic_promotion),
     ("data-standby", data::choose_standby),
     ("data-blockers", data::clear_way_for_owner),
+    // Who makes the backups without data. A workload that lacks its images waits in the later concerns.
+    ("image-host", image_host::choose_image_host),
     // Replicas that may run although the log does not say so.
     ("stand-ins", spares::settle_spares),
     ("new-lease", lease_changes::confirm_new_lease),

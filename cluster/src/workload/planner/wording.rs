@@ -303,7 +303,8 @@ fn describe_change(change: &Change, name: NameOf<'_>) -> String {
         Change::Restore { step: RestoreStep::Writing, .. } => {
             "stops the workload for the restore of its data".to_owned()
         }
-        Change::Restore { step: RestoreStep::Ended(_), .. } => "ends the restore of the data".to_owned(),
+        Change::Restore { step: RestoreStep::Ended(_), .. } => "ends the restore".to_owned(),
+        Change::ImageHost(node) => format!("lets {} back up the images", name(*node)),
     }
 }
 

@@ -27,6 +27,10 @@ pub struct Duties {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub volumes: VolumeClaims,
+    /// The last restore of each workload. One that is new may have brought the images that this host has failed to get.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub restored: BTreeMap<Name, Version>,
 }
 
 /// What the cluster wants for one workload.
@@ -44,7 +48,8 @@ impl Duties {
     /// A host that runs no workloads any more prepares nothing, and still looks after its originals.
     #[must_use]
     pub fn of(view: &WorkloadView, is_host: bool) -> Self {
-        let mut duties = Self { volumes: VolumeClaims::from_view(view), ..Self::default() };
+        let mut duties =
+            Self { volumes: VolumeClaims::from_view(view), restored: view.restored.clone(), ..Self::default() };
         for (name, preparation) in &view.preparations {
             let revisions = preparation.revisions.keys().copied().filter(|_| is_host).collect_set();
             duties.workloads.insert(name.clone(), Duty { added: preparation.added, revisions, order: None });

@@ -156,6 +156,16 @@ fn a_failed_pull_is_tried_again_less_and_less_often() {
     }
 }
 
+#[test]
+fn a_restore_ends_the_wait_after_a_failed_pull() {
+    let refused = Outcome::Failed { reason: "no host has it".to_owned() };
+    let mut bench = Bench::default();
+    bench.see(view(&[1], None)).run(130, lacking(Some(refused)));
+    assert!(!bench.run_well(140).may_start(1));
+    bench.see(WorkloadView { restored: [(web(), Version(9))].into(), ..view(&[1], None) });
+    assert!(bench.run_well(140).may_start(1));
+}
+
 // AV-33, with `a_hung_engine_delays_an_update_and_fails_no_placement` and
 // `a_standby_that_could_not_start_says_why_and_is_no_spare`.
 #[test]

@@ -109,9 +109,10 @@ fn request(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>)
         return Ok(Applied::audited("a backup of everything is asked for".to_owned()));
     };
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
-    if !known.has_data() {
+    if !known.needs_backups() {
+        let found = format!("the workload {name} has no data to back up, and no image that only its hosts have");
         let hint = format!("See which of its mounts and directories count as data: postroad workload show {name}");
-        return Err(Refusal::new(code::DATA_NO_COPY, format!("the workload {name} has no data to back up"), hint));
+        return Err(Refusal::new(code::DATA_NO_COPY, found, hint));
     }
     known.backups.log.requested = Some(entry.version);
     Ok(Applied::audited(format!("a backup of workload {name} is asked for")))
@@ -119,7 +120,7 @@ fn request(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>)
 
 fn request_all(records: &mut WorkloadRecords, entry: Entry) {
     records.backups.cluster.requested = Some(entry.version);
-    for known in records.workloads.values_mut().filter(|known| known.has_data()) {
+    for known in records.workloads.values_mut().filter(|known| known.needs_backups()) {
         known.backups.log.requested = Some(entry.version);
     }
 }
@@ -188,7 +189,7 @@ fn note_result(log: &mut BackupLog, entry: Entry, ended: Try, result: BackupResu
 
 /// Ends a run whose data is moving, being restored or changing its shape. The backup stays due, and begins again later.
 pub(super) fn settle(known: &mut WorkloadRecord) {
-    if *known.backups != WorkloadBackups::default() && !known.has_data() {
+    if *known.backups != WorkloadBackups::default() && !known.needs_backups() {
         *known.backups = WorkloadBackups::default();
     }
     let Some(run) = known.backups.run else { return };

@@ -139,6 +139,14 @@ pub(crate) fn apply(
                 }
                 continue;
             }
+            Change::ImageHost(node) => {
+                // Backups may have been turned off since the leader chose the node.
+                if known.backups.password.is_some() {
+                    known.backups.image_host = Some(node);
+                    news.push(format!("{} backs up the images of workload {name}", name_of(node, cluster)));
+                }
+                continue;
+            }
             // The lease's revision stays unless the replicas change, so that a proof delays no election.
             Change::Rollout(step) => {
                 news.extend(deploy::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));

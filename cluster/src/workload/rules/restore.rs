@@ -52,7 +52,7 @@ pub(crate) fn apply(
 pub(super) fn in_progress(name: &Name) -> Refusal {
     Refusal::new(
         code::DATA_CHANGE_IN_PROGRESS,
-        format!("the data of the workload {name} is being restored"),
+        format!("the workload {name} is being restored"),
         format!(
             "See how far that is: postroad workload data {name}; or give it up: postroad workload restore {name} --cancel"
         ),
@@ -72,7 +72,7 @@ fn begin(
         Some(_) => return Err(in_progress(name)),
         None => check_at_rest(name, known)?,
     }
-    let node = known.settled_data_host().ok_or_else(|| without_host(name, known))?;
+    let node = known.settled_backup_host().ok_or_else(|| without_host(name, known))?;
     check_order(name, known, &order)?;
     let from = match &order.source {
         RestoreSource::Copy { node } => format!("a copy on {}", name_of(*node, cluster)),
@@ -93,6 +93,11 @@ fn begin(
 fn without_host(name: &Name, known: &WorkloadRecord) -> Refusal {
     let look = format!("See what it waits for: postroad workload data {name}");
     match known.ownership.as_deref() {
+        _ if !known.has_data() && known.needs_backups() => Refusal::new(
+            code::DATA_OWNER_UNCERTAIN,
+            format!("no node that may run {name} has been chosen to load its images yet"),
+            format!("See which nodes could: postroad workload explain {name}"),
+        ),
         _ if !known.has_data() => Refusal::new(
             code::DATA_NO_COPY,
             format!("the workload {name} has no data"),
@@ -119,7 +124,7 @@ fn without_host(name: &Name, known: &WorkloadRecord) -> Refusal {
 
 fn check_order(name: &Name, known: &WorkloadRecord, order: &RestoreOrder) -> Result<(), Refusal> {
     let exists = match &order.source {
-        RestoreSource::Copy { node } => known.hosts_of_copies().contains(node),
+        RestoreSource::Copy { node } => known.has_data() && known.hosts_of_copies().contains(node),
         RestoreSource::Backup { snapshot } => is_snapshot_id(snapshot),
     };
     if !exists {
@@ -127,6 +132,13 @@ fn check_order(name: &Name, known: &WorkloadRecord, order: &RestoreOrder) -> Res
         return Err(Refusal::new(code::DATA_NO_COPY, format!("that moment of {name} cannot be restored"), hint));
     }
     let Some(directory) = &order.directory else { return Ok(()) };
+    if !known.has_data() {
+        return Err(Refusal::new(
+            code::DATA_NO_COPY,
+            format!("the workload {name} has no data to write into a directory; its backups have only images"),
+            format!("Load those on its hosts: postroad workload restore {name} --at latest"),
+        ));
+    }
     let is_path = directory.starts_with('/')
         && directory.len() <= SETTING_PATH_BYTES_MAX
         && printable(directory) == *directory
@@ -163,7 +175,7 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: RestoreSte
     let has_command = known.history.command.run.is_some();
     let restore = known.restores.current.as_mut()?;
     match step {
-        RestoreStep::Writing if restore.is_writing || restore.order.directory.is_some() || has_command => None,
+        RestoreStep::Writing if restore.is_writing || !restore.replaces_files() || has_command => None,
         RestoreStep::Writing => {
             restore.is_writing = true;
             known.lease.revision = entry.version.0;
@@ -182,7 +194,7 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: RestoreSte
         }
         RestoreStep::Ended(Err(reason)) => {
             let reason = cleaned(&reason, DATA_REASON_BYTES_MAX);
-            let news = format!("gives up the restore of its data: {reason}");
+            let news = format!("gives up its restore: {reason}");
             end(known, entry, Err(reason));
             Some(news)
         }
@@ -212,8 +224,13 @@ pub(super) fn end(known: &mut WorkloadRecord, entry: Entry, result: RestoreResul
 /// Gives up a restore whose host or roots are no longer the workload's.
 pub(super) fn settle(known: &mut WorkloadRecord, entry: Entry) {
     let Some(restore) = &known.restores.current else { return };
-    if known.settled_data_host() != Some(restore.node) {
-        end(known, entry, Err("the data is passing to another node, or its node was removed".to_owned()));
+    if known.settled_backup_host() != Some(restore.node) {
+        let why = if known.has_data() {
+            "the data is passing to another node, or its node was removed"
+        } else {
+            "another node backs up its images now, or none does"
+        };
+        end(known, entry, Err(why.to_owned()));
     } else if known.data_roots() != restore.roots {
         end(known, entry, Err("the workload's volumes or directories were changed".to_owned()));
     }

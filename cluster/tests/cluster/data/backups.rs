@@ -6,18 +6,18 @@ use postroad_cluster::{
     sealed::{Ciphertext, Sealed},
     workload::{
         WorkloadAction,
-        archivist::view::Task,
+        archivist::view::{ArchivistReport, ErrandReport, ErrandState, Task},
         backup::{
             BackupAction, BackupCause, BackupError, BackupResult, BackupStep, BackupTarget, MadeBackup, WorkloadBackups,
         },
         change::ReplicaOrder,
         data::DataOrder,
-        restore::{RestoreAction, RestoreOrder, RestoreSource},
+        restore::{RestoreAction, RestoreOrder, RestoreSource, Restored},
     },
 };
 use postroad_core::time::WallTime;
 
-use super::bench::{A, B, Bench, C, container, process, shop};
+use super::bench::{A, B, Bench, C, Fault, Reach, container, process, shop};
 
 fn sealed() -> Sealed {
     Sealed { key: SecretKeyId(1), ciphertext: Ciphertext(vec![1; 8]) }
@@ -60,8 +60,12 @@ fn locked() -> BackupResult {
 }
 
 #[test]
-fn backups_need_a_location_a_time_of_day_and_data() {
-    let mut bench = Bench::running(container(&[A], &[]));
+fn backups_need_a_location_a_time_of_day_and_something_that_no_registry_has() {
+    let mut spec = container(&[A], &[]);
+    for image in spec.program.containers.as_mut().unwrap().images.values_mut() {
+        image.upstream = Some(format!("docker.io/library/shop@{}", image.digest));
+    }
+    let mut bench = Bench::running(spec);
     assert_eq!(request(&mut bench), Err(code::BACKUPS_OFF));
     assert_eq!(bench.act(set("backups", 120)), Err(code::BACKUP_LOCATION_INVALID));
     assert_eq!(bench.act(set("/mnt/backups", 1_440)), Err(code::BACKUP_LOCATION_INVALID));
@@ -146,4 +150,77 @@ fn another_location_begins_anew_and_the_same_one_changes_nothing() {
 
     bench.act(WorkloadAction::Backup(BackupAction::Disable)).unwrap();
     assert_eq!(*bench.record().backups, WorkloadBackups::default());
+}
+
+/// A site without data whose first backup is about to begin.
+fn site_with_own_image() -> Bench {
+    let mut spec = container(&[A, B, C], &[]);
+    spec.data.copy_every_seconds = None;
+    spec.prove_after_seconds = Some(1);
+    let mut bench = Bench::running(spec);
+    assert_eq!(hosts_with_password(&bench), []);
+    bench.act(set("/mnt/backups", 120)).unwrap();
+    advance(&mut bench, BackupStep::Password(sealed()));
+    bench.run(5);
+    bench
+}
+
+fn hosts_with_password(bench: &Bench) -> Vec<NodeId> {
+    let has_password = |node: &NodeId| bench.archivist_view(*node).is_some_and(|view| view.repository.is_some());
+    [A, B, C].into_iter().filter(has_password).collect()
+}
+
+#[test]
+fn one_host_backs_up_the_images_of_a_site_without_data_until_it_fails_to_give_them() {
+    let mut bench = site_with_own_image();
+    assert!(bench.record().backups.log.requested.is_some());
+    let lacking = || Err(BackupError::new(BackupCause::Data, "the backup lacks the image"));
+    let made = || Ok(MadeBackup::default());
+    for (host, result) in [(A, locked()), (A, made()), (A, lacking()), (B, made()), (B, made())] {
+        let run = begin(&mut bench);
+        assert_eq!(hosts_with_password(&bench), [host], "{result:?}");
+        assert_eq!(task(&bench, host), Some(Task::BackUpData));
+        advance(&mut bench, BackupStep::Ended { run, result });
+        bench.run(5);
+    }
+}
+
+#[test]
+fn a_node_without_the_images_takes_over_from_a_lost_one_and_gives_them_to_the_others() {
+    let mut bench = site_with_own_image();
+    bench.hosts.get_mut(&A).unwrap().reach = Reach::Down;
+    for node in [B, C] {
+        bench.hosts.get_mut(&node).unwrap().fault = Some(Fault::Pulling);
+    }
+    bench.run(50);
+    assert_eq!(hosts_with_password(&bench), [A]);
+    bench.run(20);
+    assert_eq!(hosts_with_password(&bench), [B]);
+    assert_eq!(bench.record().image_sources().next(), Some(B));
+}
+
+#[test]
+fn a_restore_of_images_takes_only_a_backup_and_no_host_can_make_it_stop_the_site() {
+    let mut bench = site_with_own_image();
+    let backup = RestoreSource::Backup { snapshot: "0123abcd".to_owned() };
+    for (source, directory, expected) in [
+        (RestoreSource::Copy { node: A }, None, Err(code::DATA_NO_COPY)),
+        (backup.clone(), Some("/srv/restored".to_owned()), Err(code::DATA_NO_COPY)),
+        (backup, None, Ok(())),
+    ] {
+        let action = RestoreAction::Begin(RestoreOrder { taken: WallTime(5), source, directory });
+        assert_eq!(bench.act(WorkloadAction::Restore { name: shop(), action }), expected);
+    }
+    let id = bench.record().restores.current.as_ref().unwrap().id;
+    let added = bench.record().added;
+    let report = |bench: &mut Bench, state| {
+        let errand = Some(ErrandReport { id, state });
+        bench.hosts.get_mut(&A).unwrap().archivist = Some(ArchivistReport { added, errand, ..Default::default() });
+        bench.run(10);
+    };
+    report(&mut bench, ErrandState::Verified);
+    assert!(matches!(task(&bench, A), Some(Task::Restore { may_write: false, .. })));
+    report(&mut bench, ErrandState::Restored(Ok(Restored::default())));
+    assert!(bench.record().restores.outcome.as_ref().unwrap().result.is_ok());
+    assert_eq!(bench.hosts[&A].starts, 1);
 }

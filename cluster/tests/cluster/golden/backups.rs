@@ -70,6 +70,7 @@ fn check_commands(golden: &mut Golden) {
     let release = RestoreAction::Release([(NodeId(2), TAKEN)].into());
     let step = RestoreStep::Ended(Ok(Restored { untouched: vec![root().to_string()] }));
     let planned = Step { revision: 9, change: Change::Restore { id: Version(8), step } };
+    let chosen = Step { revision: 9, change: Change::ImageHost(NodeId(2)) };
     let mut spec = Box::new(WorkloadSpec::default());
     spec.data.earlier_seconds = Some(vec![3_600]);
     for (what, action) in [
@@ -81,6 +82,7 @@ fn check_commands(golden: &mut Golden) {
         ("restore.begin", WorkloadAction::Restore { name: name("api"), action: RestoreAction::Begin(order()) }),
         ("restore.release", WorkloadAction::Restore { name: name("api"), action: release }),
         ("plan.restore", WorkloadAction::Plan { steps: [(name("api"), planned)].into() }),
+        ("plan.image-host", WorkloadAction::Plan { steps: [(name("api"), chosen)].into() }),
     ] {
         golden.check_since(LEVEL, &format!("command.workload.{what}"), &command(Action::Capability(action.into())));
     }
@@ -115,7 +117,8 @@ fn view() -> WorkloadView {
         repository: Some(repository),
         errand: Some(Errand { id: Version(8), task: Task::Restore { order: order(), may_write: true } }),
     };
-    WorkloadView { archivists: [(name("api"), archivist)].into(), ..WorkloadView::default() }
+    let restored = [(name("api"), Version(6))].into();
+    WorkloadView { archivists: [(name("api"), archivist)].into(), restored, ..WorkloadView::default() }
 }
 
 fn report() -> WorkloadReport {

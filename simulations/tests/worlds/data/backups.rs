@@ -13,7 +13,7 @@ use postroad_simulations::{
     clock::WORLD_BEGINS,
     data::{Harm, SimBackup},
     owners::name,
-    world::host,
+    world::{World, host},
 };
 use postroad_trust::SecretValue;
 use tokio::time::Instant;
@@ -25,16 +25,20 @@ use crate::{
 };
 
 /// A minute of the day that no world reaches.
-pub(super) const LATE: u32 = 120;
+pub(crate) const LATE: u32 = 120;
+
+/// Names the location, which also asks for a backup of everything.
+pub(crate) async fn set_backups(world: &World, minute_of_day: u32) {
+    let control = world.control().expect("a control node runs").control();
+    let variables = secrets::seal(control, &SecretValue::new(b"{}".to_vec())).await.unwrap();
+    let key = secrets::seal(control, &SecretValue::new(vec![b'k'; 32])).await.unwrap();
+    let target = BackupTarget { location: "/mnt/backups".to_owned(), variables, key, minute_of_day };
+    change(world, WorkloadAction::Backup(BackupAction::Set(Box::new(target)))).await;
+}
 
 impl Shop {
-    /// Names the location, which also asks for a backup of everything.
     pub(super) async fn set_backups(&self, minute_of_day: u32) {
-        let control = self.world.control().expect("a control node runs").control();
-        let variables = secrets::seal(control, &SecretValue::new(b"{}".to_vec())).await.unwrap();
-        let key = secrets::seal(control, &SecretValue::new(vec![b'k'; 32])).await.unwrap();
-        let target = BackupTarget { location: "/mnt/backups".to_owned(), variables, key, minute_of_day };
-        change(&self.world, WorkloadAction::Backup(BackupAction::Set(Box::new(target)))).await;
+        set_backups(&self.world, minute_of_day).await;
     }
 
     async fn request_backup(&self) {

@@ -175,7 +175,7 @@ fn lacks_repository(state: &ClusterState) -> bool {
 fn refuse_location(node: &str, location: &str, error: &BackupError) -> Failure {
     let message = format!("nothing was changed, since {node} cannot use {location} for backups: {}", error.reason);
     let hint = match error.cause {
-        BackupCause::NoRestic => "Every control node needs restic, and so does every host that has data",
+        BackupCause::NoRestic => "Every control node needs restic, and so does every host of workloads",
         BackupCause::WrongPassword => {
             "The backups there were made with another key. Give the file that has it, or name another location"
         }

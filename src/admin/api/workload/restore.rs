@@ -49,7 +49,7 @@ impl ApiState {
             WorkloadRestoreOrder::Begin { source, directory } => {
                 let status = self.reported_status(name).await?;
                 // Without a host, the rules say what the data waits for.
-                if let Some(host) = record.data_host() {
+                if let Some(host) = record.backup_host() {
                     status.check_host_for_restore(&named(&state, host))?;
                 }
                 RestoreAction::Begin(to_order(&state, &status, source, directory)?)

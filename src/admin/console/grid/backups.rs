@@ -6,16 +6,17 @@ use postroad_host::output::format::{bytes, nonzero};
 use super::{Cell, CellStyle, Grid, cell};
 use crate::api::types::WorkloadPage;
 
-/// Nothing if no workload has data.
+/// Nothing if no workload has data or backups.
 pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
-    let with_data: Vec<&WorkloadStatus> = page.workloads.iter().filter(|workload| workload.has_data).collect();
-    if with_data.is_empty() {
+    let has_moments = |workload: &&WorkloadStatus| workload.has_data || workload.backup.is_some();
+    let listed: Vec<&WorkloadStatus> = page.workloads.iter().filter(has_moments).collect();
+    if listed.is_empty() {
         return None;
     }
     let grid = Grid::new("Backups")
         .about("the moments to which the data can return")
-        .lines(with_data.iter().copied().flat_map(remarks))
-        .of(with_data.iter().copied())
+        .lines(listed.iter().copied().flat_map(remarks))
+        .of(listed.iter().copied())
         .column("workload", |workload| workload.name.as_str())
         .column("last backup", last_backup)
         .column(">earlier copies", |workload| {

@@ -84,7 +84,9 @@ fn describe_backup(name: &Name, backup: &BackupStatus, style: Style, line: &mut 
 
 /// All lines of `workload data` about earlier copies, backups and restores.
 pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl FnMut(&str, String)) {
-    let Some(status) = workload.status.as_ref().filter(|status| status.has_data) else { return };
+    let Some(status) = workload.status.as_ref().filter(|status| status.has_data || status.backup.is_some()) else {
+        return;
+    };
     let name = &status.name;
     let earlier = status.kept_copies.iter().filter(|copy| copy.kind == MomentKind::EarlierCopy);
     let ages: Vec<String> = earlier.map(Moment::age).collect();
@@ -94,7 +96,7 @@ pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl Fn
     if status.earlier_bytes > 0 {
         line("room", format!("{} for earlier and held copies", bytes(status.earlier_bytes)));
     }
-    if !status.silent_hosts.is_empty() {
+    if status.has_data && !status.silent_hosts.is_empty() {
         line("silent", format!("any copies on {} are left out here", some(&status.silent_hosts)));
     }
     if status.backup.is_none() {

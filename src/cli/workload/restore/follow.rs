@@ -91,7 +91,8 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
         return Ok(outcome.mark(Output { human, ..view.answer }));
     };
     let mut lines = vec![format!("workload {name}: {}", ended.summary())];
-    let mut output = if ended.was_writing && status.is_wanted() {
+    let has_loaded_images = ended.has_only_images && ended.failure.is_none();
+    let mut output = if status.is_wanted() && (ended.was_writing || has_loaded_images) {
         wait(context, name, Some(before), Goal::Running, None)?
     } else {
         Output { human: text::state(&view.workload), ..view.answer.clone() }
@@ -114,7 +115,7 @@ fn aftermath(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<Strin
             lines.push(format!("Any files that it has written stay in {directory} on {node}"));
         } else if ended.was_writing {
             lines.push(format!("{node} returns to the files from before. See more: postroad workload data {name}"));
-        } else {
+        } else if !ended.has_only_images {
             lines.push("Its data was not touched".to_owned());
         }
         return lines;

@@ -73,8 +73,10 @@ impl<'a> Moments<'a> {
     /// Which moments may be missing, and why.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for node in &self.status.silent_hosts {
-            warnings.push(format!("{node} does not answer, so any copies there are left out"));
+        if self.status.has_data {
+            for node in &self.status.silent_hosts {
+                warnings.push(format!("{node} does not answer, so any copies there are left out"));
+            }
         }
         if let Some(failure) = &self.backups_failure {
             warnings.push(format!("the backups could not be listed, and are left out: {failure}"));
@@ -98,7 +100,7 @@ impl<'a> Moments<'a> {
         if let Some(restore) = &self.status.restore {
             lines.push(format!("Now {}", restore.summary()));
         }
-        if self.status.data.is_none() {
+        if self.status.has_data && self.status.data.is_none() {
             lines.push(format!("A standby would keep earlier copies: postroad workload set {name} --on NODE"));
         }
         if self.status.backup.is_none() {
@@ -190,7 +192,7 @@ mod tests {
         ]);
         let mut status = json!({
             "name": "shop", "state": "running", "copies": [], "wanted": 1, "failover": "calm", "candidates": [],
-            "voters": [], "kept_copies": copies,
+            "voters": [], "kept_copies": copies, "has_data": true,
         });
         status.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         serde_json::from_value(status).unwrap()

@@ -256,7 +256,7 @@ impl Images {
         }
         let message = format!(
             "no host and no registry has this version of {} any more, as after docker image prune --all. Build or push \
-             it again, and deploy it with workload set",
+             it again, and deploy it with workload set; or load it from a backup with workload restore",
             image.reference
         );
         // A host that has never had the image may be about to get it from a backup.

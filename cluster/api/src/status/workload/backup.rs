@@ -35,6 +35,8 @@ pub struct BackupStatus {
     pub next: Option<WallTime>,
     /// Why none can begin now, as a sentence without a full stop.
     pub obstacle: Option<String>,
+    /// The node that lists, begins and restores the backups of a workload.
+    pub host: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

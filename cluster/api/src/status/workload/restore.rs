@@ -59,6 +59,8 @@ pub struct RestoreStatus {
     pub began: WallTime,
     /// Whether no replica may run, so that the files can be written.
     pub is_writing: bool,
+    /// Whether the workload has no data, so that only the images of a backup are loaded.
+    pub has_only_images: bool,
     /// What it waits for, as a sentence without a full stop.
     pub waits_for: String,
 }
@@ -78,6 +80,8 @@ pub struct RestoreOutcomeStatus {
     pub ended: WallTime,
     /// Whether it had come so far that no replica could run.
     pub was_writing: bool,
+    /// Whether the workload had no data, so that only the images of a backup were to be loaded.
+    pub has_only_images: bool,
     /// Why it was given up; nothing if it has succeeded.
     pub failure: Option<String>,
     /// The volumes and directories that the moment lacks, and that were left as they are.
@@ -147,6 +151,7 @@ impl RestoreStatus {
         let Self { moment, waits_for, .. } = self;
         match &self.directory {
             Some(directory) => format!("the moment {moment} is being written to {directory}: {waits_for}"),
+            None if self.has_only_images => format!("the images of the backup {moment} are being loaded: {waits_for}"),
             None => format!("its data is being restored to the moment {moment}: {waits_for}"),
         }
     }
@@ -160,6 +165,7 @@ impl RestoreOutcomeStatus {
         match (&self.failure, &self.directory) {
             (Some(failure), _) => format!("the restore of the moment {moment} was given up: {failure}"),
             (None, Some(directory)) => format!("the moment {moment} was written to {directory} on {node}"),
+            (None, None) if self.has_only_images => format!("the images of the backup {moment} were loaded on {node}"),
             (None, None) => format!("its data was restored to the moment {moment}"),
         }
     }

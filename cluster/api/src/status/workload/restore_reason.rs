@@ -48,14 +48,17 @@ impl WorkloadStatus {
     #[doc(hidden)]
     pub fn check_host_for_restore(&self, host: &str) -> Result<(), Refusal> {
         let name = &self.name;
+        let part = if self.has_data { "has the data" } else { "backs up the images" };
         let refuse = |why: &str, hint: String| {
-            let message = format!("{host} has the data of {name} and {why}, so nothing can be restored there");
+            let message = format!("{host} {part} of {name} and {why}, so nothing can be restored there");
             Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, message, hint))
         };
         // An owner that was removed from the cluster is none of its hosts any more, and still unreachable.
         let is_gone = self.data.as_ref().is_some_and(|data| data.is_unreachable(host));
         if is_gone || self.silent_hosts.iter().any(|silent| silent == host) {
-            let instead = if self.data.as_ref().is_some_and(|data| data.promotable().is_some()) {
+            let instead = if !self.has_data {
+                "try again in a minute, when another node has taken over".to_owned()
+            } else if self.data.as_ref().is_some_and(|data| data.promotable().is_some()) {
                 format!("go on from the standby first, and restore then: postroad workload promote {name}")
             } else {
                 "remove the workload with --force, and add it under its name on another node, which keeps its backups"

@@ -16,6 +16,7 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
         Some(ErrandState::Restored(result)) => propose(RestoreStep::Ended(result.clone())),
         // Only the host knows whether its files are whole, so a stopped workload waits for it.
         _ if restore.is_writing => Answer::NotYet(Reason::RestoreWriting { node }),
+        Some(ErrandState::Verified) if !restore.replaces_files() => Answer::NotYet(Reason::RestorePreparing { node }),
         Some(ErrandState::Verified) if facts.is_updating() => Answer::NotYet(Reason::RestoreAwaitsUpdate),
         Some(ErrandState::Verified) => propose(RestoreStep::Writing),
         None if facts.silence(node) >= ERRAND_UNREPORTED_MAX => {

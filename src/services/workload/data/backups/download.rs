@@ -133,15 +133,37 @@ impl SystemData {
         let nowhere = self.own(NOWHERE);
         let (manifest, paths) = on_own_disk(move || Ok(find_roots(&searched, &roots, &nowhere))).await??;
         for image in manifest.images {
-            // The data is worth having without an image.
-            if let Err(reason) = self.import_image(&image, &top).await {
-                let image = printable(&image.reference).into_owned();
-                tracing::warn!(workload = %data.workload, image, reason, "an image of a backup was not loaded");
+            let Err(reason) = self.import_image(&image, &top).await else { continue };
+            let image = printable(&image.reference).into_owned();
+            if data.roots.is_empty() {
+                let what = format!("the image {image} could not be loaded: {reason}");
+                return Err(failure(BackupCause::Other, &what, "Mend that, or choose another backup"));
             }
+            // The data is worth having without an image.
+            tracing::warn!(workload = %data.workload, image, reason, "an image of a backup was not loaded");
+        }
+        if data.roots.is_empty() {
+            self.check_own_images(&data).await?;
         }
         // The copier reads these files into the vault, which is in the workload's own directory.
         let files = self.files(Some(self.own(data.workload.as_str())), Found::at(data.roots, paths), None).await;
         files.map_err(|error| failure(BackupCause::Other, &error.to_string(), "Check the node's data directory"))
+    }
+
+    /// A backup from before the last deploy has other images than the workload runs.
+    async fn check_own_images(&self, data: &WantedData) -> Result<(), BackupError> {
+        let Some(containers) = &data.program.containers else { return Ok(()) };
+        let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's engine");
+        let engine = self.engine().map_err(|error| engine_failure(error.to_string()))?;
+        for image in containers.images.values().filter(|image| image.upstream.is_none()) {
+            if !engine.has_image(image).await.map_err(|error| engine_failure(error.message))? {
+                let what =
+                    format!("that backup lacks the version of {} that the workload runs", printable(&image.reference));
+                let advice = "Choose another backup, or deploy the image again with --build or --push";
+                return Err(failure(BackupCause::Other, &what, advice));
+            }
+        }
+        Ok(())
     }
 
     async fn import_image(&self, image: &PinnedImage, top: &Path) -> Result<(), String> {

@@ -91,7 +91,12 @@ impl SystemData {
         let scratch = self.scratches.take(&data.workload).await;
         let restic = self.restic(repository, Purpose::Write).await?.holding(scratch.turn.clone());
         let all = self.find_for_backup(repository, data).await?;
-        let paths = if content.is_staged { layout::places(&data.roots) } else { self.paths_in_place(data, all).await };
+        let has_only_images = data.roots.is_empty();
+        let paths = if content.is_staged || has_only_images {
+            layout::places(&data.roots)
+        } else {
+            self.paths_in_place(data, all).await
+        };
         let mut paths = paths.map_err(of_data)?;
 
         let mut manifest = Manifest::new();
@@ -115,6 +120,10 @@ impl SystemData {
         })
         .await?;
         let warning = self.export_images(data, &scratch, &mut manifest).await;
+        // The data is worth having without an image. Without data, the snapshot would only hide an earlier one that is whole.
+        if has_only_images && let Some(lack) = &warning {
+            return Err(BackupError::new(BackupCause::Data, lack.clone()));
+        }
         // An absolute path stays as it is.
         let measured: Vec<PathBuf> = paths.iter().map(|path| scratch.files().join(path)).collect();
         let measuring = on_disk(move || measured.iter().map(|path| stored_bytes(path)).sum::<io::Result<u64>>());
@@ -124,7 +133,7 @@ impl SystemData {
             .await?;
 
         // A stage is beside the running workload, and holds nothing up. Copies wait while restic reads a standby's files.
-        let pace = if content.is_staged { Pace::Background } else { Pace::Awaited };
+        let pace = if content.is_staged || has_only_images { Pace::Background } else { Pace::Awaited };
         let mut made = restic.back_up(&scratch.files(), &paths, content.taken, pace).await?;
         made.warning = warning;
         Ok(made)

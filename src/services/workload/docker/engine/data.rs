@@ -77,6 +77,10 @@ impl SystemEngine {
         importing.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the import has stopped: {lost}"))))
     }
 
+    pub(crate) async fn has_image(&self, image: &PinnedImage) -> Result<bool, EngineError> {
+        self.0.images.has(image).await
+    }
+
     /// How the users in containers are numbered on the disk, in words.
     pub(crate) async fn user_mapping(&self) -> Result<String, EngineError> {
         let info = self.0.client.get("/info").await?;

@@ -21,6 +21,10 @@ impl Images {
         Ok(())
     }
 
+    pub(crate) async fn has(&self, image: &PinnedImage) -> Result<bool, EngineError> {
+        Ok(self.0.store.find(&local_name(image)).await?.is_some())
+    }
+
     /// Gives the engine an image from a file, unless it has that. The file is trusted as little as a push, and takes
     /// the same way.
     pub(crate) async fn import(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {
