@@ -12,7 +12,7 @@
 //! - `launch`: how the program gets its user (`account`), its variables (`environment_file`) and its [`secret_files`]
 //! - `check`: how the command of a health check runs, and leaves nothing behind
 //! - `command`: how an operator's command runs there; `command_streams`: the node's side of it
-//! - `listeners`: whether a replica's port is its own
+//! - `listeners`: whether a replica's port is its own; `tcp_table`: which sockets listen
 //! - `kill_timer`: how the kernel stops the replica of a keeper that stands still
 //! - `freezer`: how a keeper pauses its replica for a copy; `thawer`: who ends that pause if the keeper cannot
 //! - `data`: where the data of workloads is, and whether it can be copied
@@ -57,6 +57,7 @@ pub mod runner;
 mod script;
 pub mod secret_files;
 mod signals;
+mod tcp_table;
 mod thawer;
 
 use std::{ffi::OsString, process::ExitCode};

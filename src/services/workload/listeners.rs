@@ -2,8 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io::{self, BufRead as _, BufReader},
+    fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::Path,
     sync::Mutex,
@@ -12,48 +11,18 @@ use std::{
 use postroad_cluster::workload::report::STRANGER;
 use postroad_runtime::locks::lock;
 
-use super::process;
+use super::{
+    process,
+    tcp_table::{Listener, own_listeners},
+};
 
 /// Programs whose ports are opened by a daemon outside the replica, on their behalf.
 const ENGINE_CLIENTS: [&str; 2] = ["docker", "docker-compose"];
-
-/// The state of a listening socket in the kernel's tables.
-const LISTENING: &str = "0A";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Listener {
-    address: IpAddr,
-    port: u16,
-    user: u32,
-    inode: u64,
-}
 
 /// A cache of who owns the sockets on one replica's port, by inode: `None` for the replica, or else the other process's
 /// name. Finding an owner takes a look at every process.
 #[derive(Debug, Default)]
 pub(super) struct Owners(Mutex<BTreeMap<u64, Option<String>>>);
-
-/// A line of `/proc/net/tcp` or `tcp6`, if it is that of a listener.
-fn parse(line: &str) -> Option<Listener> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [_, local, _, LISTENING, _, _, _, user, _, inode, ..] = fields[..] else { return None };
-    let (address, port) = local.split_once(':')?;
-    // The address is printed in words of 32 bits, each in the processor's byte order.
-    let mut bytes = Vec::new();
-    for start in (0..address.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    let address = match <[u8; 4]>::try_from(&bytes[..]) {
-        Ok(bytes) => IpAddr::from(bytes),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(&bytes[..]).ok()?).to_canonical(),
-    };
-    Some(Listener {
-        address,
-        port: u16::from_str_radix(port, 16).ok()?,
-        user: user.parse().ok()?,
-        inode: inode.parse().ok()?,
-    })
-}
 
 /// The listeners among which the kernel shares the connections to a port of 127.0.0.1: those with the most exact address.
 fn reached(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
@@ -65,10 +34,7 @@ fn reached(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
 }
 
 fn listeners(port: u16) -> Vec<Listener> {
-    // A host without IPv6 lacks the second table. Listeners come first in each, and connections may be very many.
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok());
-    let all = tables.flat_map(|table| BufReader::new(table).lines().skip(1).map_while(|line| parse(&line.ok()?)));
-    reached(all.collect(), port)
+    reached(own_listeners(), port)
 }
 
 /// Whether a process has a socket; nothing if the kernel does not show this process its files.

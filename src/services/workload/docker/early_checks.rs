@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -22,6 +21,7 @@ use super::{
     exec,
     inspect::{HEALTH_DEFAULT, items, text},
 };
+use crate::workload::tcp_table::listeners_of;
 
 /// The pause between two checks is a tenth of the time since the first, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -135,16 +135,7 @@ fn command(config: &Value) -> Option<Vec<String>> {
 
 /// Whether other containers could connect to a TCP port in the network of a process.
 fn listens(pid: u32) -> bool {
-    let table = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
-    ["tcp", "tcp6"].into_iter().any(|name| table(name).lines().any(is_outward_listener))
-}
-
-/// A line of `/proc/net/tcp` has an address in words of the processor's byte order, and `0A` for a listener.
-fn is_outward_listener(line: &str) -> bool {
-    let fields: Vec<&str> = line.split_whitespace().take(4).collect();
-    let [_, local, _, "0A"] = fields[..] else { return false };
-    let address = local.split(':').next().unwrap_or_default();
-    !address.ends_with("7F") && address != "00000000000000000000000001000000"
+    listeners_of(pid).iter().any(|listener| !listener.address.is_loopback())
 }
 
 #[cfg(test)]
@@ -163,23 +154,6 @@ mod tests {
         ] {
             let config = json!({ "Healthcheck": { "Test": test }, "Shell": shell });
             assert_eq!(command(&config).map(|words| words.join("|")).as_deref(), expected);
-        }
-    }
-
-    #[test]
-    fn a_listener_on_loopback_is_none_for_other_containers() {
-        for (local, state, expected) in [
-            ("00000000:1538", "0A", true),
-            ("00000000000000000000000000000000:1538", "0A", true),
-            ("0B00007F:9C41", "0A", false),
-            ("00000000000000000000000001000000:6989", "0A", false),
-            ("020012AC:1538", "01", false),
-        ] {
-            assert_eq!(
-                is_outward_listener(&format!("  0: {local} 00000000:0000 {state} 00000000")),
-                expected,
-                "{local}"
-            );
         }
     }
 }

@@ -21,6 +21,9 @@ use super::{
 /// The interval and the timeout of a health check that names none.
 pub(super) const HEALTH_DEFAULT: Duration = Duration::from_secs(30);
 
+/// The digits of an id that the engine takes for a container's host name and for an alias.
+pub(super) const SHORT_ID: usize = 12;
+
 /// How late a health check may be on a busy host, beyond one that was missed altogether.
 const HEALTH_LATE_MAX: Duration = Duration::from_secs(10);
 

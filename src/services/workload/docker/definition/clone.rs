@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::contents::{Bridge, Cloned, Object, is_set, member, members, variables};
 use crate::workload::docker::{
-    inspect::{items, text},
+    inspect::{SHORT_ID, items, text},
     obstacles::stored::CONFIG_KEYS,
 };
 
@@ -30,9 +30,6 @@ const NULLABLE: [&str; 4] = ["Init", "MaskedPaths", "MemorySwappiness", "Readonl
 
 const SHARED_MEMORY_DEFAULT: u64 = 64 << 20;
 const PODMANS_SHARED_MEMORY: u64 = 65_536_000;
-
-/// The digits of an id that are a container's default host name.
-pub(super) const SHORT_ID: usize = 12;
 
 /// The engine's answers about a running container.
 pub(super) struct Inspected {

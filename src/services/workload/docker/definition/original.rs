@@ -18,7 +18,7 @@ use postroad_core::collect::StableSort;
 use serde_json::Value;
 
 use super::{
-    clone::{Inspected, SHORT_ID, is_builtin},
+    clone::{Inspected, is_builtin},
     contents::{Contents, is_set, member, members},
     create::find,
 };
@@ -29,7 +29,7 @@ use crate::workload::docker::{
         running::{self, HASH_LABEL, Member},
     },
     images::inspect_image,
-    inspect::{self, items, text},
+    inspect::{self, SHORT_ID, items, text},
     mounts::described,
     names::{COMPOSE_PROJECT, COMPOSE_RUN},
     obstacles::{COMPOSE_WARNING, Findings as _, HAS_MOUNTS, NETWORK, SETTING_DROPPED, TOO_LARGE, container},

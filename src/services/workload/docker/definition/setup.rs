@@ -14,12 +14,13 @@ use postroad_cluster::workload::{
 };
 use serde_json::Value;
 
-use super::{
-    clone::SHORT_ID,
-    contents::{Cloned, Contents, Object, list_at},
-};
+use super::contents::{Cloned, Contents, Object, list_at};
 use crate::workload::{
-    docker::{inspect::text, names::GATE_MOUNT, obstacles::stored},
+    docker::{
+        inspect::{SHORT_ID, text},
+        names::GATE_MOUNT,
+        obstacles::stored,
+    },
     message::EPOCH_VARIABLE,
 };
 

@@ -10,7 +10,7 @@ use std::{
 use postroad_host::system::net::NetworkNamespace;
 use rustix::fs::{Mode, OFlags, openat};
 
-use crate::workload::cgroup;
+use crate::workload::{cgroup, tcp_table::listeners_of};
 
 /// How many processes of a starting container are looked at. A runtime has up to three while it makes the namespaces.
 const PROCESSES_MAX: usize = 4;
@@ -40,21 +40,7 @@ pub(super) fn namespace(pid: u32, group: &str) -> io::Result<NetworkNamespace> {
 
 /// The TCP ports with a listener in the network of a process, without those that the kernel has chosen.
 pub(super) fn listening_ports(pid: u32) -> BTreeSet<u16> {
-    let mut ports = BTreeSet::new();
-    for table in ["tcp", "tcp6"] {
-        for line in fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default().lines() {
-            // The fields are a number, the two addresses, and the state, which is 0A for a listener.
-            let fields: Vec<&str> = line.split_whitespace().take(4).collect();
-            if let [_, local, _, "0A"] = fields[..]
-                && let Some((_, digits)) = local.split_once(':')
-                && let Ok(port) = u16::from_str_radix(digits, 16)
-                && port < ANY_PORT_MIN
-            {
-                ports.insert(port);
-            }
-        }
-    }
-    ports
+    listeners_of(pid).iter().map(|listener| listener.port).filter(|port| *port < ANY_PORT_MIN).collect()
 }
 
 /// The processes of the container with this id and this first process. It has none if that process is another's by now.

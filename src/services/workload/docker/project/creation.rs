@@ -25,16 +25,13 @@ use crate::workload::docker::{
         contents::{Contents, Object, Project, is_set, member, members, object_at},
         create::{self, Setup},
     },
-    inspect::{items, text},
+    inspect::{SHORT_ID, items, text},
     mounts::request as mounts,
     names::{
         COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_SERVICE, DRAFT, NAME, Names, WORKLOAD,
     },
     template,
 };
-
-/// The digits of an id that the engine takes for a container's host name and for an alias.
-const SHORT_ID: usize = 12;
 
 /// The creation of containers for one replica.
 pub(crate) struct Creation<'a> {
