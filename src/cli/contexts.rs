@@ -32,7 +32,7 @@ enum Verb {
     /// Save the hosts of a running cluster as a context, or add hosts to one
     #[command(after_help = "Example: postroad context add harbour root@ams-1 root@fra-1 root@par-1\n\n\
                             Each host is asked for its node's name, and nothing on it changes. The login must be \
-                            root, or able to use sudo without a password, or the user that runs the node.")]
+                            root, or able to use sudo, or the user that runs the node.")]
     Add {
         /// The context's name
         name: Name,

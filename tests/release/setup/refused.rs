@@ -80,7 +80,7 @@ fn an_unfit_server_is_refused_before_any_is_changed() {
         datacenter.run("par-1", mend);
     }
     let again = datacenter.control(&["address", "ams-1"]);
-    let twice = format!("postroad setup harbour root@ams-1 admin@{again} --name {again}=other {UNATTENDED}");
+    let twice = format!("postroad setup harbour root@ams-1 root@{again} --name {again}=other {UNATTENDED}");
     assert_refused(&datacenter, &twice, all, &["HOST_NAME_TAKEN", "the same machine"]);
     assert_refused(&datacenter, SETUP, all, &["NOT_CONFIRMED"]);
     assert_eq!(datacenter.run(LAPTOP, "find . -path './.config/*' -type f"), "", "no context and no authority");
