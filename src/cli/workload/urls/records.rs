@@ -17,10 +17,10 @@ use crate::cli::Context;
 const LIST_ADDRESSES: &str = "PATH=$PATH:/usr/sbin:/sbin; for family in -4 -6; do \
     for device in $(ip $family route show default | sed -n 's/.* dev \\([^ ]*\\).*/\\1/p'); do \
     ip -o $family address show dev $device scope global primary -deprecated -tentative | \
-    sed -n 's/.* inet6* \\([^ /]*\\).*/@postroad address \\1/p'; done; done";
+    sed -n 's/.* inet6* \\([^ /]*\\).*/@address \\1/p'; done; done";
 
 /// What precedes each address, since a login shell may print lines of its own.
-const MARK: &str = "@postroad address ";
+const MARK: &str = "@address ";
 
 /// The values of a node's records.
 pub(super) struct Values {
