@@ -46,7 +46,7 @@ enum Verb {
     #[command(after_help = "Example: postroad backups run shop\n\n\
                             The exit status is 1 if one of them has failed.")]
     Run {
-        /// The workload [default: every workload with data or images of its own, and the cluster]
+        /// The workload, which the cluster's state accompanies [default: every workload with data or images of its own]
         workload: Option<Name>,
         /// Return once the cluster has accepted the request
         #[arg(long)]

@@ -148,7 +148,7 @@ pub enum BackupAction {
     Set(Box<BackupTarget>),
     /// Turns backups off. The repositories stay as they are.
     Disable,
-    /// Asks for a backup of one workload, or of all and of the cluster.
+    /// Asks for a backup of the cluster, and of one workload or of all.
     Request { workload: Option<Name> },
     /// The scheduler's steps. They apply only while the settings have this version.
     Advance { settings: Version, steps: BTreeMap<Name, BackupStep> },

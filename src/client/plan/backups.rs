@@ -18,13 +18,11 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 /// within seconds, unless that waits for a move or a restore.
 const IDLE_MAX: Duration = Duration::from_mins(3);
 
-/// The backups that were asked for: those of one workload, or else those of the cluster and of all workloads. The
-/// cluster's own have no name.
+/// The backups that were asked for: that of the cluster, and those of one workload or else of all. The cluster's own
+/// has no name.
 pub fn asked_for<'a>(page: &'a BackupPage, workload: Option<&Name>) -> Vec<(Option<&'a Name>, &'a BackupStatus)> {
     let mut found = Vec::new();
-    if let Some(cluster) = &page.cluster
-        && workload.is_none()
-    {
+    if let Some(cluster) = &page.cluster {
         found.push((None, cluster));
     }
     for (name, backup) in &page.workloads {
@@ -41,7 +39,7 @@ fn verdict(page: &BackupPage, entry: u64, workload: Option<&Name>) -> Option<Out
     if page.as_of < entry || backups.iter().any(|(_, backup)| backup.is_requested) {
         return None;
     }
-    if backups.is_empty() {
+    if backups.is_empty() || workload.is_some_and(|name| !page.workloads.contains_key(name)) {
         return Some(Outcome::Superseded);
     }
     let has_failed = backups.iter().any(|(_, backup)| backup.failure.is_some());
@@ -112,6 +110,9 @@ mod tests {
             assert_eq!(verdict(&page, entry, Some(&workload.parse().unwrap())), expected, "{entry} {workload}");
         }
         assert_eq!(verdict(&page, 7, None), None);
+        page.cluster.as_mut().unwrap().is_requested = true;
+        assert_eq!(verdict(&page, 7, Some(&"done".parse().unwrap())), None);
+        page.cluster.as_mut().unwrap().is_requested = false;
         page.workloads.retain(|_, backup| !backup.is_requested);
         assert_eq!(verdict(&page, 7, None), Some(Outcome::Failed));
     }

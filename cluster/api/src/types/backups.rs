@@ -133,7 +133,7 @@ impl BackupSet {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BackupRequest {
-    /// By default, every workload with data or images of its own, and the cluster's own state.
+    /// By default, every workload with data or images of its own. The cluster's own state always goes along.
     pub workload: Option<String>,
 }
 

@@ -115,6 +115,8 @@ fn request(records: &mut WorkloadRecords, entry: Entry, workload: Option<&Name>)
         return Err(Refusal::new(code::DATA_NO_COPY, found, hint));
     }
     known.backups.log.requested = Some(entry.version);
+    // A restored cluster must know the workload, and the images that its backup has.
+    records.backups.cluster.requested = Some(entry.version);
     Ok(Applied::audited(format!("a backup of workload {name} is asked for")))
 }
 

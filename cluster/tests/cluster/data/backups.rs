@@ -98,6 +98,7 @@ fn the_owner_hands_a_run_to_its_standby_and_only_these_two_get_the_password() {
 fn failures_are_counted_until_a_success_and_a_request_needs_a_later_run() {
     let (mut bench, first) = backing_up();
     request(&mut bench).unwrap();
+    assert_eq!(bench.state.workloads.backups.cluster.requested, bench.record().backups.log.requested);
     advance(&mut bench, BackupStep::Ended { run: first, result: locked() });
     assert!(bench.record().backups.log.requested.is_some());
     assert!(bench.has_audit("the backup of workload shop has failed on a"));

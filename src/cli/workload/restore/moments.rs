@@ -95,7 +95,12 @@ impl<'a> Moments<'a> {
                 table.row([moment.id.clone(), date(moment.taken), moment.age(), moment.summary(), size(moment)]);
             }
             lines.push(table.render_whole(style).trim_end().to_owned());
-            lines.push(format!("To return to one: postroad workload restore {name} --at ID"));
+            let what =
+                if self.status.has_data { "return to one" } else { "load the images of one, which is all they hold" };
+            lines.push(format!("To {what}: postroad workload restore {name} --at ID"));
+        }
+        if self.all.is_empty() && self.status.backup.is_some() {
+            lines.push(format!("To make a backup now: postroad backups run {name}"));
         }
         if let Some(restore) = &self.status.restore {
             lines.push(format!("Now {}", restore.summary()));
@@ -114,6 +119,9 @@ impl<'a> Moments<'a> {
             When::Latest => self.latest_until(None),
             When::At(time) => self.latest_until(Some(*time)),
             When::Id(id) => self.with_id(id),
+            When::Undo if !self.status.has_data => {
+                Err(self.lacks(&format!("{} has no data, so its restores replace nothing", self.status.name)))
+            }
             When::Undo => last_replaced(self.status).ok_or_else(|| {
                 self.lacks(&format!("no copy of {} has the files that its last restore replaced", self.status.name))
             }),

@@ -255,8 +255,8 @@ impl Images {
             return Err(unavailable(image, &reasons));
         }
         let message = format!(
-            "no host and no registry has this version of {} any more, as after docker image prune --all. Build or push \
-             it again, and deploy it with workload set; or load it from a backup with workload restore",
+            "no host and no registry has this version of {}. Get it from a backup with workload restore; or deploy it \
+             again with --build or --push",
             image.reference
         );
         // A host that has never had the image may be about to get it from a backup.
