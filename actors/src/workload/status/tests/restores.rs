@@ -7,7 +7,7 @@ use postroad_cluster::{
     workload::{
         archivist::view::{ArchivistReport, KeptCopy, KeptKind},
         backup::{BackupCause, BackupError, BackupSettings, BackupTarget, FailedBackup, LastBackup, MadeBackup},
-        data::{Ownership, SET_BACK},
+        data::{DataRoot, Ownership, SET_BACK},
         restore::{Restore, RestoreOrder, RestoreOutcome, RestoreSource, Restored},
     },
 };
@@ -71,7 +71,8 @@ fn with_code<'a>(problems: &'a [Problem], code: &str) -> Option<&'a Problem> {
 /// A restore that has stopped the workload.
 fn writing() -> Restore {
     let order = RestoreOrder { taken: WallTime(0xa), source: RestoreSource::Copy { node: NodeId(2) }, directory: None };
-    Restore { id: Version(4), began: NOW, node: NodeId(1), roots: Vec::new(), order, is_writing: true }
+    let roots = vec![DataRoot::Volume("db".to_owned())];
+    Restore { id: Version(4), began: NOW, node: NodeId(1), roots, order, is_writing: true }
 }
 
 fn ids(status: &WorkloadStatus) -> Vec<&str> {
