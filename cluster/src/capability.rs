@@ -137,6 +137,13 @@ pub trait ClusterInfo {
         false
     }
 
+    /// Whether the node is only a record that waits for a new host. It is false below format level 4, whose rules count
+    /// such a record like any node.
+    #[doc(hidden)]
+    fn is_vacant(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Whether the cluster has gone on from a backup since that version.
     #[doc(hidden)]
     fn is_restored_since(&self, _version: Version) -> bool {

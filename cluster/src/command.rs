@@ -247,6 +247,9 @@ pub enum Action {
     /// An audit line by a control node: who has sent it a request over ssh. The name is the one that the sender gave.
     #[doc(hidden)]
     AuditSshUse { user: String, what: String },
+    /// An operator declares that the hosts of these nodes are off, so that nothing waits for their replicas.
+    #[doc(hidden)]
+    NodesOff { nodes: BTreeSet<NodeId> },
 }
 
 impl Action {
@@ -291,6 +294,7 @@ impl Action {
             Self::RelayOffline { .. } => "relay_offline",
             Self::RelayVerdict { .. } => "relay_verdict",
             Self::NodeRole { .. } => "node_role",
+            Self::NodesOff { .. } => "nodes_off",
             Self::AuditKeyUse { .. } => "audit_key_use",
             Self::AuditSshUse { .. } => "audit_ssh_use",
             Self::AuditStalePolicy { .. } => "audit_stale_policy",

@@ -37,6 +37,7 @@ mod relay;
 pub mod restore;
 mod role;
 pub mod snapshot;
+mod switched_off;
 mod token;
 mod update;
 
@@ -350,6 +351,7 @@ impl ClusterState {
             Action::NodeRole { node, role, advertised } => self.node_role(node, role, advertised),
             Action::NodeRemove { node } => self.node_remove(node),
             Action::NodeRemoveForced { node } => self.node_remove_forced(entry, node),
+            Action::NodesOff { nodes } => self.nodes_off(entry, &nodes),
             Action::TokenCreateAgain { token, verifier, expires, node, host } => {
                 self.token_create_again(now, (token, verifier), expires, node, host)
             }

@@ -1,21 +1,24 @@
 //! The restore of a cluster's backup on a new host.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use postroad_cluster::{
-    command::Enrolment,
+    command::{Action, Command, Enrolment, IssuerRecord},
     id::{Name, NodeId, Role, SecretKeyBytes, SecretKeyId},
     limits::CLOCK_AHEAD_MAX,
     refusal::{Refusal, code},
     state::ClusterState,
 };
 use postroad_core::{
-    collect,
-    time::{Clock as _, Entropy},
+    collect::{self, Collect as _},
+    time::{Clock as _, Entropy, WallTime},
 };
 use postroad_raft::StoppedMember;
 use postroad_store::Databases;
-use postroad_trust::{Authority, SecretKey, SigningKey};
+use postroad_trust::{Authority, ControlKeys, SecretKey, SigningKey};
 
 pub use crate::control::backup::Backup;
 use crate::{
@@ -64,6 +67,36 @@ pub async fn restore(
 ) -> Result<ClusterState, SetupError> {
     setup::refuse_joined(databases)?;
     backup.check_authority(authority).map_err(SetupError::Refused)?;
+    let certify = |keys: &ControlKeys, wall| Ok(authority.certify(keys, wall, &*ports.entropy)?);
+    restore_certified_by(ports, settings, databases, Restoring { backup, name, off: BTreeSet::new() }, certify).await
+}
+
+/// What a host restores.
+#[doc(hidden)]
+pub struct Restoring {
+    pub backup: Backup,
+    /// The name of this host's node.
+    pub name: Name,
+    /// The nodes of the backup whose hosts the operator has declared off.
+    pub off: BTreeSet<Name>,
+}
+
+/// The same where the authority is on another machine.
+///
+/// # Errors
+/// Those of [`restore`], and of `certify`.
+#[doc(hidden)]
+pub async fn restore_certified_by(
+    ports: &Ports,
+    settings: &NodeSettings,
+    databases: &Databases,
+    Restoring { backup, name, off }: Restoring,
+    certify: impl FnOnce(&ControlKeys, WallTime) -> Result<IssuerRecord, SetupError>,
+) -> Result<ClusterState, SetupError> {
+    setup::refuse_joined(databases)?;
+    let Some(cluster) = backup.state.cluster.clone() else {
+        return Err(super::refused("the backup holds no cluster".to_owned(), "Use an earlier backup"));
+    };
     let clock = Arc::new(FlooredClock::new(ports, &databases.node)?);
     let wall = clock.wall();
     let entropy = &*ports.entropy;
@@ -74,15 +107,23 @@ pub async fn restore(
     let node = backup.state.restoring_node(wall);
     let key = SigningKey::generate(entropy);
     let mut keys = IssuingKeys::generate(entropy);
-    let issuer = authority.certify(&keys.public(node), wall, entropy)?;
+    let issuer = certify(&keys.public(node), wall)?;
     keys.certify(&issuer);
     let advertised = settings.advertised.clone();
     let domain = settings.domain.clone();
     let first = Enrolment { name: name.clone(), public: key.public().0, advertised, domain };
     let state = backup.state.clone().restored(wall, first, issuer, &mut || SigningKey::generate(entropy).public().0);
-    let state = state.map_err(SetupError::Refused)?;
+    let mut state = state.map_err(SetupError::Refused)?;
+    // This comes before the node's first start, or a workload could start on its empty disk.
+    let nodes = off.iter().filter_map(|name| Some(backup.state.node_by_name(name)?.0)).collect_set();
+    if !nodes.is_empty() {
+        let command = Command { at: wall, proposer: node, expected: None, action: Action::NodesOff { nodes } };
+        if let Some(refusal) = state.apply(state.version.0 + 1, command).refusal() {
+            return Err(SetupError::Refused(refusal.clone()));
+        }
+    }
     let mut identity = NodeIdentity::new(
-        authority.cluster().clone(),
+        cluster,
         node,
         name,
         collect::set([Role::Control, Role::Relay, Role::Node]),

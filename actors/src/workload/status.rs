@@ -123,6 +123,7 @@ impl View<'_> {
             silent_hosts: Vec::new(),
             restore: None,
             last_restore: None,
+            awaits_restore: record.restores.is_awaited,
             cleanups: Vec::new(),
             verdict: None,
         };
@@ -210,6 +211,10 @@ impl View<'_> {
 
     /// The nodes that may run it.
     fn candidates(&self, record: &WorkloadRecord) -> Vec<NodeId> {
+        // While there are too few relays for a lease, no other node can take over.
+        if record.spec.on.len() != 1 && self.planner.only_node(record).is_some() {
+            return record.placements.keys().copied().collect();
+        }
         if let Some(ownership) = &record.ownership {
             let others = record.spec.on.iter().filter(|node| **node != ownership.owner);
             return [&ownership.owner].into_iter().chain(others).copied().collect();
@@ -227,9 +232,6 @@ impl View<'_> {
             let is_other = |node: &&NodeId| !record.spec.on.contains(node) && !self.input.reports.contains_key(node);
             let others = record.placements.keys().filter(is_other);
             return record.spec.on.iter().chain(others).copied().collect();
-        }
-        if self.planner.only_node(record).is_some() {
-            return record.placements.keys().copied().collect();
         }
         let hosts = self.input.reports.iter().filter(|(_, report)| report.workloads.is_host).map(|(node, _)| node);
         let all: BTreeSet<NodeId> = record.placements.keys().chain(hosts).copied().collect();

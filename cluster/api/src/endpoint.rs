@@ -40,7 +40,7 @@ use crate::{
         backups::{BackupPage, BackupRequest, BackupSet, WorkloadRestoreOrder},
         deploy_key::DeployKey,
         hosts::{HostPage, ImagePush, IngressSetup},
-        recovery::{BackupDocument, ConnectControl, ReEnroll, ReEnrollToken, RestoreReport},
+        recovery::{BackupDocument, ConnectControl, NodesOff, ReEnroll, ReEnrollToken, RestoreReport},
     },
 };
 
@@ -185,6 +185,7 @@ endpoints! {
     RESTORE_REPORT: Fixed, GET "restore", () => RestoreReport;
     RESTORE_ACCEPT: Fixed, POST "restore/accept", () => RestoreReport;
     CONTROL_CONNECT: Fixed, POST "control/connect", ConnectControl => Value;
+    NODES_OFF: Fixed, POST "nodes-off", NodesOff => Value;
     REENROLL_TOKEN: Named, POST "nodes/{name}/re-enroll", ReEnrollToken => Token;
     REENROLL: Fixed, POST "re-enroll", ReEnroll => Value;
     RECENT_LOG: Fixed, GET "console/log", () => Value;

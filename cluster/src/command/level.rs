@@ -68,6 +68,7 @@ impl Action {
             Self::RelayVerdict { .. } | Self::NodeRole { .. } | Self::AuditKeyUse { .. } | Self::AuditSshUse { .. } => {
                 Level(3)
             }
+            Self::NodesOff { .. } => Level(4),
             Self::SettingSet { setting } => of_setting(*setting),
             Self::Capability(action) => of_capability(action),
             Self::LevelRaise { level, .. } => Level(level.0.saturating_sub(1)),
@@ -195,7 +196,8 @@ const fn of_change(change: &Change) -> Level {
         Change::Rollout(RolloutStep::ReplicaStalled { .. })
         | Change::Data { step: DataStep::Committed { origin: Origin::PromotedIncomplete(_), .. }, .. }
         | Change::Restore { .. }
-        | Change::ImageHost(_) => Level(4),
+        | Change::ImageHost(_)
+        | Change::LeaseGivenUp(_) => Level(4),
         Change::Rollout(
             RolloutStep::Restart(_) | RolloutStep::CommandBegun { .. } | RolloutStep::CommandEnded { .. },
         )

@@ -87,6 +87,11 @@ impl Revocations {
         self.routes.range(LinkId(NODE_ROUTES)..LinkId(NODE_ROUTES << 1)).map(|(link, _)| NodeId(link.0 - NODE_ROUTES))
     }
 
+    /// When [`Self::revoke_node`] was called last.
+    pub(crate) fn last_of_a_node(&self) -> Option<WallTime> {
+        self.routes.range(LinkId(NODE_ROUTES)..LinkId(NODE_ROUTES << 1)).map(|(_, revocation)| revocation.at).max()
+    }
+
     /// Forgets those whose grants and policies have all expired. Returns whether there were any.
     pub fn forget(&mut self, now: WallTime) -> bool {
         let before = self.routes.len();

@@ -141,6 +141,10 @@ impl ClusterInfo for ClusterState {
         self.nodes.get(&relay).is_some_and(|record| record.policy_ends.is_some())
     }
 
+    fn is_vacant(&self, node: NodeId) -> bool {
+        self.level >= Level(4) && self.awaits_host(node)
+    }
+
     fn is_restored_since(&self, version: Version) -> bool {
         self.restore.as_ref().is_some_and(|restore| version < restore.version)
     }

@@ -44,7 +44,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether the node is the record of a lost control node, which no host has taken yet.
+    /// Whether the node is the record of a lost node, which no host has taken yet.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_host(&self, node: NodeId) -> bool {
@@ -58,17 +58,31 @@ impl ClusterState {
     pub fn leave_behind(&mut self, by: NodeId, index: u64, at: WallTime, lost: NodeId) {
         let Ok(name) = self.check_not_last(lost).and_then(|()| Ok(self.node(lost)?.name.clone())) else { return };
         let entry = Entry { version: Version(index), at: self.time.max(at) };
-        let mut public = PublicKeyBytes::default();
-        let (words, number) = public.split_at_mut(NO_HOST.len());
-        words.copy_from_slice(NO_HOST);
-        number.copy_from_slice(&lost.0.to_le_bytes());
-        let successor = self.succeed(entry, lost, public);
+        let successor = self.vacate(entry, lost);
         self.version = entry.version;
         self.time = entry.at;
         self.add_to_audit(by, false, format!("{name} ({lost}) is revoked, and waits for a host as {successor}"));
     }
 
-    /// Revokes a control node, and gives its record and all that names it to a new number, which is not promoted.
+    /// Revokes a node, and returns the number under which its record waits for a host.
+    pub(super) fn vacate(&mut self, entry: Entry, lost: NodeId) -> NodeId {
+        let mut public = PublicKeyBytes::default();
+        let (words, number) = public.split_at_mut(NO_HOST.len());
+        words.copy_from_slice(NO_HOST);
+        number.copy_from_slice(&lost.0.to_le_bytes());
+        self.succeed(entry, lost, public)
+    }
+
+    /// The number that the lost host of a waiting record had.
+    pub(super) fn predecessor(&self, node: NodeId) -> Option<NodeId> {
+        if let Some(number) = self.nodes.get(&node)?.public.strip_prefix(NO_HOST) {
+            return Some(NodeId(u64::from_le_bytes(number.try_into().ok()?)));
+        }
+        let successors = &self.restore.as_ref()?.successors;
+        successors.iter().find(|(_, successor)| **successor == node).map(|(lost, _)| *lost)
+    }
+
+    /// Revokes a node, and gives its record and all that names it to a new number, which is not promoted.
     fn succeed(&mut self, entry: Entry, old: NodeId, public: PublicKeyBytes) -> NodeId {
         let new = NodeId(self.last_node.0 + 1);
         let Some(mut record) = self.nodes.remove(&old) else { return old };

@@ -97,6 +97,9 @@ pub enum Change {
     /// This node backs up and restores the images of a workload without data.
     #[doc(hidden)]
     ImageHost(NodeId),
+    /// Most voters are gone, and the lease ends. These nodes have yet to prove that they run no replica.
+    #[doc(hidden)]
+    LeaseGivenUp(Vec<NodeId>),
 }
 
 /// What the leader has found out about a workload's data.

@@ -135,10 +135,11 @@ impl WorkloadRecord {
         self.ownership.as_ref().is_none_or(|ownership| ownership.owner == node)
     }
 
-    /// Whether no replica may run, because the data is changing its owner or a restore is writing it.
+    /// Whether no replica may run, because the data is changing its owner, or a restore is writing it or is awaited.
     pub(super) fn is_closed(&self) -> bool {
         self.ownership.as_ref().is_some_and(|ownership| ownership.is_closed())
             || self.restores.current.as_ref().is_some_and(|restore| restore.is_writing)
+            || self.restores.is_awaited
     }
 
     /// Whether the list and the log allow a node to get copies.

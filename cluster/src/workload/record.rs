@@ -38,6 +38,10 @@ pub struct WorkloadRecords {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub last_owners: BTreeMap<Name, super::data::LastOwner>,
+    /// The voters of leases whose hosts an operator has declared off.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub switched_off: BTreeSet<NodeId>,
 }
 
 impl WorkloadRecords {

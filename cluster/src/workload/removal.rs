@@ -1,4 +1,7 @@
-//! What happens to workloads when nodes are lost for good: a removal by force, a reinstalled host, and a restore.
+//! What happens to workloads when nodes are lost for good: a removal by force, a host that is off or was reinstalled,
+//! and a restore.
+
+use std::collections::BTreeSet;
 
 use super::{
     lease::{LeasePolicy, VoterId, Wanted},
@@ -70,6 +73,42 @@ fn disallow(record: &mut WorkloadRecord, node: NodeId) -> String {
     // Its replicas have run side by side, so the last one needs no lease.
     (policy.available_mode, policy.max_surge) = if left == 1 { (true, 0) } else { (false, policy.max_surge.min(left)) };
     format!("has one node less to run on, and its replicas are reduced to {left}")
+}
+
+/// The hosts that an operator has declared off.
+pub(crate) struct SwitchedOff {
+    /// The numbers that they had, which are revoked.
+    pub(crate) numbers: BTreeSet<NodeId>,
+    /// The nodes that have their places now, and none of their data.
+    pub(crate) successors: BTreeSet<NodeId>,
+    /// Whether another node was removed by force a moment ago. It may still run on the promises of these hosts.
+    pub(crate) follows_removal: bool,
+}
+
+/// Forgets the replicas of hosts that are off, without any proof of their end.
+pub(crate) fn forget_switched_off(records: &mut WorkloadRecords, entry: Entry, hosts: &SwitchedOff) {
+    let mut voters = BTreeSet::new();
+    for record in records.workloads.values_mut() {
+        let before = record.clone();
+        record.placements.retain(|node, _| !hosts.numbers.contains(node));
+        record.spares.nodes.retain(|spare| !hosts.numbers.contains(&spare.node));
+        record.standbys.retain(|node| !hosts.numbers.contains(node));
+        record.lease.candidates.retain(|node| !hosts.numbers.contains(node));
+        record.unleased.take_if(|node| hosts.numbers.contains(node));
+        if matches!(record.lease.wanted, Wanted::OnlyOn(only) if hosts.numbers.contains(&only)) {
+            record.lease.wanted = Wanted::Running;
+        }
+        data::switched_off::note_lost_disks(record, entry, &hosts.successors);
+        if *record != before {
+            record.lease.revision = entry.version.0;
+        }
+        voters.extend(record.lease.voters.iter().map(|voter| voter.relay()));
+    }
+    if !hosts.follows_removal {
+        records.switched_off.extend(&hosts.numbers);
+    }
+    records.switched_off.retain(|node| voters.contains(node));
+    data::settle(records, entry);
 }
 
 /// Takes a removed link from the containers that reach it by name, so that the name is free again.

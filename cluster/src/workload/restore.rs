@@ -21,6 +21,10 @@ pub struct Restores {
     pub outcome: Option<RestoreOutcome>,
     /// The held copies that the operator has released last, each with its host.
     pub released: BTreeSet<(NodeId, WallTime)>,
+    /// Whether the only host of the data was lost, so that nothing starts before a restore. Data with an owner needs no
+    /// such mark, since the new host notices that it has no record.
+    #[serde(default)]
+    pub is_awaited: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +87,8 @@ pub enum RestoreAction {
     Cancel,
     /// Lets hosts delete these held copies.
     Release(BTreeSet<(NodeId, WallTime)>),
+    /// This node is to get the data, in the place of an owner that has no host.
+    ChooseHost(NodeId),
 }
 
 /// What the leader has found out about a restore.

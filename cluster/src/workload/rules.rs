@@ -243,7 +243,7 @@ fn all_relays(cluster: &dyn ClusterInfo) -> Vec<voters::Relay<'_>> {
     let controls: Vec<_> = nodes.iter().filter(|(node, _)| cluster.check_role(*node, Role::Control).is_ok()).collect();
     let mut relays = Vec::new();
     for &(id, domain) in &nodes {
-        if cluster.check_role(id, Role::Relay).is_ok() {
+        if cluster.check_role(id, Role::Relay).is_ok() && !cluster.is_vacant(id) {
             let is_on_control =
                 controls.iter().any(|(control, other)| *control == id || voters::share_a_host(domain, other));
             relays.push(voters::Relay { id, domain, is_on_control });
@@ -353,6 +353,11 @@ fn switch_scheduling(
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
+    // A workload that has lost its lease with its relays can still be changed.
+    let has_lost_lease = known.spec.policy.mode().needs_lease() && known.spec.on.len() > 1 && !known.has_lease();
+    if has_lost_lease && cluster.check_level(Level(4)).is_ok() && first_voters(cluster).is_err() {
+        return Ok(());
+    }
     match (scheduling(spec, known.ownership.as_deref(), cluster), known.stopped) {
         (Scheduling::Lease, Some(_)) => begin_lease(entry, known, spec, None, cluster),
         // If there are too few relays, the command is refused now and does not stall later.

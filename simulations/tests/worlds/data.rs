@@ -37,6 +37,7 @@ mod moves;
 mod promotions;
 mod restores;
 mod standby;
+mod switched_off;
 
 /// The hosts that run workloads, after the three relays.
 const A: usize = 3;

@@ -1,5 +1,7 @@
 //! The handlers for the way back from a loss: backups, the report of a restore, re-enrolment, and the recent log.
 
+use std::collections::BTreeSet;
+
 use postroad_actors::{
     control::{status::LeaderFacts, still_runs},
     recovery::{backup::Backup, reenrol},
@@ -14,11 +16,14 @@ use postroad_api::{
 };
 use postroad_cluster::{
     address::host_and_port,
+    capability::ClusterInfo as _,
     command::{Action, VerifierBytes, evidence::Finding},
     id::{Name, NodeId, Role},
     limits::TOKEN_LIFETIME_MAX,
+    refusal::{Refusal, code},
     state::{ClusterState, restore::Restore},
 };
+use postroad_core::level::Level;
 use postroad_host::{output::errors::Failure, system::logging};
 use postroad_trust::JoinSecret;
 use serde_json::json;
@@ -34,6 +39,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::RESTORE_REPORT.pattern, &ApiState::restore_report),
     serve(endpoint::RESTORE_ACCEPT.pattern, &ApiState::restore_accept),
     serve(endpoint::CONTROL_CONNECT.pattern, &ApiState::control_connect).open_to(OpenTo::ThisHost),
+    serve(endpoint::NODES_OFF.pattern, &ApiState::nodes_off),
     serve(endpoint::REENROLL_TOKEN.pattern, &ApiState::reenroll_token),
     serve(endpoint::REENROLL.pattern, &ApiState::reenroll).open_to(OpenTo::ThisHost),
     serve(endpoint::RECENT_LOG.pattern, &ApiState::recent_log).open_to(OpenTo::Operators),
@@ -113,6 +119,33 @@ impl ApiState {
         Ok(data(json!({ "controls": controls })))
     }
 
+    /// Takes an operator's word that hosts are off, unless the leader hears one of them.
+    async fn nodes_off(&self, call: &ApiRequest) -> ApiResult {
+        let wanted = call.read(endpoint::NODES_OFF)?;
+        if wanted.nodes.is_empty() {
+            return Err(Failure::usage("no node is named"));
+        }
+        let (state, _) = self.state().await?;
+        state.check_level(Level(4))?;
+        let Some(facts) = self.settled_facts().await else {
+            let message = "only a leader can tell whether those hosts answer, and there is none";
+            return Err(Refusal::new(code::NO_LEADER, message, "See the control nodes: postroad control list").into());
+        };
+        let mut nodes = BTreeSet::new();
+        for name in &wanted.nodes {
+            let (node, record) = node_of(&state, name)?;
+            let follows = facts.control.members.iter().any(|member| member.id == node && member.live == Some(true));
+            if facts.hears(node) || follows {
+                let message = format!("{} answers the leader, so its host is not off", record.name);
+                let hint = "Switch it off, and run the same command again";
+                return Err(Refusal::new(code::RECOVERY_REFUSED, message, hint).into());
+            }
+            nodes.insert(node);
+        }
+        self.propose(Action::NodesOff { nodes }).await?;
+        Ok(data(json!({ "nodes": wanted.nodes })))
+    }
+
     async fn reenroll_token(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::REENROLL_TOKEN)?;
         let (state, _) = self.state().await?;
@@ -120,7 +153,7 @@ impl ApiState {
         state.check_reenrolment(node)?;
         if state.issuers.contains_key(&node) {
             self.check_lost(node, &record.name).await?;
-        } else if !wanted.force {
+        } else if !wanted.force && !state.awaits_host(node) {
             self.check_failed(node, &record.name).await?;
         }
         let own_host = || Some(host_and_port("", record.advertised.as_deref()?).ok()?.0);

@@ -175,8 +175,9 @@ impl ApiState {
         let began = Instant::now();
         let is_settled = |facts: &LeaderFacts| {
             let state = consensus.state();
+            let has_reported = |node: &NodeId| facts.reports.contains_key(node) && facts.silent_ms.contains_key(node);
             began.elapsed().max(self.context().wall().since(facts.control.leads_since)) > REPORT_STALE
-                || state.nodes.keys().all(|node| facts.reports.contains_key(node) && facts.silent_ms.contains_key(node))
+                || state.nodes.keys().all(|node| has_reported(node) || state.awaits_host(*node))
         };
         loop {
             let facts = self.facts().await;

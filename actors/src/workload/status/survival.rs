@@ -153,6 +153,10 @@ impl View<'_> {
         if names_one_node && replicas.contains(&self.input.name(record.spec.on[0])) {
             return Succession::Never(if status.has_data { Reason::DataOnOneNode } else { Reason::OnlyNode });
         }
+        // The leader replaces no strict replica that no lease stops.
+        if !names_one_node && status.only_node.is_some() {
+            return Succession::Never(Reason::TooFewRelays);
+        }
         if let Some(data) = &status.data {
             return Succession::ByPromotion(standby_facts(record, status, data));
         }
@@ -160,9 +164,7 @@ impl View<'_> {
             return Succession::ByLease(free_nodes(status, replicas));
         }
         if record.spec.policy.mode().needs_lease() {
-            // The leader replaces no strict replica that no lease stops.
-            let awaits_relays = record.spec.on.is_empty() && status.only_node.is_some();
-            return Succession::Never(if awaits_relays { Reason::TooFewRelays } else { Reason::NotReadyYet });
+            return Succession::Never(Reason::NotReadyYet);
         }
 
         let mut free = free_nodes(status, replicas);

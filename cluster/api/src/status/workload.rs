@@ -174,6 +174,10 @@ pub struct WorkloadStatus {
     #[doc(hidden)]
     #[serde(default)]
     pub last_restore: Option<Box<restore::RestoreOutcomeStatus>>,
+    /// Whether nothing starts before a restore, because the only host of its data was lost.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub awaits_restore: bool,
     #[doc(hidden)]
     #[serde(default)]
     pub cleanups: Vec<restore::CleanupStatus>,

@@ -161,6 +161,8 @@ pub enum WorkloadRestoreOrder {
     Cancel,
     /// The hosts delete the held copies with these ids.
     Release { copies: Vec<String> },
+    /// This listed node is to get the data, in the place of an owner that was declared off and has no new host.
+    ChooseHost { node: String },
 }
 
 /// Where the moment of a restore is.

@@ -47,6 +47,14 @@ pub struct ConnectControl {
     pub address: String,
 }
 
+/// The nodes whose hosts an operator declares off.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodesOff {
+    pub nodes: Vec<String>,
+}
+
 /// A request for the command that re-enrols a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

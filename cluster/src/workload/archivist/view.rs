@@ -188,7 +188,7 @@ impl WorkloadRecord {
 
     /// The node on which a backup can begin now.
     pub(in crate::workload) fn host_for_backup(&self) -> Option<NodeId> {
-        if self.restores.current.is_some() || self.awaits_images_of_rollout() {
+        if self.restores.current.is_some() || self.restores.is_awaited || self.awaits_images_of_rollout() {
             None
         } else {
             self.settled_backup_host()

@@ -100,6 +100,18 @@ pub struct Agreed {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub unreachable: BTreeSet<NodeId>,
+    /// The records that wait for a new host.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub vacant: BTreeSet<NodeId>,
+    /// The voters whose hosts an operator has declared off.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub switched_off: BTreeSet<NodeId>,
+    /// Whether the format level lets a lease end that has lost its voters.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub allows_giving_up: bool,
 }
 
 /// A node, as far as it matters here.
@@ -175,6 +187,8 @@ impl Agreed {
         let mut agreed = Self {
             workloads: records.workloads.clone(),
             allows_strict_placement: cluster.check_level(Level(3)).is_ok(),
+            switched_off: records.switched_off.clone(),
+            allows_giving_up: cluster.check_level(Level(4)).is_ok(),
             ..Self::default()
         };
         for (node, domain) in cluster.domains() {
@@ -191,6 +205,9 @@ impl Agreed {
             if cluster.is_unreachable(node) {
                 agreed.unreachable.insert(node);
             }
+            if cluster.is_vacant(node) {
+                agreed.vacant.insert(node);
+            }
         }
         agreed
     }
@@ -200,6 +217,11 @@ impl Planner {
     /// Whether a node still belongs to the cluster.
     pub(super) fn is_member(&self, node: NodeId) -> bool {
         self.agreed.nodes.contains_key(&node)
+    }
+
+    /// Whether a node belongs to the cluster, and is more than a record that waits for a host.
+    pub(super) fn has_host(&self, node: NodeId) -> bool {
+        self.is_member(node) && !self.agreed.vacant.contains(&node)
     }
 
     /// Whether the replicas of a node are to go to others.

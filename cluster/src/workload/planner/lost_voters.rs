@@ -1,5 +1,5 @@
-//! New voters for a lease most of whose voters were removed from the cluster, as after a restore. Voters are otherwise
-//! changed one at a time, which needs a majority of them.
+//! A lease most of whose voters have left the cluster, as after a restore. Voters are otherwise changed one at a time,
+//! which needs a majority of them. The lease gets new voters, or ends if there are too few relays.
 
 use super::{answer::Answer, facts::Facts, reason::Reason};
 use crate::{
@@ -20,21 +20,61 @@ pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     if !record.has_lease() || voters_left >= record.lease.majority() {
         return Answer::Nothing;
     }
-    let promises_last = Terms::SLOW.duration + VOTERS_WAIT;
-    let is_steady = |node: NodeId| {
-        let heard = planner.reports.get(&node);
-        facts.is_heard(node) && heard.is_some_and(|heard| facts.time_since(heard.since) >= promises_last)
-    };
     let candidates: Vec<NodeId> =
-        record.lease.candidates.iter().copied().filter(|node| planner.is_member(*node)).collect();
-    let has_steady_candidate = candidates.is_empty() || candidates.into_iter().any(is_steady);
+        record.lease.candidates.iter().copied().filter(|node| planner.has_host(*node)).collect();
+    if is_majority_switched_off(facts) && is_every_host_accounted_for(facts) {
+        return give_up_lease(facts, candidates);
+    }
+    let promises_last = Terms::SLOW.duration + VOTERS_WAIT;
+    let is_steady = |node: &NodeId| {
+        let heard = planner.reports.get(node);
+        facts.is_heard(*node) && heard.is_some_and(|heard| facts.time_since(heard.since) >= promises_last)
+    };
+    let has_steady_candidate = candidates.is_empty() || candidates.iter().any(is_steady);
     if !facts.is_policy_as_old_as(promises_last) || !has_steady_candidate {
         return Answer::NotYet(Reason::VotersRemoved);
     }
     let relays = planner.relays_for_new_voters(|relay| facts.is_heard(relay));
-    if relays.len() < VOTERS_MIN {
+    if relays.len() >= VOTERS_MIN {
+        let chosen = voters::choose(&relays).iter().map(|relay| VoterId::of(relay.id)).collect();
+        return Answer::Change(Change::VotersReplaced(chosen));
+    }
+    if planner.has_relays_for_lease() || !planner.agreed.allows_giving_up {
         return Answer::NotYet(Reason::TooFewRelays);
     }
-    let chosen = voters::choose(&relays).iter().map(|relay| VoterId::of(relay.id)).collect();
-    Answer::Change(Change::VotersReplaced(chosen))
+    // A silent candidate needs no proof, since its keeper has stopped the replica by now.
+    give_up_lease(facts, candidates.into_iter().filter(|node| facts.is_heard(*node)).collect())
+}
+
+/// Whether the operator's word shows that no majority gives another promise.
+fn is_majority_switched_off(facts: Facts<'_>) -> bool {
+    let lease = &facts.record.lease;
+    let switched_off = &facts.planner.agreed.switched_off;
+    lease.voters.iter().filter(|voter| !switched_off.contains(&voter.relay())).count() < lease.majority()
+}
+
+/// Whether only candidates that answer can still run a replica on old promises. Their own proofs then replace the wait.
+/// Any other node may have been a candidate when it last heard a control node, so it must have reported since.
+fn is_every_host_accounted_for(facts: Facts<'_>) -> bool {
+    let Facts { planner, name, record, .. } = facts;
+    let Some(progress) = planner.progress.get(name) else { return false };
+    let candidates = &record.lease.candidates;
+    let is_accounted_for = |node: &NodeId| {
+        let Some(heard) = planner.reports.get(node) else { return false };
+        if candidates.contains(node) {
+            return facts.is_heard(*node);
+        }
+        heard.last >= progress.since && !heard.report.replicas.contains_key(name)
+    };
+    let mut hosts = planner.agreed.nodes.keys().chain(candidates).filter(|node| !planner.agreed.vacant.contains(node));
+    hosts.all(is_accounted_for)
+}
+
+fn give_up_lease(facts: Facts<'_>, mut may_run: Vec<NodeId>) -> Answer {
+    if let Some(node) = facts.record.unconfirmed()
+        && !may_run.contains(&node)
+    {
+        may_run.push(node);
+    }
+    Answer::Change(Change::LeaseGivenUp(may_run))
 }

@@ -1,6 +1,6 @@
 //! A strict workload that names one node. No other node could start it, so it needs no lease: it is placed like a
-//! replica among several, but only once it is proved that no other replica runs. The same goes for a strict workload
-//! that may run anywhere, while there are too few relays for a lease.
+//! replica among several, but only once it is proved that no other replica runs. The same goes for any other strict
+//! workload that has no lease, while there are too few relays for a lease.
 
 use super::{answer::Answer, facts::Facts, knowledge::Planner, node_choice, reason::Reason};
 use crate::{
@@ -40,7 +40,8 @@ pub(super) fn chosen_node(facts: Facts<'_>) -> Option<NodeId> {
     if let Some(node) = settled_node(planner, record) {
         return Some(node);
     }
-    if !awaits_relays(planner, record) {
+    let is_owner_settled = record.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(ownership.owner));
+    if !awaits_relays(planner, record) || !is_owner_settled {
         return None;
     }
     facts.staying().find(|node| facts.may_stay(*node)).or_else(|| node_choice::best_node(facts, &[]))
@@ -58,9 +59,10 @@ fn stays_on(planner: &Planner, record: &WorkloadRecord, node: NodeId) -> bool {
 }
 
 fn awaits_relays(planner: &Planner, record: &WorkloadRecord) -> bool {
-    planner.agreed.allows_strict_placement
-        && record.spec.is_strict_anywhere()
-        && record.ownership.is_none()
-        && !record.has_lease()
-        && !planner.has_relays_for_lease()
+    let agreed = &planner.agreed;
+    let is_free = record.spec.is_strict_anywhere() && record.ownership.is_none();
+    // A workload that lists several nodes is added only with a lease, and may lose that with its relays.
+    let lists_nodes = record.spec.policy.mode().needs_lease() && record.spec.on.len() > 1;
+    let may_go_without = is_free && agreed.allows_strict_placement || lists_nodes && agreed.allows_giving_up;
+    may_go_without && !record.has_lease() && !planner.has_relays_for_lease()
 }

@@ -87,6 +87,7 @@ fn veto(facts: Facts<'_>, change: &Change) -> Option<Reason> {
             | Change::Restore { .. }
             | Change::Rollout(RolloutStep::CommandEnded { .. })
             | Change::VotersReplaced(_)
+            | Change::LeaseGivenUp(_)
             | Change::Spares(_)
             | Change::LeaseConfirmed
             | Change::Adoption(_)

@@ -170,8 +170,9 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
         Reason::RestartSpreading => "The leader waits until every replica has restarted and is healthy.".to_owned(),
         Reason::RestartHalted => "A restarted replica has failed, so the others are not restarted.".to_owned(),
 
-        Reason::VotersRemoved => "Most voters of the lease were removed. The leader names new ones once every old \
-                                  promise has expired, and a candidate has reported for as long."
+        Reason::VotersRemoved => "Most voters of the lease were removed. The leader names new ones, or goes on \
+                                  without a lease, once every old promise has expired and a candidate has reported \
+                                  for as long."
             .to_owned(),
         Reason::VotersChangedLately => "This is routine, and a running replica keeps running. The leader changes the \
                                         relays that vote on the lease one at a time, and waits until the last change \
@@ -275,6 +276,7 @@ fn describe_change(change: &Change, name: NameOf<'_>) -> String {
         Change::VoterAdded(voter) => format!("gives {} a vote on the lease", name(voter.relay())),
         Change::VoterRemoved(voter) => format!("takes the vote on the lease from {}", name(voter.relay())),
         Change::VotersReplaced(_) => "names new voters for the lease".to_owned(),
+        Change::LeaseGivenUp(_) => "gives the lease up, since most of its voters are gone".to_owned(),
         Change::AnyNode => "stops waiting for the chosen node".to_owned(),
         Change::StopProved { .. } => "records that the workload has stopped".to_owned(),
         Change::Placed(nodes) => format!("places a replica on {}", list_nodes(nodes, name)),

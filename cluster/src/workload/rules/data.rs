@@ -19,6 +19,7 @@ pub(crate) mod order;
 pub(super) mod spec;
 pub(super) mod steps;
 pub(super) mod successor;
+pub(crate) mod switched_off;
 
 /// The owner that a workload gets with this specification, if that is its first with data on several nodes.
 pub(super) fn first_owner(known: Option<&WorkloadRecord>, spec: &WorkloadSpec) -> Option<NodeId> {

@@ -31,6 +31,10 @@ pub(crate) fn apply(
     }
     check_at_rest(name, known)?;
     let what = match order {
+        ReplicaOrder::Start if known.is_wanted() && known.restores.is_awaited => {
+            known.restores.is_awaited = false;
+            format!("workload {name} is to run on the files that its new host has")
+        }
         ReplicaOrder::Start if known.is_wanted() => return Ok(Applied::Unchanged),
         ReplicaOrder::Start => {
             let last = known.stopped.take().and_then(|stopped| stopped.last);

@@ -47,13 +47,15 @@ pub(crate) fn apply(
                 known.former_voters.clone_from(&known.lease.voters);
                 news.push(format!("workload {name} has new voters, since most of its voters were removed"));
             }
+            Change::LeaseGivenUp(nodes) => {
+                end_lease_with_proofs(known, &nodes);
+                known.unleased = None;
+                news.push(format!("workload {name} gives its lease up, since most of its voters are gone"));
+            }
             Change::AnyNode => known.lease.wanted = Wanted::Running,
             Change::Placed(nodes) => {
-                // Every node that may still run the only replica must confirm that it has stopped it.
-                let revision = known.history.active();
-                let leaving = PlacementRecord { is_leaving: true, revision, ..PlacementRecord::default() };
-                known.placements.extend(known.lease.candidates.iter().map(|node| (*node, leaving)));
-                end_lease(known);
+                let candidates = known.lease.candidates.clone();
+                end_lease_with_proofs(known, &candidates);
                 for node in &nodes {
                     deploy::place(known, entry, *node);
                 }
@@ -166,6 +168,14 @@ pub(crate) fn apply(
 fn leaves_data(known: &WorkloadRecord, change: &Change) -> bool {
     let Some(ownership) = &known.ownership else { return false };
     matches!(change, Change::Placed(nodes) if !nodes.iter().all(|node| ownership.rests_on(*node)))
+}
+
+/// Ends a lease. Each of these nodes may still run the only replica, and must confirm that it has stopped it.
+fn end_lease_with_proofs(known: &mut WorkloadRecord, nodes: &[NodeId]) {
+    let revision = known.history.active();
+    let leaving = PlacementRecord { is_leaving: true, revision, ..PlacementRecord::default() };
+    known.placements.extend(nodes.iter().map(|node| (*node, leaving)));
+    end_lease(known);
 }
 
 /// Gives a lease to a strict replica that goes on running, and returns its node.

@@ -6,6 +6,7 @@ use postroad_core::time::WallTime;
 
 use super::{
     backup::backups_off,
+    data::switched_off::choose_host,
     refusals::{check_at_rest, name_of, unknown},
 };
 use crate::{
@@ -46,6 +47,7 @@ pub(crate) fn apply(
             Ok(Applied::audited(format!("the restore of workload {name} is cancelled")))
         }
         RestoreAction::Release(copies) => release(known, name, copies),
+        RestoreAction::ChooseHost(node) => choose_host(known, entry, name, node, cluster),
     }
 }
 
@@ -189,6 +191,7 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: RestoreSte
             if !has_written {
                 return None;
             }
+            known.restores.is_awaited = false;
             accept_files(known, entry);
             Some("has its data restored".to_owned())
         }
@@ -223,6 +226,9 @@ pub(super) fn end(known: &mut WorkloadRecord, entry: Entry, result: RestoreResul
 
 /// Gives up a restore whose host or roots are no longer the workload's.
 pub(super) fn settle(known: &mut WorkloadRecord, entry: Entry) {
+    if known.restores.is_awaited && !known.has_data() {
+        known.restores.is_awaited = false;
+    }
     let Some(restore) = &known.restores.current else { return };
     if known.settled_backup_host() != Some(restore.node) {
         let why = if known.has_data() {

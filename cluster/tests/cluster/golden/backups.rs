@@ -71,6 +71,9 @@ fn check_commands(golden: &mut Golden) {
     let step = RestoreStep::Ended(Ok(Restored { untouched: vec![root().to_string()] }));
     let planned = Step { revision: 9, change: Change::Restore { id: Version(8), step } };
     let chosen = Step { revision: 9, change: Change::ImageHost(NodeId(2)) };
+    let given_up = Step { revision: 9, change: Change::LeaseGivenUp(vec![NodeId(2)]) };
+    let host = RestoreAction::ChooseHost(NodeId(2));
+    golden.check_since(LEVEL, "command.nodes_off", &command(Action::NodesOff { nodes: [NodeId(2)].into() }));
     let mut spec = Box::new(WorkloadSpec::default());
     spec.data.earlier_seconds = Some(vec![3_600]);
     for (what, action) in [
@@ -81,6 +84,8 @@ fn check_commands(golden: &mut Golden) {
         ("backup.cluster", WorkloadAction::Backup(cluster_ended)),
         ("restore.begin", WorkloadAction::Restore { name: name("api"), action: RestoreAction::Begin(order()) }),
         ("restore.release", WorkloadAction::Restore { name: name("api"), action: release }),
+        ("restore.choose-host", WorkloadAction::Restore { name: name("api"), action: host }),
+        ("plan.lease-given-up", WorkloadAction::Plan { steps: [(name("api"), given_up)].into() }),
         ("plan.restore", WorkloadAction::Plan { steps: [(name("api"), planned)].into() }),
         ("plan.image-host", WorkloadAction::Plan { steps: [(name("api"), chosen)].into() }),
     ] {
@@ -97,7 +102,12 @@ fn records() -> WorkloadRecords {
     let settings = Some(BackupSettings { version: Version(5), since: TAKEN, target: target() });
     let last = LastOwner { added: Version(3), node: NodeId(2), outdated: [NodeId(3)].into(), roots: vec![root()] };
     let last_owners = [(name("api"), last)].into();
-    WorkloadRecords { backups: Backups { settings, cluster }, last_owners, ..WorkloadRecords::default() }
+    WorkloadRecords {
+        backups: Backups { settings, cluster },
+        last_owners,
+        switched_off: [NodeId(4)].into(),
+        ..WorkloadRecords::default()
+    }
 }
 
 fn view() -> WorkloadView {

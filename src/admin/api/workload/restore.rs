@@ -33,6 +33,7 @@ impl ApiState {
         state.check_level(Level(4))?;
         let action = match wanted {
             WorkloadRestoreOrder::Cancel => RestoreAction::Cancel,
+            WorkloadRestoreOrder::ChooseHost { node } => RestoreAction::ChooseHost(node_of(&state, &node)?.0),
             WorkloadRestoreOrder::Release { copies } => {
                 let status = self.reported_status(name).await?;
                 let mut released = BTreeSet::new();

@@ -83,6 +83,13 @@ impl WorkloadStatus {
         {
             return Some(restore.summary());
         }
+        if self.awaits_restore {
+            let name = &self.name;
+            return Some(format!(
+                "the only host of its data was lost; restore it on the new one: postroad workload restore {name}; or \
+                 run it on whatever files that has: postroad workload start {name}"
+            ));
+        }
         let CleanupStatus { node, failure, .. } = self.half_restored()?;
         let waits = format!("a restore was interrupted, and it starts once {node} has put the earlier files back");
         Some(match failure {

@@ -75,9 +75,9 @@ impl<'a> Owned<'a> {
         self.facts.is_heard(self.ownership.owner) && self.loss().is_none()
     }
 
-    /// Whether a node was removed, or has had time to report and has not.
+    /// Whether a node has no host, or has had time to report and has not.
     pub(super) fn is_silent(self, node: NodeId) -> bool {
-        !self.facts.planner.is_member(node) || self.facts.silence(node) >= REPORT_LASTS
+        !self.facts.planner.has_host(node) || self.facts.silence(node) >= REPORT_LASTS
     }
 
     /// Whether this leader is too new to tell if a node answers.

@@ -85,7 +85,10 @@ fn check_promotion(
     if !known.spec.on.contains(&node) {
         return Err(not_listed(name, node, cluster));
     }
-    let may_outlast = known.stopped.is_none() && (!known.has_lease() || known.unconfirmed().is_some());
+    // The placement of an owner that was declared off is forgotten.
+    let is_owner_off = cluster.is_vacant(ownership.owner) && known.placements.is_empty();
+    let may_run_unleased = !known.has_lease() && !is_owner_off;
+    let may_outlast = known.stopped.is_none() && (may_run_unleased || known.unconfirmed().is_some());
     if may_outlast && node != ownership.owner && !ownership.is_doubted && known.spec.on.contains(&ownership.owner) {
         return Err(Refusal::new(
             code::DATA_OWNER_UNCERTAIN,

@@ -68,14 +68,14 @@ pub(crate) fn advance(
             ownership.term = entry.version.0;
         }
         (DataStep::Committed { origin: origin @ Origin::Moved(_), .. }, Some(ChangeStep::Stopping)) => {
-            commit(known, entry, origin);
+            commit(known, entry, origin, cluster);
             return Some(format!("has moved from {owner} to {} with all its data", name_of(change?.to, cluster)));
         }
         (
             DataStep::Committed { origin: origin @ (Origin::Promoted(_) | Origin::PromotedIncomplete(_)), age_seconds },
             Some(ChangeStep::Fencing),
         ) => {
-            commit(known, entry, origin);
+            commit(known, entry, origin, cluster);
             let how = if change?.cause == ChangeCause::AutomaticPromotion { " automatically" } else { "" };
             let lack = if matches!(origin, Origin::Promoted(_)) { "" } else { " and lacks a mount or a directory" };
             return Some(format!(
@@ -87,7 +87,7 @@ pub(crate) fn advance(
         (DataStep::Committed { origin: Origin::Own, .. }, Some(ChangeStep::Closing)) => {
             let to = change?.to;
             let is_other = change?.to != ownership.owner;
-            commit(known, entry, Origin::Own);
+            commit(known, entry, Origin::Own, cluster);
             let loss = if is_other { format!("; it loses what only {owner} has") } else { String::new() };
             return Some(format!("goes on with the files that {} has now{loss}", name_of(to, cluster)));
         }
@@ -112,7 +112,7 @@ pub(crate) fn advance(
 }
 
 /// Makes the node of the change the owner. No replica runs, and none can start under an earlier revision.
-fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin) -> Option<()> {
+fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dyn ClusterInfo) -> Option<()> {
     let roots = known.data_roots();
     let has_come = |root: &DataRoot| roots.iter().any(|outer| outer.contains(root));
     let is_stale = |revision: &&Revision| !revision.template.program.data_roots().iter().all(has_come);
@@ -123,8 +123,10 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin) -> Option<()
     let standby = if matches!(origin, Origin::Moved(_)) {
         Some(old)
     } else {
-        // An owner that is not listed was removed from the cluster.
-        ownership.replaced.extend(known.spec.on.contains(&old).then_some((old, entry.at)));
+        // An owner that is not listed was removed from the cluster, and one that waits for a host has no files.
+        if known.spec.on.contains(&old) && !cluster.is_vacant(old) {
+            ownership.replaced.insert(old, entry.at);
+        }
         ownership.receivers().find(|node| *node != new)
     };
     set_receivers(ownership, entry, standby, None);

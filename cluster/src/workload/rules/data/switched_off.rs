@@ -1,0 +1,90 @@
+//! The data of hosts that an operator has declared off. Nothing starts on the empty disk of a successor.
+
+use std::collections::BTreeSet;
+
+use super::{
+    super::refusals::{name_of, not_listed},
+    end_change, in_progress, is_move, set_receivers,
+};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, NodeId, Role},
+    refusal::{Refusal, code},
+    workload::{data::Origin, record::WorkloadRecord},
+};
+
+/// Notes that these nodes have none of the files that their predecessors had.
+pub(crate) fn note_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty: &BTreeSet<NodeId>) {
+    let data_nodes = known.data_nodes();
+    let Some(ownership) = known.ownership.as_deref_mut() else {
+        if known.has_data() && matches!(known.spec.on[..], [only] if empty.contains(&only)) {
+            known.restores.is_awaited = true;
+        }
+        return;
+    };
+    if data_nodes.is_disjoint(empty) {
+        return;
+    }
+    ownership.revision = entry.version.0;
+    ownership.replaced.retain(|node, _| !empty.contains(node));
+    ownership.discarding.retain(|node| !empty.contains(node));
+    let is_owner_lost = empty.contains(&ownership.owner);
+    if is_owner_lost {
+        // Otherwise the new host would take its empty disk for the data, and send that to the standby.
+        ownership.is_recorded = true;
+    }
+    if data_nodes.is_subset(empty) {
+        // No host is left that could know a later owner.
+        ownership.is_doubted = false;
+    }
+    let Some(change) = ownership.change else { return };
+    if empty.contains(&change.to) || is_owner_lost && is_move(change.cause) {
+        end_change(known, entry, Some("one of its hosts was declared off".to_owned()));
+    }
+}
+
+/// Gives the place of an owner that has no host to a listed node. That node then counts as having lost the data, so
+/// nothing starts before a restore.
+pub(crate) fn choose_host(
+    known: &mut WorkloadRecord,
+    entry: Entry,
+    name: &Name,
+    node: NodeId,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    cluster.check_role(node, Role::Node)?;
+    if !known.spec.on.contains(&node) {
+        return Err(not_listed(name, node, cluster));
+    }
+    let chosen = name_of(node, cluster);
+    let refuse = |found: String| {
+        let hint = format!("See what each node has: postroad workload data {name}");
+        Err(Refusal::new(code::DATA_IN_THE_WAY, found, hint))
+    };
+    let may_get_copies = known.may_get_copies(node);
+    let Some(ownership) = known.ownership.as_deref_mut() else {
+        return refuse(format!("the data of {name} has no owner whose place {chosen} could take"));
+    };
+    if ownership.owner == node {
+        return Ok(Applied::Unchanged);
+    }
+    if let Some(change) = &ownership.change {
+        return Err(in_progress(name, change, cluster));
+    }
+    if !cluster.is_vacant(ownership.owner) || ownership.is_doubted {
+        return refuse(format!("a host may still have the data of {name}"));
+    }
+    if !may_get_copies {
+        return refuse(format!("{chosen} still has earlier data of {name}"));
+    }
+    let standby = ownership.receivers().find(|receiver| *receiver != node);
+    set_receivers(ownership, entry, standby, None);
+    ownership.owner = node;
+    ownership.term = entry.version.0;
+    ownership.since = entry.version.0;
+    ownership.revision = entry.version.0;
+    ownership.origin = Origin::Own;
+    ownership.is_recorded = true;
+    known.lease.revision = entry.version.0;
+    Ok(Applied::audited(format!("{chosen} is to get the data of workload {name} from a backup")))
+}
