@@ -15,7 +15,6 @@ use postroad_cluster::{
     id::Role,
     workload::{
         WorkloadAction,
-        change::ReplicaOrder,
         record::{ProgramSpec, WorkloadSpec},
     },
 };
@@ -127,14 +126,9 @@ impl Growth {
                 add_workload(world).await?;
             }
         }
-        until("a lease", || Kind::Strict.record(world).is_some_and(|record| record.has_lease())).await?;
-        if self.workload_at < CONTROLS {
-            // `status` advises this to whoever does not want to wait ten minutes for the first failover.
-            let restart = WorkloadAction::Order { name: Kind::Strict.name(), order: ReplicaOrder::Restart };
-            propose(world, Action::Capability(restart.into())).await?;
-            sleep(TAKEOVER).await;
-        }
-        Ok(())
+        let is_confirmed =
+            || Kind::Strict.record(world).is_some_and(|record| record.has_lease() && record.unconfirmed().is_none());
+        until("a confirmed lease", is_confirmed).await
     }
 
     /// Waits until most voters, and a candidate, are off the control nodes.

@@ -25,7 +25,7 @@ use postroad_cluster::{
         lease::{
             Epoch,
             claimant::Cause,
-            keeper::{Keeper, Order},
+            keeper::{Keeper, Order, Shortened},
         },
         limits::OUTLIVES_NODE,
         settings::ProcessSignal,
@@ -120,6 +120,7 @@ struct ReplicaProcess {
     reloads: Mutex<Vec<ProcessSignal>>,
     /// Never, if it needs no lease.
     lease_ends: Mutex<MonotonicTime>,
+    shortened: Mutex<Option<Shortened>>,
     /// Tells it that its host has a new network.
     has_network: Notify,
     orders: mpsc::UnboundedSender<Signal>,
@@ -136,6 +137,8 @@ enum Signal {
     Exit,
     /// The keeper gets SIGSTOP.
     StopKeeper,
+    /// The keeper is one of release 0.3.0 from now on.
+    AgeKeeper,
     /// The host loses its power.
     Crash,
 }
@@ -242,6 +245,12 @@ impl SimReplicas {
         self.signal(workload, Signal::StopKeeper);
     }
 
+    /// The present keepers of a workload shorten no deadline, like those of release 0.3.0.
+    #[doc(hidden)]
+    pub fn age_keepers(&self, workload: &Name) {
+        self.signal(workload, Signal::AgeKeeper);
+    }
+
     fn signal(&self, workload: &Name, signal: Signal) {
         for ((_, name), replica) in &self.truth().running {
             if name == workload {
@@ -307,6 +316,10 @@ impl ReplicaHandle for SimReplica {
         let mut lease_ends = lock(&self.0.lease_ends);
         *lease_ends = lease_end_after(*lease_ends, order);
         self.signal(Signal::Order(order));
+    }
+
+    fn shortened(&self) -> Option<Shortened> {
+        *lock(&self.0.shortened)
     }
 
     fn gap(&self) -> Option<String> {
@@ -380,6 +393,7 @@ impl ReplicaRunner for SimReplicaRunner {
             defect: Mutex::new(simulated.defect_on(self.host).map(|defect| (defect, defect_from))),
             reloads: Mutex::default(),
             lease_ends: Mutex::new(if has_lease { deadline.ends_from() } else { MonotonicTime::NEVER }),
+            shortened: Mutex::default(),
             has_network: Notify::new(),
             orders,
             end: Mutex::default(),

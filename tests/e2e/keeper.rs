@@ -227,6 +227,30 @@ async fn a_replica_that_forks_and_ignores_sigterm_is_gone_before_its_lease() {
     }
 }
 
+#[tokio::test]
+async fn a_keeper_confirms_a_shorter_deadline_and_takes_no_revoked_one() {
+    for kind in kinds().await {
+        let host = Host::new();
+        let lifetime = Duration::from_mins(10);
+        let replica = host.start(kind, lifetime, "sleep 600").await;
+        let revoked = within(lifetime);
+        // The second answer shows the deadline after an extension that the first order has overtaken.
+        let mut deadlines = Vec::new();
+        for margin in [ms(1), ms(2)] {
+            let below = revoked.until.saturating_add(margin);
+            replica.order(Order::Shorten { below }).unwrap();
+            wait_until("it answers", || replica.shortened().is_some_and(|answer| answer.below == below)).await;
+            deadlines.push(replica.shortened().unwrap().until);
+            replica.order(Order::Extend(revoked)).unwrap();
+        }
+        assert!(deadlines[0] <= within(ms(40_000)).until, "{deadlines:?}");
+        assert_eq!(deadlines[0], deadlines[1]);
+        replica.order(Order::Stop).unwrap();
+        assert_eq!(replica.ended().await, ReplicaEnd::Stopped);
+        host.assert_clean().await;
+    }
+}
+
 // AV-52
 #[tokio::test]
 async fn a_replica_knows_its_epoch_and_is_asked_to_stop_when_its_grace_begins() {

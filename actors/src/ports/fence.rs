@@ -13,7 +13,7 @@ use std::{
 use postroad_cluster::{
     id::Name,
     workload::{
-        lease::keeper::{Deadline, Order},
+        lease::keeper::{Deadline, Order, Shortened},
         record::Limits,
         settings::ProcessSignal,
     },
@@ -188,6 +188,12 @@ pub trait FenceHandle: Send + Sync + fmt::Debug {
     /// Tells the keeper something, without waiting. Whatever it hears, it stops the replica by its deadline. A keeper
     /// that holds no process yet has nobody to ask, and kills at once.
     fn order(&self, order: Order);
+
+    /// The keeper's latest answer to [`Order::Shorten`]. A keeper of an earlier release gives none.
+    #[doc(hidden)]
+    fn shortened(&self) -> Option<Shortened> {
+        None
+    }
 
     /// Sends a signal to the first process of this container.
     fn signal(&self, container: String, signal: ProcessSignal) -> OutcomeFuture;

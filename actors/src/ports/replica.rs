@@ -21,7 +21,7 @@ use postroad_cluster::{
         lease::{
             Epoch,
             claimant::Cause,
-            keeper::{Deadline, Order},
+            keeper::{Deadline, Order, Shortened},
         },
         record::ProgramSpec,
         settings::ProcessSignal,
@@ -151,6 +151,12 @@ pub struct FoundReplica {
 pub trait ReplicaHandle: Send + Sync + fmt::Debug {
     /// Tells the keeper something, without waiting. Whatever it hears, it stops the replica by its deadline.
     fn order(&self, order: Order);
+
+    /// The keeper's latest answer to [`Order::Shorten`]. A keeper of an earlier release gives none.
+    #[doc(hidden)]
+    fn shortened(&self) -> Option<Shortened> {
+        None
+    }
 
     /// What this host cannot promise of the replica, as a sentence; nothing where it is as strict as can be.
     fn gap(&self) -> Option<String>;

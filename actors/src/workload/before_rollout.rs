@@ -254,10 +254,11 @@ impl Workloads {
         while self.replicas.check_and_pass(workload).await.is_err() {
             sleep(&*self.node.clock, LOOK_INTERVAL).await;
         }
-        let follows_lease = order.needs_replica && self.placement(workload).is_none();
+        // The workload may get a lease during the wait for its replica.
+        let follows_lease = || order.needs_replica && self.placement(workload).is_none();
         let mut beside = None;
         if order.needs_replica {
-            beside = Some(self.await_replica(workload, follows_lease).await?);
+            beside = Some(self.await_replica(workload, follows_lease()).await?);
         }
         Ok(Wanted {
             purpose: Purpose::BeforeRollout,
@@ -265,7 +266,7 @@ impl Workloads {
             links: order.links.clone(),
             request: CommandRequest { words: order.words.clone(), ..CommandRequest::default() },
             beside,
-            deadline: (!follows_lease).then(|| placement::deadline(self.node.now())),
+            deadline: (!follows_lease()).then(|| placement::deadline(self.node.now())),
             is_broken_off,
         })
     }

@@ -151,7 +151,10 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             Effect::Look { to, revision } => self.send_to_voter(to, LeaseRequestKind::Look { revision }, me),
             Effect::Ask { to, ask } => self.send_to_voter(to, LeaseRequestKind::Ask(ask), me),
             Effect::Start { epoch, deadline } => self.start_replica(epoch, deadline, me),
-            Effect::Extend { deadline } => self.order_keeper(Order::Extend(deadline)),
+            Effect::Extend { deadline } => {
+                self.order_keeper(Order::Extend(deadline));
+                self.workloads.shorten_deadlines(&self.workload);
+            }
             Effect::Stop => {
                 if let Some(replica) = self.workloads.replicas.get(&self.workload) {
                     self.workloads.replicas.stop_when_quiet(&self.workload, &replica);

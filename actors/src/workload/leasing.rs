@@ -1,7 +1,8 @@
 //! Puts a strict replica that already runs without a lease under one.
 //!
-//! The replica's keeper has a distant deadline, and no order can shorten a deadline. So the node stops extending it,
-//! and confirms the lease once the voters' promises reach beyond it.
+//! The keepers of the replica and of its one-offs have distant deadlines. The node stops extending those, and asks the
+//! keepers to shorten them. It confirms the lease once the voters' promises reach beyond every deadline that a keeper
+//! may still have. So a keeper that does not answer only delays the confirmation.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +36,23 @@ impl Workloads {
         true
     }
 
+    /// Shortens the distant deadlines of a workload. This follows each renewal of its lease, so no deadline comes
+    /// nearer before a majority supports the replica.
+    pub(super) fn shorten_deadlines(&self, workload: &Name) {
+        // The time is read before the snapshot. If a later snapshot ends the lease, the deadlines that follow from it
+        // are later than those that are revoked here.
+        let now = self.node.now();
+        let Some(accepted) = self.node.snapshot() else { return };
+        let view = &accepted.content.workloads;
+        let only_here = Wanted::OnlyOn(self.node.me);
+        let may_be_unconfirmed = view.workloads.get(workload).is_some_and(|item| item.lease.wanted == only_here);
+        if may_be_unconfirmed && !view.placements.contains_key(workload) {
+            self.replicas.shorten_deadlines(workload, now);
+        }
+    }
+
     /// The revision of each lease that this node confirms. The leader may be waiting for that. A lease is confirmed
-    /// once no replica here can outlast it, even after a restart of the node.
+    /// once no replica or one-off here can outlast it, even after a restart of the node.
     pub(super) fn confirmed_leases(&self) -> BTreeMap<Name, u64> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
         let registry = &self.node.registry;
@@ -46,7 +62,7 @@ impl Workloads {
             [Wanted::OnlyOn(self.node.me), Wanted::Stopped].contains(&lease.wanted)
                 && self.node.stored_version().0 >= lease.revision
                 && addresses::placement(registry, workload).is_none()
-                && self.replicas.both(workload).iter().all(|replica| replica.until <= promised())
+                && self.replicas.latest_deadline(workload) <= promised()
         };
         let leases = accepted.content.workloads.workloads.iter().filter(|(name, item)| is_confirmed(name, item));
         leases.map(|(name, item)| (name.clone(), item.lease.revision)).collect_map()

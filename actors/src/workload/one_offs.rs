@@ -97,7 +97,7 @@ impl Workloads {
         if wanted.request.words.is_empty() {
             return Err("a one-off needs a command".to_owned());
         }
-        let has_own_deadline = wanted.deadline.is_some();
+        let has_own_deadline = wanted.beside.is_none();
         let opened = self.replicas.open_one_off(workload, wanted).await?;
         let enclosure = Enclosure(opened.keeper);
         if has_own_deadline {
@@ -111,7 +111,7 @@ impl Workloads {
         Ok((started, enclosure))
     }
 
-    /// Extends the deadline of a one-off without a lease periodically, until the one-off has ended.
+    /// Extends the deadline of a one-off that is bound to no replica periodically, until the one-off has ended.
     fn prolong(&self, keeper: Arc<dyn ReplicaHandle>) {
         let Some(actor) = addresses::node(&self.node.registry) else { return };
         let node = Arc::clone(&self.node);

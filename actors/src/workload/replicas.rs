@@ -8,6 +8,7 @@
 //!   before a stop
 //! - `containers`, `project`: what containers and Compose projects need in addition
 //! - `one_offs`, `commands`: commands beside a replica and inside it
+//! - `deadlines`: how long the keepers of a workload may let it run
 //! - `notes`: what the node's next worker is told
 
 use std::{
@@ -67,6 +68,7 @@ mod asked;
 mod commands;
 mod containers;
 mod custody;
+mod deadlines;
 mod drain;
 mod gate;
 mod notes;

@@ -55,14 +55,18 @@ pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
 }
 
 /// What a workload cannot do until its new lease is confirmed. Only the replica's node knows when that will be, so the
-/// sentence gives the longest wait.
+/// sentence gives the usual wait and the longest.
 fn describe_unconfirmed_lease(status: &WorkloadStatus) -> String {
     let limitation = match &status.data {
         Some(data) => format!("{} cannot be promoted", data.standby.as_deref().unwrap_or("a standby")),
         None => "it cannot fail over".to_owned(),
     };
     let minutes = OUTLIVES_NODE.as_secs() / 60;
-    format!("{limitation} for up to {minutes} min; to end that wait: postroad workload restart {}", status.name)
+    format!(
+        "{limitation} for up to a minute, or {minutes} min if an earlier release has started the replica; to end that \
+         wait: postroad workload restart {}",
+        status.name
+    )
 }
 
 /// What the nodes report, and what the leader would make of it.

@@ -83,7 +83,7 @@ impl World {
                         self.machines[machine].clock.when(at).saturating_sub(self.now).min(3_600_000 * MS) + late;
                     self.plan_on(machine, after, Work::Keeper { node, epoch, timer, event: keeper::Event::Timer });
                 }
-                keeper::Effect::Terminate | keeper::Effect::Kill => {}
+                keeper::Effect::Terminate | keeper::Effect::Kill | keeper::Effect::Confirm(_) => {}
             }
         }
     }

@@ -5,7 +5,7 @@ use postroad_cluster::{
     id::Name,
     workload::lease::{
         claimant::Cause,
-        keeper::{Effect, Event, Keeper, Phase},
+        keeper::{Effect, Event, Keeper, Order, Phase},
     },
 };
 use postroad_core::{
@@ -14,7 +14,7 @@ use postroad_core::{
 };
 use tokio::sync::mpsc;
 
-use super::{Defect, ENDS_AFTER, Signal, SimReplica, SimReplicaRunner};
+use super::{Defect, ENDS_AFTER, Signal, SimReplica, SimReplicaRunner, lock};
 
 impl SimReplicaRunner {
     /// The keeper's process.
@@ -28,11 +28,17 @@ impl SimReplicaRunner {
         let (mut due, mut ends) = (self.clock.now(), replica.crashes_at());
         let (mut effects, mut was_asked) = (Vec::new(), false);
         let (mut kill_timer, mut stands_still, mut kill) = (keeper.killed_at(due), false, None);
+        let mut is_old = false;
         while self.clock.now() < ends {
             let event = tokio::select! {
                 biased;
                 signal = heard.recv() => match signal {
+                    Some(Signal::Order(Order::Shorten { .. })) if is_old => continue,
                     Some(Signal::Order(order)) => order.into(),
+                    Some(Signal::AgeKeeper) => {
+                        is_old = true;
+                        continue;
+                    }
                     Some(Signal::StopKeeper) => {
                         (stands_still, was_asked) = (true, true);
                         (due, ends) = (MonotonicTime::NEVER, ends.min(kill_timer));
@@ -60,6 +66,14 @@ impl SimReplicaRunner {
                         self.replicas.truth().killed += 1;
                     }
                     Effect::WakeAt { at } => due = at,
+                    Effect::Confirm(shortened) => {
+                        *lock(&replica.0.shortened) = Some(shortened);
+                        // From now on its visits are checked like those of any replica with a lease.
+                        let mut lease_ends = lock(&replica.0.lease_ends);
+                        if *lease_ends == MonotonicTime::NEVER {
+                            *lease_ends = keeper.deadline.ends_from();
+                        }
+                    }
                 }
             }
             was_asked = keeper.phase > Phase::Running;

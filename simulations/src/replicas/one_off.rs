@@ -20,7 +20,7 @@ use postroad_cluster::{
         lease::{
             Epoch,
             claimant::Cause,
-            keeper::{Effect, Event, Keeper, Order, Phase},
+            keeper::{Effect, Event, Keeper, Order, Phase, Shortened},
         },
         settings::ProcessSignal,
     },
@@ -67,6 +67,7 @@ struct Shared {
 struct State {
     is_started: bool,
     status: Option<i32>,
+    shortened: Option<Shortened>,
     end: Option<ReplicaEnd>,
 }
 
@@ -188,6 +189,7 @@ impl SimOneOff {
                     Effect::Terminate => self.exit_after(ENDS_AFTER, 0),
                     Effect::Kill => {}
                     Effect::WakeAt { at } => due = at,
+                    Effect::Confirm(shortened) => lock(&self.0.state).shortened = Some(shortened),
                 }
             }
         }
@@ -199,6 +201,10 @@ impl ReplicaHandle for SimOneOff {
     fn order(&self, order: Order) {
         // A keeper that has exited hears nothing more.
         let _ = self.0.orders.send(order);
+    }
+
+    fn shortened(&self) -> Option<Shortened> {
+        lock(&self.0.state).shortened
     }
 
     fn gap(&self) -> Option<String> {

@@ -79,6 +79,6 @@ pub(super) fn lease_end_after(before: MonotonicTime, order: Order) -> MonotonicT
     match order {
         Order::Extend(deadline) => before.max(deadline.ends_from()),
         Order::Release => MonotonicTime::NEVER,
-        Order::Stop | Order::Kill | Order::StopTimeout(_) => before,
+        Order::Stop | Order::Kill | Order::StopTimeout(_) | Order::Shorten { .. } => before,
     }
 }

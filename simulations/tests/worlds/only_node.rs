@@ -113,9 +113,13 @@ fn it_outlasts_a_cut_and_returns_after_a_reboot_without_a_control_node() {
 /// The replica on `web` has just got a lease, and `db` is its second node.
 async fn leased_in_place(seed: u64) -> World {
     let world = alone(seed).await;
-    set(&world, spec(&world, &[DB, WEB], "one")).await;
-    alone_until(&world, "it has a lease", 30, || record(&world).has_lease()).await;
+    add_second_node(&world).await;
     world
+}
+
+async fn add_second_node(world: &World) {
+    set(world, spec(world, &[DB, WEB], "one")).await;
+    alone_until(world, "it has a lease", 30, || record(world).has_lease()).await;
 }
 
 async fn confirmed(world: &World, limit: Duration) -> Duration {
@@ -148,9 +152,10 @@ fn a_cluster_of_one_host_grows_to_three_and_its_workload_gains_failover_without_
         sleep(seconds(20)).await;
         let status = shown(&world, &ProblemAges::default()).workloads.remove(0);
         assert!(
-            status.next.is_none() && status.reason.is_some_and(|why| why.contains("cannot fail over for up to 10 min"))
+            status.next.is_none()
+                && status.reason.is_some_and(|why| why.contains("cannot fail over for up to a minute"))
         );
-        confirmed(&world, OUTLIVES_NODE).await;
+        confirmed(&world, seconds(40)).await;
         stays(&world, &[host(AMS)], 30).await;
         assert_eq!(world.replicas.started(), 1);
         world.crash(AMS);
@@ -158,12 +163,62 @@ fn a_cluster_of_one_host_grows_to_three_and_its_workload_gains_failover_without_
     });
 }
 
-// Its keeper's deadline is minutes away, whatever the node has heard or stored by then.
+#[test]
+fn a_new_lease_fences_the_replica_within_a_minute_also_if_the_worker_crashes() {
+    for (seed, crashes_after_ms) in [(472, 0), (473, 300), (474, 1_500), (475, 20_000)] {
+        run(move || async move {
+            let mut world = leased_in_place(seed).await;
+            sleep(Duration::from_millis(crashes_after_ms)).await;
+            world.kill_worker(WEB);
+            world.take_over(WEB).await.unwrap();
+            confirmed(&world, seconds(55)).await;
+            assert_eq!(world.replicas.started(), 1);
+            cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
+            alone_until(&world, "the second node takes over", 12, || places(&world) == [host(DB)]).await;
+        });
+    }
+}
+
+#[test]
+fn an_old_or_silent_keeper_gets_the_full_wait() {
+    for is_silent in [false, true] {
+        run(move || async move {
+            let world = alone(476).await;
+            if is_silent {
+                world.replicas.stop_keepers(&api());
+            } else {
+                world.replicas.age_keepers(&api());
+            }
+            add_second_node(&world).await;
+            let took = confirmed(&world, OUTLIVES_NODE + seconds(20)).await;
+            assert!(took > seconds(9 * 60), "{took:?}");
+            // The kernel has killed the silent keeper at its deadline, and its replica with it.
+            assert!(is_silent || world.replicas.started() == 1);
+        });
+    }
+}
+
+#[test]
+fn a_replica_that_leaves_its_new_lease_has_a_distant_deadline_again() {
+    run(|| async {
+        let world = leased_in_place(477).await;
+        stays(&world, &[host(WEB)], 5).await;
+        set(&world, spec(&world, &[WEB], "one")).await;
+        alone_until(&world, "it has no lease", 60, || !record(&world).has_lease()).await;
+        sleep(seconds(2)).await;
+        cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
+        stays(&world, &[host(WEB)], 70).await;
+    });
+}
+
+// The deadline of its old keeper is minutes away, whatever the node has heard or stored by then.
 #[test]
 fn no_other_node_starts_it_while_it_may_outlast_its_new_lease() {
     for (seed, after_ms, loses_worker) in [(462, 0, false), (468, 0, true), (469, 30, true), (470, 8_000, false)] {
         run(move || async move {
-            let mut world = leased_in_place(seed).await;
+            let mut world = alone(seed).await;
+            world.replicas.age_keepers(&api());
+            add_second_node(&world).await;
             sleep(Duration::from_millis(after_ms)).await;
             cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
             if loses_worker {
@@ -186,7 +241,9 @@ fn no_other_node_starts_it_while_it_may_outlast_its_new_lease() {
 #[test]
 fn a_restart_confirms_a_new_lease_at_once() {
     run(|| async {
-        let mut world = leased_in_place(471).await;
+        let mut world = alone(471).await;
+        world.replicas.age_keepers(&api());
+        add_second_node(&world).await;
         stays(&world, &[host(WEB)], 20).await;
         assert_eq!((world.replicas.started(), record(&world).unconfirmed()), (1, world.hosts[WEB].id));
         order(&world, ReplicaOrder::Restart).await;

@@ -130,7 +130,7 @@ impl<'a> Countdown<'a> {
     }
 
     /// Lets the behavior decide, and does what it says.
-    pub(super) fn on(&mut self, event: Event, subject: &mut impl Subject) {
+    pub(super) fn on(&mut self, event: Event, subject: &mut impl Subject, node: &Node) {
         let before = self.keeper.phase;
         let now = self.clock.now();
         let mut effects = Vec::new();
@@ -150,18 +150,23 @@ impl<'a> Countdown<'a> {
         {
             self.end = Some(ReplicaEnd::StoppedByKill(kill));
         }
+        let mut answer = None;
         for effect in effects {
             match effect {
                 Effect::Terminate => subject.terminate(),
                 Effect::Kill => {
                     if subject.kill_all() {
-                        return self.on(Event::Emptied, subject);
+                        return self.on(Event::Emptied, subject, node);
                     }
                 }
                 Effect::WakeAt { at } => self.timer = self.clock.sleep_until(at),
+                Effect::Confirm(shortened) => answer = Some(shortened),
             }
         }
-        // If this fails, the earlier time holds, which is safe.
-        let _ = self.kill_timer.set(self.keeper.killed_at(now));
+        // If this fails, the timer keeps its former time. That is safe unless the node relies on a shorter deadline.
+        let is_timer_set = self.kill_timer.set(self.keeper.killed_at(now)).is_ok();
+        if is_timer_set && let Some(shortened) = answer {
+            node.tell(&Report::Shortened(shortened));
+        }
     }
 }

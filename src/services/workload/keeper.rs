@@ -251,7 +251,7 @@ impl Watch<'_> {
                     }
                 },
             };
-            self.countdown.on(event, &mut self.containment);
+            self.countdown.on(event, &mut self.containment, self.node);
         }
         self.countdown.end.unwrap_or(ReplicaEnd::Expired)
     }

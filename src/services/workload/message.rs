@@ -12,7 +12,7 @@ use postroad_cluster::{
     workload::{
         lease::{
             Epoch,
-            keeper::{Deadline, Order},
+            keeper::{Deadline, Order, Shortened},
         },
         record::Limits,
         settings::{ProcessSettings, ProcessSignal},
@@ -220,6 +220,8 @@ pub(super) enum Report {
     Gone(ReplicaEnd),
     /// What has become of a request.
     Answer(Answer),
+    /// The answer to [`Order::Shorten`].
+    Shortened(Shortened),
 }
 
 /// Why a replica is gone.

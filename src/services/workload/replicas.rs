@@ -15,7 +15,11 @@ use std::{
 
 use postroad_cluster::{
     id::Name,
-    workload::{lease::keeper::Order, record::Limits, settings::ProcessSignal},
+    workload::{
+        lease::keeper::{Order, Shortened},
+        record::Limits,
+        settings::ProcessSignal,
+    },
 };
 use postroad_host::api::socket::connect;
 use serde::Serialize;
@@ -86,6 +90,7 @@ pub struct RunningReplica {
     directory: PathBuf,
     /// As the keeper has last reported them.
     containers: watch::Receiver<Option<ContainerRecord>>,
+    shortened: watch::Receiver<Option<Shortened>>,
     orders: Outgoing,
     answers: broadcast::Receiver<Answer>,
     end: watch::Receiver<Option<ReplicaEnd>>,
@@ -210,6 +215,7 @@ impl Replicas {
         let (ended, end) = watch::channel(None);
         let (answered, answers) = broadcast::channel(ANSWERS_MAX);
         let (reported, containers) = watch::channel(record.containers.clone());
+        let (confirmed, shortened) = watch::channel(None);
         let directory = self.directory.clone();
         let kept = record.clone();
         tokio::spawn(async move {
@@ -218,6 +224,7 @@ impl Replicas {
                     Some(Report::Gone(end)) => break end,
                     Some(Report::Running(record)) => drop(reported.send_replace(record.containers)),
                     Some(Report::Answer(answer)) => drop(answered.send(answer)),
+                    Some(Report::Shortened(answer)) => _ = confirmed.send_replace(Some(answer)),
                     Some(Report::Replaced) => return,
                     None => {
                         end_remains(&kept, &directory).await;
@@ -231,6 +238,7 @@ impl Replicas {
             record,
             directory: self.directory.clone(),
             containers,
+            shortened,
             orders,
             answers,
             end,
@@ -282,6 +290,12 @@ impl RunningReplica {
     /// When the keeper has stopped, or hangs. The replica stops all the same: by its deadline at the latest.
     pub fn order(&self, order: Order) -> io::Result<()> {
         self.orders.send(&order)
+    }
+
+    /// The keeper's latest answer to [`Order::Shorten`].
+    #[doc(hidden)]
+    pub fn shortened(&self) -> Option<Shortened> {
+        *self.shortened.borrow()
     }
 
     /// Runs the command of a health check inside the replica.

@@ -15,7 +15,10 @@ use postroad_actors::ports::{
 use postroad_cluster::{
     id::Name,
     workload::{
-        lease::{claimant::Cause, keeper::Order},
+        lease::{
+            claimant::Cause,
+            keeper::{Order, Shortened},
+        },
         record::{Limits, ProgramSpec},
         settings::ProcessSignal,
     },
@@ -195,6 +198,10 @@ impl ReplicaHandle for SystemReplica {
     fn order(&self, order: Order) {
         // A full queue means that the keeper hangs: then the replica stops by its deadline.
         let _ = self.orders.try_send(order);
+    }
+
+    fn shortened(&self) -> Option<Shortened> {
+        self.state.borrow().running.as_ref()?.shortened()
     }
 
     fn gap(&self) -> Option<String> {

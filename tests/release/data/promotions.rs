@@ -58,8 +58,11 @@ fn discard(bank: &Bank, host: usize) {
 #[test]
 fn a_replaced_owner_never_starts_again_with_its_data_or_without() {
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
-    // Until a restart, an owner that has had no lease is promoted only after ten minutes.
-    bank.say("restart bank").done();
+    // The adopted project gets its lease while it runs, and its keeper has to shorten its deadline for that.
+    bank.until("the lease is confirmed", |_| {
+        let status = bank.status();
+        status["voters"][0].is_object() && status["reason"].is_null()
+    });
     bank.next_copy();
     bank.goes_on();
     cut(&mut bank, FIRST);

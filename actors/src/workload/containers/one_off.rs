@@ -3,7 +3,10 @@
 
 use std::{future::ready, sync::Arc, time::Duration};
 
-use postroad_cluster::workload::{lease::keeper::Order, settings::ProcessSignal};
+use postroad_cluster::workload::{
+    lease::keeper::{Order, Shortened},
+    settings::ProcessSignal,
+};
 use postroad_runtime::locks::lock;
 
 use super::{host::Host, launch};
@@ -28,6 +31,10 @@ struct Keeper(Arc<dyn FenceHandle>);
 impl ReplicaHandle for Keeper {
     fn order(&self, order: Order) {
         self.0.order(order);
+    }
+
+    fn shortened(&self) -> Option<Shortened> {
+        self.0.shortened()
     }
 
     fn gap(&self) -> Option<String> {

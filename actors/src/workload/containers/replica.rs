@@ -9,7 +9,10 @@ use std::{
 };
 
 use postroad_cluster::workload::{
-    container::original::OriginalOrder, lease::keeper::Order, record::ProgramSpec, settings::ProcessSignal,
+    container::original::OriginalOrder,
+    lease::keeper::{Order, Shortened},
+    record::ProgramSpec,
+    settings::ProcessSignal,
 };
 use postroad_core::time::{Clock, MonotonicTime};
 use postroad_runtime::locks::lock;
@@ -159,6 +162,10 @@ impl Replica {
 impl ReplicaHandle for Replica {
     fn order(&self, order: Order) {
         self.change(|state| state.take_order(order));
+    }
+
+    fn shortened(&self) -> Option<Shortened> {
+        self.keeper()?.shortened()
     }
 
     fn gap(&self) -> Option<String> {

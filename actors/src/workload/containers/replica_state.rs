@@ -170,7 +170,7 @@ impl State {
             }
             Order::Release => self.deadline = None,
             Order::Stop | Order::Kill => self.is_told_to_stop = true,
-            Order::StopTimeout(_) => {}
+            Order::StopTimeout(_) | Order::Shorten { .. } => {}
         }
         match &mut self.keeper {
             Keeper::Started(keeper) => keeper.order(order),

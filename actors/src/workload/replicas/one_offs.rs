@@ -1,7 +1,7 @@
 //! The one-offs of this node, and how they are bound to its replicas.
 //!
-//! Beside a strict replica, a one-off's keeper gets the same deadlines, and the lease is given back only when both have
-//! ended. A project's one-off ends with the replica whose networks it uses. Any other needs only a placement.
+//! A one-off is bound to a replica that has a lease, or to the project whose networks it uses. Its keeper then gets the
+//! same deadlines, and a lease is given back only when both have ended. Any other one-off needs only a placement.
 
 use std::{
     collections::BTreeMap,
@@ -17,13 +17,13 @@ use postroad_cluster::{
     workload::{
         lease::{
             Epoch,
-            keeper::{Deadline, Order},
+            keeper::{Deadline, Order, is_distant},
         },
         record::ProgramSpec,
         view::{ReplicaView, WorkloadView},
     },
 };
-use postroad_core::time::WallTime;
+use postroad_core::time::{MonotonicTime, WallTime};
 use postroad_runtime::locks::lock;
 
 use super::{Replicas, RunningReplica};
@@ -60,13 +60,14 @@ pub(crate) struct Wanted {
     pub(crate) is_broken_off: Arc<AtomicBool>,
 }
 
-struct Kept {
+pub(super) struct Kept {
     workload: Name,
     purpose: Purpose,
     beside: Option<Epoch>,
-    follows_lease: bool,
+    /// The latest deadline that its keeper may have. A one-off that is bound to no replica has no such limit.
+    pub(super) until: MonotonicTime,
     is_broken_off: Arc<AtomicBool>,
-    keeper: Arc<dyn ReplicaHandle>,
+    pub(super) keeper: Arc<dyn ReplicaHandle>,
 }
 
 pub(super) struct OneOffs {
@@ -83,7 +84,7 @@ impl OneOffs {
         let kill = |FoundReplica { workload, handle: keeper, .. }| {
             keeper.order(Order::Kill);
             let is_broken_off = Arc::default();
-            Kept { workload, purpose: Purpose::Found, beside: None, follows_lease: false, is_broken_off, keeper }
+            Kept { workload, purpose: Purpose::Found, beside: None, until: MonotonicTime::NEVER, is_broken_off, keeper }
         };
         Self { kept: found.into_iter().map(kill).collect(), deadlines: BTreeMap::new(), count: now.0 }
     }
@@ -93,6 +94,15 @@ impl OneOffs {
         self.kept
             .retain(|kept| kept.keeper.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         &self.kept
+    }
+
+    /// Those that follow the deadlines of a workload's replica.
+    pub(super) fn following(&mut self, workload: &Name) -> impl Iterator<Item = &mut Kept> {
+        self.kept.iter_mut().filter(move |kept| kept.beside.is_some() && kept.workload == *workload)
+    }
+
+    pub(super) fn latest_deadline(&mut self, workload: &Name) -> Option<MonotonicTime> {
+        self.live().iter().filter(|kept| kept.workload == *workload).map(|kept| kept.until).max()
     }
 
     const fn next_epoch(&mut self) -> Epoch {
@@ -119,7 +129,6 @@ impl Replicas {
         }
         // The pass lasts until this function returns, and so until the one-off is listed.
         let _pass = self.check_and_pass(workload).await?;
-        let follows_lease = deadline.is_none();
         let (own, deadline) = {
             let mut all = lock(&self.one_offs);
             if purpose == Purpose::Run && all.live().iter().filter(|kept| kept.purpose == purpose).count() >= RUNS_MAX {
@@ -145,13 +154,23 @@ impl Replicas {
             opened.keeper.order(Order::Kill);
             return Err("the replica has stopped".to_owned());
         }
+        let mut until = if beside.is_some() { deadline.until } else { MonotonicTime::NEVER };
         if let Some(latest) = all.deadlines.get(workload)
-            && follows_lease
+            && beside.is_some()
         {
+            until = until.max(latest.until);
             opened.keeper.order(Order::Extend(*latest));
         }
+        // The node may have confirmed a new lease meanwhile, without knowing of this one-off.
+        let now = self.node.now();
+        let needs_lease = beside.is_some() || purpose == Purpose::Run;
+        let has_lease = self.get(workload).is_some_and(|replica| !is_distant(replica.until, now));
+        if needs_lease && has_lease && is_distant(until, now) {
+            opened.keeper.order(Order::Kill);
+            return Err("the workload has got a lease during the start, so try again".to_owned());
+        }
         let keeper = Arc::clone(&opened.keeper);
-        all.kept.push(Kept { workload: workload.clone(), purpose, beside, follows_lease, is_broken_off, keeper });
+        all.kept.push(Kept { workload: workload.clone(), purpose, beside, until, is_broken_off, keeper });
         Ok(opened)
     }
 
@@ -164,7 +183,8 @@ impl Replicas {
     pub(super) fn extend_one_offs(&self, workload: &Name, deadline: Deadline) {
         let mut all = lock(&self.one_offs);
         all.deadlines.insert(workload.clone(), deadline);
-        for kept in all.kept.iter().filter(|kept| kept.follows_lease && kept.workload == *workload) {
+        for kept in all.following(workload) {
+            kept.until = kept.until.max(deadline.until);
             kept.keeper.order(Order::Extend(deadline));
         }
     }

@@ -3,6 +3,10 @@
 //!
 //! A stop that the node has ordered may last for the workload's stop timeout, and the deadline can be extended
 //! meanwhile. Once the deadline itself has begun a stop, no extension is accepted.
+//!
+//! A replica without a lease has a *distant* deadline, beyond the reach of any lease. When it gets a lease,
+//! [`Order::Shorten`] revokes the distant deadlines that its node has given so far. It revokes no later one, and none
+//! that a lease could have given. So it may arrive late, twice, or before an extension that was sent earlier.
 
 use core::time::Duration;
 
@@ -11,6 +15,11 @@ use postroad_core::{
     time::MonotonicTime,
 };
 use serde::{Deserialize, Serialize};
+
+use super::Terms;
+
+/// No voter promises for longer.
+const LEASE_MAX: Duration = Terms::SLOW.duration;
 
 /// How often it tries again to kill what is left.
 const KILL_AGAIN: Duration = Duration::from_millis(10);
@@ -46,6 +55,32 @@ const fn before(time: MonotonicTime, by: Duration) -> MonotonicTime {
     if time.0 == MonotonicTime::NEVER.0 { time } else { MonotonicTime(time.0.saturating_sub(by.as_nanos() as u64)) }
 }
 
+/// Whether a deadline is further away than any lease reaches.
+#[doc(hidden)]
+#[must_use]
+pub const fn is_distant(until: MonotonicTime, now: MonotonicTime) -> bool {
+    until.0 > now.saturating_add(LEASE_MAX).0
+}
+
+/// A keeper's answer to [`Order::Shorten`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shortened {
+    /// The distant deadlines below this time are revoked.
+    pub below: MonotonicTime,
+    /// The keeper's deadline afterwards.
+    pub until: MonotonicTime,
+}
+
+impl Shortened {
+    /// How long the replica may run without a renewal, if `given` is the latest distant deadline that its keeper may
+    /// have got. The answer says nothing about a deadline that was given after the order.
+    #[must_use]
+    pub fn applied_to(self, given: MonotonicTime) -> MonotonicTime {
+        if given < self.below { self.until } else { given }
+    }
+}
+
 /// The state of a keeper.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Keeper {
@@ -56,6 +91,10 @@ pub struct Keeper {
     /// How long the replica has for a stop that is ordered. Nodes of release 0.1.0 send none, and the deadline's
     /// `grace` applies then.
     pub stop_timeout: Option<Duration>,
+    /// The distant deadlines below this time are revoked.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub revoked_below: MonotonicTime,
 }
 
 /// How far the stop of a replica has come.
@@ -97,6 +136,9 @@ pub enum Event {
     Released,
     /// Every process of the replica is gone, and no new one can start in its place.
     Emptied,
+    /// The distant deadlines below this time are revoked.
+    #[doc(hidden)]
+    Shorten { below: MonotonicTime },
 }
 
 /// What a keeper is told while the replica runs.
@@ -112,6 +154,10 @@ pub enum Order {
     Release,
     /// A later stop may take so long. Keepers of release 0.1.0 ignore this, and stop within the grace.
     StopTimeout(Duration),
+    /// The replica has got a lease, and the distant deadlines below this time are revoked. Keepers of releases up to
+    /// 0.3.0 ignore this, so it counts only with the keeper's answer.
+    #[doc(hidden)]
+    Shorten { below: MonotonicTime },
 }
 
 impl From<Order> for Event {
@@ -122,6 +168,7 @@ impl From<Order> for Event {
             Order::Kill => Self::Kill,
             Order::Release => Self::Released,
             Order::StopTimeout(timeout) => Self::StopTimeoutSet { timeout },
+            Order::Shorten { below } => Self::Shorten { below },
         }
     }
 }
@@ -135,6 +182,9 @@ pub enum Effect {
     Kill,
     /// Send [`Event::Timer`] at this time, in place of any earlier request.
     WakeAt { at: MonotonicTime },
+    /// Give the node this answer, once the kernel's timer is set by [`Keeper::killed_at`].
+    #[doc(hidden)]
+    Confirm(Shortened),
 }
 
 impl postroad_core::behavior::Event for Event {
@@ -147,6 +197,7 @@ impl postroad_core::behavior::Event for Event {
             Self::Kill => "kill",
             Self::Released => "released",
             Self::Emptied => "emptied",
+            Self::Shorten { .. } => "shorten",
         }
     }
 
@@ -159,7 +210,8 @@ impl Keeper {
     /// The keeper of a replica that is about to start. Returns `None` if the deadline is too near for a start.
     #[must_use]
     pub fn new(now: MonotonicTime, deadline: Deadline) -> Option<Self> {
-        (now < deadline.ends_from()).then_some(Self { deadline, phase: Phase::Running, stop_timeout: None })
+        let keeper = Self { deadline, phase: Phase::Running, stop_timeout: None, revoked_below: MonotonicTime::ZERO };
+        (now < deadline.ends_from()).then_some(keeper)
     }
 
     /// When the kernel is to kill the keeper, and with it the replica, in case the keeper hangs. The caller asks again
@@ -171,6 +223,20 @@ impl Keeper {
         }
         // Half of the time for killing is the keeper's, and half is the kernel's.
         before(self.deadline.until, self.deadline.kill / 2)
+    }
+
+    fn is_revoked(&self, until: MonotonicTime, now: MonotonicTime) -> bool {
+        until < self.revoked_below && is_distant(until, now)
+    }
+
+    fn shorten(&mut self, now: MonotonicTime, below: MonotonicTime, effects: &mut Vec<Effect>) {
+        self.revoked_below = self.revoked_below.max(below);
+        if self.is_revoked(self.deadline.until, now) {
+            // With a longer grace, the stop would begin before a renewal of a fast lease reaches past this deadline.
+            let Terms { grace, kill, .. } = Terms::FAST;
+            self.deadline = Deadline { until: now.saturating_add(LEASE_MAX), grace, kill };
+        }
+        effects.push(Effect::Confirm(Shortened { below: self.revoked_below, until: self.deadline.until }));
     }
 
     fn stop(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
@@ -217,6 +283,8 @@ impl Behavior for Keeper {
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
         match event {
+            Event::Shorten { below } => self.shorten(turn.now, below, effects),
+            Event::Extended { deadline } if self.is_revoked(deadline.until, turn.now) => {}
             Event::Extended { deadline } if self.phase < Phase::Terminating && deadline.until > self.deadline.until => {
                 self.deadline = deadline;
             }

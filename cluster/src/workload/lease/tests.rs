@@ -16,6 +16,7 @@ use super::{
 
 mod planned_stop;
 mod reload;
+mod shortening;
 
 const VOTERS: [VoterId; 3] = [VoterId(1), VoterId(2), VoterId(3)];
 const ME: NodeId = NodeId(1);

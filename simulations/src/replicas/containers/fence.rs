@@ -17,7 +17,7 @@ use postroad_cluster::{
     workload::{
         lease::{
             claimant::Cause,
-            keeper::{Effect, Event, Keeper, Order, Phase},
+            keeper::{Effect, Event, Keeper, Order, Phase, Shortened},
         },
         limits::OUTLIVES_NODE,
         settings::ProcessSignal,
@@ -39,6 +39,7 @@ pub(super) struct SimKeeper {
     pub(super) is_leased: bool,
     /// Never, if it needs no lease.
     lease_ends: MonotonicTime,
+    shortened: Option<Shortened>,
     is_original: bool,
     is_started: bool,
     is_stopping: bool,
@@ -146,6 +147,7 @@ impl Access {
             is_open,
             is_leased,
             lease_ends: if is_leased { deadline.ends_from() } else { MonotonicTime::NEVER },
+            shortened: None,
             is_original,
             is_started,
             is_stopping: false,
@@ -264,6 +266,16 @@ impl Handle {
         });
     }
 
+    /// Answers the node. From now on visits are checked like those of any replica with a lease.
+    fn confirm(&self, shortened: Shortened, ends_from: MonotonicTime) {
+        let mut truth = self.access.engines.truth();
+        let Some(keeper) = truth.machine(self.access.host).keepers.get_mut(&self.replica) else { return };
+        keeper.shortened = Some(shortened);
+        if keeper.lease_ends == MonotonicTime::NEVER {
+            keeper.lease_ends = ends_from;
+        }
+    }
+
     /// The keeper's process.
     async fn keep(self, mut keeper: Keeper, mut heard: mpsc::UnboundedReceiver<Order>) {
         let Access { engines, host, clock, .. } = &self.access;
@@ -298,6 +310,7 @@ impl Handle {
                     Effect::Terminate => ends = ends.min(self.terminate(now)),
                     Effect::Kill => ends = now,
                     Effect::WakeAt { at } => due = at,
+                    Effect::Confirm(shortened) => self.confirm(shortened, keeper.deadline.ends_from()),
                 }
             }
         }
@@ -380,6 +393,10 @@ impl FenceHandle for Handle {
 
     fn thaw(&self) -> Pending<Result<Duration, String>> {
         self.access.engines.truth().data.thaw(self.access.host)
+    }
+
+    fn shortened(&self) -> Option<Shortened> {
+        self.ask(|keeper| keeper.shortened)?
     }
 
     fn gap(&self) -> Option<String> {

@@ -1,6 +1,6 @@
 //! A project has Compose's life: its containers last, what has finished stays so, and a stop by hand holds.
 
-use postroad_cluster::workload::limits::OUTLIVES_NODE;
+use postroad_actors::ports::command::CommandRequest;
 use postroad_simulations::replicas::SimEngines;
 
 use super::{services::pid, *};
@@ -131,18 +131,40 @@ fn a_late_start_runs_nothing_in_a_stopped_project_and_nothing_twice_in_a_restart
     }
 }
 
+/// Names the second host too, and waits until it could take over.
+async fn gain_lease(world: &World) {
+    let known = record(world);
+    let on = [A, B].map(|index| world.hosts[index].id.unwrap()).into();
+    let spec = Box::new(WorkloadSpec { on, ..known.spec });
+    change(world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
+    let is_confirmed = || record(world).has_lease() && record(world).unconfirmed().is_none();
+    expect(world, "the lease is confirmed", 60, is_confirmed).await;
+    // The second host has to hear that it may take over.
+    sleep(seconds(10)).await;
+}
+
+#[test]
+fn a_one_off_from_before_a_lease_goes_on_under_it_and_ends_with_it() {
+    run(|| async {
+        let world = project(193, Policy::STRICT, 1, false).await;
+        let workloads = &world.hosts[A].node.as_ref().unwrap().components().workload;
+        let request =
+            CommandRequest { words: vec!["/bin/sleep".to_owned(), "3600".to_owned()], ..CommandRequest::default() };
+        let command = workloads.run_one_off(&api(), request).await.unwrap();
+        gain_lease(&world).await;
+        assert!(timeout(seconds(70), command.control.ended()).await.is_err(), "it was stopped");
+        cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
+        runs_only(&world, B, "v1", 15).await;
+        assert_sound(&world);
+    });
+}
+
 #[test]
 fn the_gate_of_lasting_containers_never_opens_again_under_a_lease() {
     run(|| async {
         let world = project(93, Policy::STRICT, 1, false).await;
         let before = ids(&world);
-        let known = record(&world);
-        let on = [A, B].map(|index| world.hosts[index].id.unwrap()).into();
-        let spec = Box::new(WorkloadSpec { on, ..known.spec });
-        change(&world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
-        // The lease counts only once the keeper's earlier deadline has passed.
-        sleep(OUTLIVES_NODE + seconds(60)).await;
-        assert!(record(&world).has_lease());
+        gain_lease(&world).await;
 
         delay_a_restart(&world).await;
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);

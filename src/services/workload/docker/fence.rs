@@ -32,7 +32,10 @@ use postroad_actors::ports::{
 };
 use postroad_cluster::{
     id::Name,
-    workload::{lease::keeper::Order, settings::ProcessSignal},
+    workload::{
+        lease::keeper::{Order, Shortened},
+        settings::ProcessSignal,
+    },
 };
 use postroad_host::output::errors::Failure;
 use rustix::process::geteuid;
@@ -234,6 +237,10 @@ impl FenceHandle for Handle {
     fn thaw(&self) -> Pending<Result<Duration, String>> {
         let replica = Arc::clone(&self.0);
         Box::pin(async move { replica.thaw().await })
+    }
+
+    fn shortened(&self) -> Option<Shortened> {
+        self.0.shortened()
     }
 
     fn gap(&self) -> Option<String> {

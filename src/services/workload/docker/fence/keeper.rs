@@ -281,7 +281,7 @@ impl Watch<'_> {
     fn advance(&mut self, event: Option<Event>) {
         self.containers.look();
         if let Some(event) = event {
-            self.countdown.on(event, &mut self.containers);
+            self.countdown.on(event, &mut self.containers, self.node);
         }
         self.containers.signal_due(self.countdown.has_time());
         let is_over = match self.countdown.phase() {
@@ -290,7 +290,7 @@ impl Watch<'_> {
             Phase::Killing | Phase::Gone => false,
         };
         if is_over {
-            self.countdown.on(Event::Kill, &mut self.containers);
+            self.countdown.on(Event::Kill, &mut self.containers, self.node);
         }
     }
 
