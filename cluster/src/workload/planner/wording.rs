@@ -129,7 +129,8 @@ fn describe_reason(reason: Reason, name: NameOf<'_>) -> String {
         }
         Reason::LeaseUnconfirmed { node } => format!(
             "The replica on {0} has got its lease without a restart, and could still outlast it. No other node may \
-             take over or be promoted until {0} has held the lease for {1} min, or has restarted the replica.",
+             take over or be promoted until {0} confirms the lease. That takes up to a minute, or {1} min if an earlier \
+             release has started the replica. A restart ends the wait.",
             name(node),
             OUTLIVES_NODE.as_secs() / 60
         ),
