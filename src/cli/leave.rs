@@ -2,6 +2,7 @@
 
 use clap::Args;
 use postroad_api::endpoint;
+use postroad_cluster::refusal::code;
 use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -14,7 +15,7 @@ use crate::boot;
 #[command(after_help = "Example: postroad leave --yes\n\n\
                         The node must be running. First remove its links (see postroad link list) and move its \
                         workloads: postroad node drain NAME. To return, the host must join again with an empty data \
-                        directory.")]
+                        directory. The last node leaves with postroad uninstall.")]
 pub struct Command {
     /// Do not ask for confirmation
     #[arg(long)]
@@ -34,7 +35,7 @@ impl Command {
             return forget(context);
         }
         confirm(self.yes, "this node leaves its cluster permanently, its certificate is revoked and it stops")?;
-        let mut output = context.send(endpoint::LEAVE.request())?;
+        let mut output = context.send(endpoint::LEAVE.request()).map_err(advise_last_node)?;
         let node = &output.data["node"];
         let cluster = &output.data["cluster"];
         output.human = format!(
@@ -46,6 +47,15 @@ impl Command {
     }
 }
 
+fn advise_last_node(failure: Failure) -> Failure {
+    if failure.code != code::LAST_CONTROL.as_str() && failure.code != code::CONTROL_LAST_VOTER.as_str() {
+        return failure;
+    }
+    let advice = "To end the whole cluster: postroad uninstall CLUSTER";
+    let hint = failure.hint.as_ref().map_or_else(|| advice.to_owned(), |hint| format!("{hint}. {advice}"));
+    failure.hint(hint)
+}
+
 fn forget(context: &Context) -> Result<Output, Failure> {
     let config = context.load_config()?.config;
     let _owner = postroad_host::system::owner::act_as(&config.node.data)?;
@@ -55,6 +65,9 @@ fn forget(context: &Context) -> Result<Output, Failure> {
         Ok(boot::volumes::release(&config).await)
     })?;
     let data = config.node.data.display();
-    let human = format!("{data} no longer belongs to a node and can be removed");
+    let has_projects = config.node.data.join("mounts").exists() || config.node.data.join("exported").exists();
+    let rest =
+        if has_projects { ", but has files of your projects in mounts/ or exported/" } else { " and can be removed" };
+    let human = format!("{data} no longer belongs to a node{rest}");
     Ok(Output::new(json!({ "data": config.node.data }), human).warn(warning))
 }

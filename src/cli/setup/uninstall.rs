@@ -1,0 +1,259 @@
+//! `postroad uninstall`: ends a cluster from the operator's machine, and leaves its projects to plain Compose.
+//!
+//! The order keeps a project from running twice. The cluster stops all workloads, then every node is stopped and loses
+//! its keys, and only then does Compose start anything. Marks on the hosts tell a later run where to go on.
+
+mod plan;
+
+use clap::Args;
+use postroad_admin::console::prose::wrap;
+use postroad_api::{
+    endpoint,
+    types::{Task, Workload, WorkloadOrder, WorkloadSet},
+};
+use postroad_client::{
+    Client,
+    plan::{data, goal::Goal, jobs, present, wait},
+    ssh::Target,
+};
+use postroad_cluster::{
+    id::{Name, Role},
+    printable::some,
+    refusal::{Kind, code},
+};
+use postroad_host::output::{errors::Failure, format::plural, result::Output, shell::quoted};
+use serde_json::json;
+
+use self::plan::{Cluster, Host, Plan, Project};
+use super::{
+    facts::Facts,
+    program::Program,
+    shell::{self, AGAIN, each, say},
+};
+use crate::cli::{Context, confirm_by, contexts::saved, passphrase};
+
+const ENDS: &str =
+    "The cluster ends, with its ingress, links, balancers, secrets, certificates, alerts and backup runs.";
+
+const STAYS: &str = "No volume, no copy of data and no backup is deleted. Docker, /etc/postroad, and the data \
+                     directory with its mounts/ stay on each host.";
+
+/// Remove Postroad from all hosts of a cluster, and leave its projects to Compose
+#[derive(Debug, Args)]
+#[command(after_help = "Example: postroad uninstall harbour\n\n\
+                        The command looks at each host over ssh, shows what goes on and what is lost, and asks. Each \
+                        Compose project then runs on one host, without its URL and links. Other workloads stop, \
+                        unless they were adopted. No volume or mount is deleted.\n\n\
+                        Every host must answer. After an interruption, run the same command again.")]
+pub struct Command {
+    /// The name of the cluster's context
+    #[arg(value_name = "CLUSTER")]
+    cluster: Name,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Command {
+    /// Ends the cluster, or what is left of it.
+    ///
+    /// # Errors
+    /// When a host does not answer, the plan is not confirmed, or a step fails.
+    pub fn run(&self, _context: &Context) -> Result<Output, Failure> {
+        let name = &self.cluster;
+        let saved = saved::named(name.as_str())?;
+        say(&format!("looking at {}", plural(saved.hosts.len() as u64, "host")));
+        if passphrase::is_interactive() {
+            // The questions of several logins would be mixed up.
+            for host in &saved.hosts {
+                shell::log_in(&host.target).map_err(|failure| with_way_out(failure, name, &host.node))?;
+            }
+        }
+        let found = each(&saved.hosts, |host| look(host).map_err(|failure| with_way_out(failure, name, &host.node)));
+        let hosts = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let client = if plan::needs_cluster(&hosts)? { Some(control_client(&hosts)?) } else { None };
+        let cluster = client.as_ref().map(ask).transpose()?;
+        let plan = plan::plan(&hosts, cluster.as_ref())?;
+        show(name, &hosts, &plan);
+        confirm_by(name.as_str(), self.yes, &format!("{name} ends as the plan says, which cannot be undone"))?;
+
+        if let Some(client) = &client {
+            write_projects(client, &hosts, &plan)?;
+            give_back(client, &plan)?;
+            stop(client, &plan)?;
+        }
+        on_all(&hosts, "stopping the node", "stop the node", "leave")?;
+        let directories = each(&plan.projects, start).into_iter().collect::<Result<Vec<_>, _>>()?;
+        let removed = on_all(&hosts, "removing Postroad", "remove Postroad", "remove")?;
+        saved::remove(name)?;
+
+        let mut lines = vec![format!("{name} is uninstalled")];
+        let mut projects = Vec::new();
+        for (project, directory) in plan.projects.iter().zip(&directories) {
+            let node = &project.host.node;
+            lines.push(format!("{} runs on {node}: cd {} && docker compose ps", project.name, quoted(directory)));
+            projects.push(json!({ "name": project.name, "node": node, "directory": directory }));
+        }
+        lines.push("Do not delete a host's data directory while you need its mounts/ or exported/.".to_owned());
+        let mut warnings = Vec::new();
+        for (host, facts) in hosts.iter().zip(&removed) {
+            if facts.has("balancer") {
+                warnings.push(format!("{} keeps the program for its database balancer", host.node));
+            }
+        }
+        Ok(Output::new(json!({ "cluster": name, "projects": projects }), lines.join("\n")).warn(warnings))
+    }
+}
+
+/// Runs a step of this command's script. `what` follows "could not".
+fn run_step(target: &Target, what: &str, step: &[&str]) -> Result<Facts, Failure> {
+    let mut words = vec!["run", "sh", "-c", include_str!("uninstall/steps.sh"), "sh"];
+    words.extend_from_slice(step);
+    shell::run(target, what, &words, &[])
+}
+
+fn on_all(hosts: &[Host], doing: &str, what: &str, step: &str) -> Result<Vec<Facts>, Failure> {
+    let take = |host: &Host| {
+        say(&format!("{}: {doing}", host.node));
+        run_step(&host.target, what, &[step])
+    };
+    each(hosts, take).into_iter().collect()
+}
+
+fn look(known: &saved::Host) -> Result<Host, Failure> {
+    let facts = shell::look(&known.target, &Program::default(), true)?.facts;
+    let progress = run_step(&known.target, "look at the host", &["look"])?;
+    // The inspection also fails for a node that has left. One that is only broken still has its service.
+    let member = facts.membership().ok().flatten();
+    Ok(Host {
+        node: member.as_ref().map_or(&known.node, |member| &member.name).clone(),
+        target: known.target.clone(),
+        is_running: member.as_ref().is_some_and(|member| member.is_running),
+        is_control: member.as_ref().is_some_and(|member| member.roles.contains(&Role::Control)),
+        fingerprint: member.map(|member| member.fingerprint),
+        has_service: facts.has("active") || facts.has("enabled"),
+        is_leaving: progress.has("leaving"),
+        marks: progress.all("mark").filter_map(|name| name.parse().ok()).collect(),
+    })
+}
+
+fn with_way_out(failure: Failure, cluster: &Name, node: &Name) -> Failure {
+    if failure.kind != Kind::Unreachable {
+        return failure;
+    }
+    failure.hint(format!(
+        "Every host must answer, or a project could run twice. If {node} is lost, switch it off for good, and run: \
+         postroad node remove {node} --force. If other nodes are uninstalled already: postroad context remove \
+         {cluster} {node}"
+    ))
+}
+
+fn control_client(hosts: &[Host]) -> Result<Client, Failure> {
+    let controls = hosts.iter().filter(|host| host.is_control && host.is_running);
+    let targets: Vec<Target> = controls.map(|host| host.target.clone()).collect();
+    if targets.is_empty() {
+        return Err(Failure::unreachable("no control node of the context runs, so no workload can be handed over")
+            .hint("Start them: systemctl start postroad, on each"));
+    }
+    Ok(Client::over_ssh(targets))
+}
+
+fn ask(client: &Client) -> Result<Cluster, Failure> {
+    let (list, _) = client.call(endpoint::NODE_LIST.request())?;
+    let (page, _) = client.call(endpoint::WORKLOAD_PAGE.request())?;
+    let mut workloads = Vec::new();
+    for status in &page.workloads {
+        workloads.push(present::workload_to_change(client, &status.name)?.0);
+    }
+    let nodes = list.nodes.into_iter().map(|node| (node.name, node.alive == Some(true))).collect();
+    Ok(Cluster { nodes, workloads })
+}
+
+fn show(cluster: &Name, hosts: &[Host], plan: &Plan<'_>) {
+    let nodes = some(hosts.iter().map(|host| host.node.as_str()));
+    let removal = format!("The node's keys, its units and the program are removed from {nodes}.");
+    let context = format!("The context {cluster} is removed from this machine. The authority's file stays.");
+    let mut lines = vec![format!("\nPlan for {cluster}:")];
+    for sentence in plan.fates.iter().map(String::as_str).chain([ENDS, removal.as_str(), STAYS, context.as_str()]) {
+        lines.extend(wrap("  - ", sentence));
+    }
+    say(&format!("{}\n", lines.join("\n")));
+}
+
+/// Has each project written while it still runs, so that a failure here interrupts nothing.
+fn write_projects(client: &Client, hosts: &[Host], plan: &Plan<'_>) -> Result<(), Failure> {
+    // A project may have moved since an earlier run, and two hosts must never have its mark.
+    for host in hosts {
+        for name in &host.marks {
+            if !plan.projects.iter().any(|project| project.name == name && project.host.target == host.target) {
+                run_step(&host.target, "remove an outdated mark", &["unmark", name.as_str()])?;
+            }
+        }
+    }
+    for Project { name, host, services } in &plan.projects {
+        let Some(services) = services else { continue };
+        say(&format!("{name}: writing its Compose file"));
+        let file: String = jobs::run(client, host.node.as_str(), Task::ExportProject { workload: (*name).clone() })?;
+        let mut step = vec!["mark", name.as_str(), file.as_str()];
+        step.extend_from_slice(services);
+        run_step(&host.target, &format!("prepare {name} for Compose"), &step)?;
+    }
+    Ok(())
+}
+
+fn give_back(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
+    // The cluster gives no original back while another workload has a link to it.
+    for workload in plan.given_back.iter().chain(&plan.stopped) {
+        if plan.given_back.iter().any(|target| workload.spec.links.contains_key(&target.name)) {
+            let mut spec = workload.spec.clone();
+            spec.links.clear();
+            spec.aliases.clear();
+            let change = WorkloadSet { spec, changed: workload.changed, definition_base64: None };
+            client.send(endpoint::WORKLOAD_SET.with(&workload.name, &change))?;
+        }
+    }
+    for workload in &plan.given_back {
+        say(&format!("{}: giving its original back", workload.name));
+        let (is_removed, _) = wait::give_back(client, workload, &mut |reason| say(&format!("waiting: {reason}")))?;
+        if !is_removed {
+            return Err(overdue(workload, "is not given back yet"));
+        }
+    }
+    Ok(())
+}
+
+fn stop(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
+    for workload in &plan.stopped {
+        say(&format!("{}: stopping", workload.name));
+        client.send(endpoint::WORKLOAD_ORDER.with(&workload.name, &WorkloadOrder::Stop))?;
+    }
+    for workload in &plan.stopped {
+        let name = &workload.name;
+        let waited = wait::wait(client, name, workload.status.as_ref(), Goal::Stopped, None, &mut |_| {})?;
+        if !waited.is_reached {
+            return Err(overdue(workload, "has not stopped yet"));
+        }
+        if let Some(project) = plan.projects.iter().find(|project| project.name == name)
+            && let Some(status) = data::status(&waited.workload)
+            && (status.change.is_some() || status.owner != project.host.node.as_str())
+        {
+            let message = format!("the data of {name} has begun to move since the plan was made");
+            let hint = format!("Start it: postroad workload start {name}. {AGAIN}");
+            return Err(Failure::refused(code::DATA_IN_THE_WAY.as_str(), message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+fn overdue(workload: &Workload, why: &str) -> Failure {
+    let name = &workload.name;
+    Failure::timed_out(format!("{name} {why}")).hint(format!("See why: postroad workload show {name}. {AGAIN}"))
+}
+
+/// Returns the directory of the project's files.
+fn start(project: &Project<'_>) -> Result<String, Failure> {
+    let name = project.name;
+    say(&format!("{name}: starting under Compose"));
+    let facts = run_step(&project.host.target, &format!("start {name}"), &["start", name.as_str()])?;
+    Ok(facts.text("directory"))
+}

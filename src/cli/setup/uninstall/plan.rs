@@ -1,0 +1,299 @@
+//! What becomes of each workload when its cluster ends, or why the cluster cannot end now.
+
+use postroad_api::{
+    status::workload::{OriginalStatus, WorkloadState, WorkloadStatus},
+    types::Workload,
+};
+use postroad_client::ssh::Target;
+use postroad_cluster::{
+    id::Name,
+    refusal::{Kind, code},
+    workload::{
+        container::{ContainerKind, is_engine_name},
+        report::ServiceReport,
+    },
+};
+use postroad_host::output::errors::Failure;
+
+/// A host of the context, as it was found.
+pub(super) struct Host {
+    pub(super) node: Name,
+    pub(super) target: Target,
+    /// The fingerprint of the cluster whose keys it has.
+    pub(super) fingerprint: Option<String>,
+    pub(super) is_running: bool,
+    pub(super) is_control: bool,
+    /// Whether systemd runs a node there, now or at boot.
+    pub(super) has_service: bool,
+    /// Whether an earlier run has stopped all workloads, and has begun to take this node out.
+    pub(super) is_leaving: bool,
+    /// The projects that an earlier run has chosen to start here.
+    pub(super) marks: Vec<Name>,
+}
+
+/// What a control node has said.
+pub(super) struct Cluster {
+    /// The name of each node, and whether it reports.
+    pub(super) nodes: Vec<(String, bool)>,
+    pub(super) workloads: Vec<Workload>,
+}
+
+/// A project that goes on under Compose.
+pub(super) struct Project<'a> {
+    pub(super) name: &'a Name,
+    pub(super) host: &'a Host,
+    /// The services to start. Nothing if an earlier run has written the project, and has stopped it.
+    pub(super) services: Option<Vec<&'a str>>,
+}
+
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub(super) projects: Vec<Project<'a>>,
+    pub(super) given_back: Vec<&'a Workload>,
+    /// All other workloads, the projects among them.
+    pub(super) stopped: Vec<&'a Workload>,
+    /// A sentence about each workload.
+    pub(super) fates: Vec<String>,
+}
+
+/// Whether the hosts may still run workloads, so that the cluster has to be asked.
+pub(super) fn needs_cluster(hosts: &[Host]) -> Result<bool, Failure> {
+    let mut members = hosts.iter().filter(|host| host.fingerprint.is_some());
+    if let Some(first) = members.next()
+        && let Some(other) = members.find(|host| host.fingerprint != first.fingerprint)
+    {
+        let message = format!("{} and {} are in different clusters", first.target, other.target);
+        let hint = "Take the stranger out of the context: postroad context remove NAME NODE";
+        return Err(Failure::refused("CONTEXT_MIXED", message).hint(hint));
+    }
+    let is_given_up = hosts.iter().any(|host| host.is_leaving && !host.is_running);
+    Ok(!is_given_up && hosts.iter().any(|host| host.fingerprint.is_some() || host.has_service))
+}
+
+/// There is no `cluster` once it has given its workloads up.
+pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Result<Plan<'a>, Failure> {
+    let mut plan = Plan::default();
+    let Some(cluster) = cluster else {
+        for host in hosts {
+            for name in &host.marks {
+                plan.fates.push(format!("{name} goes on under Compose on {}.", host.node));
+                plan.projects.push(Project { name, host, services: None });
+            }
+        }
+        return Ok(plan);
+    };
+    for (node, is_alive) in &cluster.nodes {
+        check_node(hosts, node, *is_alive)?;
+    }
+    for workload in &cluster.workloads {
+        let name = &workload.name;
+        let Some(status) = workload.status.as_ref().filter(|status| status.state != WorkloadState::Unknown) else {
+            let message = format!("no leader has said what runs of {name}");
+            return Err(Failure::unreachable(message).hint("See why: postroad status"));
+        };
+        if status.restore.is_some() || status.data.as_ref().is_some_and(|data| data.change.is_some()) {
+            return Err(unsettled(name, "is moving or restoring its data"));
+        }
+        let mut fate = if let Some(original) = original_to_give_back(workload, status) {
+            plan.given_back.push(workload);
+            let risk = if is_updated(status) { " It lacks the updates, and may not work with newer data." } else { "" };
+            format!("{name} is given back: {} on {} is as it was adopted.{risk}", original.name, original.node)
+        } else {
+            plan.stopped.push(workload);
+            match project(hosts, workload, status)? {
+                Some(project) => {
+                    let fate = describe(&project, status);
+                    plan.projects.push(project);
+                    fate
+                }
+                None if is_project(workload) => format!(
+                    "{name} ENDS without a Compose file, because it is stopped. To keep it, first run: postroad \
+                     workload start {name}."
+                ),
+                None => format!("{name} ENDS, because only a Compose project can go on without Postroad."),
+            }
+        };
+        let addresses = status.addresses.iter().map(|(address, _)| address.clone());
+        let links = workload.spec.links.keys().map(|link| format!("its link to {link}"));
+        let lost: Vec<String> = addresses.chain(links).collect();
+        if !lost.is_empty() {
+            fate = format!("{fate} It loses {}.", lost.join(", "));
+        }
+        plan.fates.push(fate);
+    }
+    Ok(plan)
+}
+
+/// A node that is not taken out would go on with what it last knew, beside the projects under Compose.
+fn check_node(hosts: &[Host], node: &str, is_alive: bool) -> Result<(), Failure> {
+    let if_lost = format!("If it is lost, switch it off for good, and run: postroad node remove {node} --force");
+    let Some(host) = hosts.iter().find(|host| host.node.as_str() == node) else {
+        let message = format!("the context has no host for {node}, which could go on running workloads");
+        let hint = format!("Add it: postroad context add NAME TARGET. {if_lost}");
+        return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
+    };
+    if !is_alive || !host.is_running {
+        let message = format!("{node} does not report, so it cannot stop its workloads");
+        let hint = format!("Start its node: systemctl start postroad, on {}. {if_lost}", host.target);
+        return Err(Failure::new(Kind::Unreachable, code::NODE_SILENT.as_str(), message).hint(hint));
+    }
+    Ok(())
+}
+
+fn is_project(workload: &Workload) -> bool {
+    workload.spec.containers.as_ref().is_some_and(|containers| containers.kind == ContainerKind::Compose)
+}
+
+fn is_updated(status: &WorkloadStatus) -> bool {
+    status.revision.is_some_and(|revision| revision > 1)
+}
+
+fn may_run_on(status: &WorkloadStatus, node: &str) -> bool {
+    status.data.as_ref().is_none_or(|data| data.owner == node)
+}
+
+/// An updated project goes on as it runs now, because its original's images may not work with its data any more.
+fn original_to_give_back<'a>(workload: &Workload, status: &'a WorkloadStatus) -> Option<&'a OriginalStatus> {
+    let original = status.original.as_ref()?;
+    let is_outdated = is_project(workload) && is_updated(status);
+    let is_fit = !original.is_lost() && !is_outdated && may_run_on(status, &original.node);
+    (is_fit || original.state.is_ending()).then_some(original)
+}
+
+fn project<'a>(
+    hosts: &'a [Host],
+    workload: &'a Workload,
+    status: &'a WorkloadStatus,
+) -> Result<Option<Project<'a>>, Failure> {
+    let name = &workload.name;
+    if !is_project(workload) {
+        return Ok(None);
+    }
+    let mut possible = hosts.iter().filter(|host| may_run_on(status, host.node.as_str()));
+    if !status.is_wanted() {
+        // Only a node that is to run a project has its secrets, so a stopped one cannot be written.
+        let marked = possible.find(|host| host.marks.contains(name));
+        return Ok(marked.map(|host| Project { name, host, services: None }));
+    }
+    for host in possible {
+        let Some(replica) = status.serving().find(|replica| replica.node == host.node.as_str()) else { continue };
+        let running = replica.services.iter().filter(|service| keeps_running(service));
+        let services: Vec<&str> = running.map(|service| service.name.as_str()).collect();
+        if !services.is_empty() {
+            return Ok(Some(Project { name, host, services: Some(services) }));
+        }
+    }
+    Err(unsettled(name, "has no healthy replica that could go on"))
+}
+
+/// A seed or a migration must not run again, and Docker would restart it without end.
+fn keeps_running(service: &ServiceReport) -> bool {
+    let resting = [ServiceReport::HAS_FINISHED, ServiceReport::WAS_STOPPED, "has the restart policy no"];
+    let rests = resting.into_iter().any(|words| service.state.starts_with(words));
+    is_engine_name(&service.name) && !service.is_one_off && !rests
+}
+
+fn unsettled(name: &Name, why: &str) -> Failure {
+    Failure::refused(code::AVAILABILITY_NOT_STOPPED.as_str(), format!("{name} {why}"))
+        .hint(format!("Try again once it runs. To let it end instead: postroad workload stop {name}"))
+}
+
+fn describe(project: &Project<'_>, status: &WorkloadStatus) -> String {
+    let has_original = status.original.as_ref().is_some_and(|original| original.node == project.host.node.as_str());
+    let original = if has_original { ", which also replace its original" } else { "" };
+    format!(
+        "{} goes on under Compose on {} alone, in new containers{original}. Files outside its volumes and mounts are \
+         lost. Only the ports of its Compose file are published, and its secrets are stored there in the clear.",
+        project.name, project.host.node
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::{record::FailoverSpeed, view::ReplicaUsage};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// The hosts `a` and `b`. A word such as `b:marked` says how one differs from a running node.
+    fn hosts(words: &str) -> Vec<Host> {
+        let host = |node: &str| {
+            let is = |word: &str| words.contains(&format!("{node}:{word}"));
+            let has_left = is("left") || is("clean");
+            Host {
+                node: node.parse().unwrap(),
+                target: node.parse().unwrap(),
+                fingerprint: (!has_left).then(|| is("foreign").to_string()),
+                is_running: !has_left && !is("down"),
+                is_control: true,
+                has_service: !has_left,
+                is_leaving: is("left") || is("restarted"),
+                marks: if is("marked") { vec!["shop".parse().unwrap()] } else { Vec::new() },
+            }
+        };
+        ["a", "b"].into_iter().filter(|node| !words.contains(&format!("{node}:absent"))).map(host).collect()
+    }
+
+    /// A workload that runs on `b`, unless `changes` to its status say otherwise.
+    fn cluster(kind: &str, changes: &Value) -> Cluster {
+        let services = json!([
+            { "name": "web", "state": "runs" },
+            { "name": "seed", "state": "has finished" },
+            { "name": "cron", "state": "was stopped by hand" },
+            { "name": "migrate", "state": "runs", "is_one_off": true },
+        ]);
+        let usage = ReplicaUsage::default();
+        let mut status = json!({
+            "name": "shop", "state": "running", "wanted": 1, "failover": FailoverSpeed::default(),
+            "copies": [{ "node": "b", "epoch": 1, "since": 0, "is_old": false, "usage": usage, "services": services }],
+            "candidates": [], "voters": [],
+        });
+        status.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        let workload = json!({
+            "name": "shop", "spec": { "containers": { "kind": kind } }, "made": 0, "changed": 1, "status": status,
+            "certificates": [], "rollouts": [], "as_of": 1,
+        });
+        let nodes = vec![("a".to_owned(), true), ("b".to_owned(), true)];
+        Cluster { nodes, workloads: vec![serde_json::from_value(workload).unwrap()] }
+    }
+
+    fn outcome(hosts: &[Host], cluster: &Cluster) -> Result<String, Failure> {
+        let plan = plan(hosts, needs_cluster(hosts)?.then_some(cluster))?;
+        let mut steps = vec!["give back".to_owned(); plan.given_back.len()];
+        steps.extend(vec!["stop".to_owned(); plan.stopped.len()]);
+        for project in &plan.projects {
+            let services = project.services.as_ref().map_or_else(|| "as marked".to_owned(), |all| all.join("+"));
+            steps.push(format!("start {services} on {}", project.host.node));
+        }
+        Ok(steps.join(", "))
+    }
+
+    #[test]
+    fn a_project_goes_on_at_one_host_or_the_plan_is_refused() {
+        let original = json!({ "node": "a", "name": "shop", "state": "adopted" });
+        let stopped = json!({ "state": "stopped", "copies": [], "data": { "owner": "b" } });
+        for (words, kind, changes, expected) in [
+            ("", "compose", json!({}), "stop, start web on b"),
+            ("a:marked", "compose", json!({}), "stop, start web on b"),
+            ("", "container", json!({}), "stop"),
+            ("", "compose", json!({ "original": original }), "give back"),
+            ("", "container", json!({ "original": original, "revision": 2 }), "give back"),
+            ("", "compose", json!({ "original": original, "revision": 2 }), "stop, start web on b"),
+            ("", "compose", json!({ "original": original, "data": { "owner": "b" } }), "stop, start web on b"),
+            ("", "compose", stopped.clone(), "stop"),
+            ("a:marked", "compose", stopped.clone(), "stop"),
+            ("b:marked", "compose", stopped, "stop, start as marked on b"),
+            ("a:left b:marked", "compose", json!({}), "start as marked on b"),
+            ("a:restarted b:marked", "compose", json!({}), "stop, start web on b"),
+            ("a:clean b:clean", "compose", json!({}), ""),
+            ("", "compose", json!({ "data": { "owner": "a" } }), "AVAILABILITY_NOT_STOPPED"),
+            ("", "compose", json!({ "data": { "owner": "b", "change": {} } }), "AVAILABILITY_NOT_STOPPED"),
+            ("a:down", "compose", json!({}), "NODE_SILENT"),
+            ("a:absent", "compose", json!({}), "HOST_NOT_IN_CONTEXT"),
+            ("a:foreign", "compose", json!({}), "CONTEXT_MIXED"),
+        ] {
+            let found = outcome(&hosts(words), &cluster(kind, &changes));
+            assert_eq!(found.unwrap_or_else(|failure| failure.code.into_owned()), expected, "{words} {changes}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+# shellcheck shell=sh
+# Runs the step $1 of `postroad uninstall`, as root and under the lock of setup's steps. Each may be repeated.
+set -eu
+unset COMPOSE_FILE COMPOSE_PROJECT_NAME
+# A file for each project that is to go on here, with its directory and the services to start.
+marks=/etc/postroad/uninstall
+# It says that all workloads have stopped, which a cluster that has lost some of its nodes cannot say any more.
+leaving=/etc/postroad/uninstall.leaving
+program=
+for path in /usr/bin/postroad /usr/local/bin/postroad; do
+    [ ! -x $path ] || program=$path
+done
+
+fact() { printf '\n@postroad %s\n' "$*"; }
+fail() { echo "$*" >&2; exit 1; }
+quietly() { said=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$said" | tail -n 8)"; }
+has_unit() { systemctl cat "$1" >/dev/null 2>&1; }
+
+find_compose() {
+    engine=$(sed -n 's/^ *engine *= *.\(\/[^"'\'']*\).*/\1/p' /etc/postroad/postroad.toml 2>/dev/null) || true
+    [ -z "$engine" ] || export DOCKER_HOST="unix://$engine"
+    command -v docker >/dev/null || fail 'the command docker is not installed'
+    compose=docker-compose
+    if docker compose version >/dev/null 2>&1; then compose='docker compose'; fi
+}
+
+step=$1
+shift
+case $step in
+look)
+    [ ! -e $leaving ] || fact leaving
+    for mark in "$marks"/*; do
+        [ ! -f "$mark" ] || fact mark "${mark##*/}"
+    done
+    ;;
+unmark)
+    rm -f "$marks/$1"
+    sync
+    ;;
+mark)
+    name=$1
+    directory=${2%/*}
+    shift 2
+    cd "$directory"
+    # The node has restarted these services whatever their policies. With this one, Docker starts them after a boot.
+    { echo 'services:'; printf '  "%s": { restart: unless-stopped }\n' "$@"; } >compose.override.yaml
+    find_compose
+    # The tool's message could quote a password.
+    $compose config --quiet >/dev/null 2>&1 || fail "$compose config fails in $directory"
+    mkdir -p $marks
+    printf '%s\n' "$directory" "$*" >$marks/.new
+    sync
+    mv -f $marks/.new "$marks/$name"
+    sync
+    ;;
+leave)
+    mkdir -p /etc/postroad
+    : >$leaving
+    sync
+    if has_unit postroad.service; then
+        quietly systemctl disable postroad.service
+        quietly systemctl stop postroad.service 'postroad-keeper@*.service'
+    fi
+    # Without its keys the node never runs again. This fails while it runs outside systemd.
+    if [ -n "$program" ] && ! said=$("$program" --json leave --forget 2>&1); then
+        echo "$said" | grep -q '"NODE_LEFT"' || fail "$said"
+    fi
+    ;;
+start)
+    { read -r directory; read -r services; } <"$marks/$1"
+    trap '[ $? -eq 0 ] || echo "Its files are in $directory. To leave it stopped, delete $marks/$1" >&2' EXIT
+    cd "$directory"
+    find_compose
+    project=$(sed -n 's/^  "name": "\([^"]*\)".*/\1/p' compose.yaml)
+    places=$(docker ps --filter "label=com.docker.compose.project=$project" \
+        --format 'in {{.Label "com.docker.compose.project.working_dir"}}')
+    if [ -n "$places" ] && echo "$places" | grep -qvxF "in $directory"; then
+        fail "another project called $project runs here, so change the name in compose.yaml"
+    fi
+    # These cannot start without their gate. Their volumes stay, and Docker refuses to remove one that runs.
+    owner=$(cat ../../engine/owner)
+    gated=$(docker ps --all --quiet --filter "label=postroad.owner=$owner" --filter "label=postroad.workload=$1")
+    for container in $gated; do quietly docker rm "$container"; done
+    # Docker may have been started at boot only by the node's connection to its socket.
+    if has_unit docker.service; then quietly systemctl enable docker.service; fi
+    # The limit is that for which services wait for each other under a node.
+    # shellcheck disable=SC2086 # Both are lists of plain words.
+    quietly timeout 600 $compose up --detach --no-deps $services
+    sync
+    rm -f "$marks/$1"
+    fact directory "$directory"
+    ;;
+remove)
+    if [ -n "$program" ] && [ -e /etc/systemd/system/postroad.service ]; then
+        quietly "$program" service remove --yes
+    fi
+    if ls /etc/systemd/system/postroad-database-balancer*.service >/dev/null 2>&1; then
+        fact balancer
+    else
+        if dpkg -S /usr/bin/postroad >/dev/null 2>&1; then quietly dpkg --remove postroad; fi
+        rm -f /usr/local/bin/postroad /usr/bin/postroad
+    fi
+    quietly systemctl daemon-reload
+    rm -rf $marks $leaving
+    ;;
+esac

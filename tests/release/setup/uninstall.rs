@@ -1,0 +1,72 @@
+//! `uninstall` is cut off in each of its steps, and leaves a project with its data to plain Compose on one server.
+
+use postroad_test_support::datacenter::{Datacenter, LAPTOP, shop::UNATTENDED};
+
+/// The seed has finished, and neither service has a restart policy.
+const PROJECT: &str = r#"cd shop; mkdir files; echo kept >files/index.html
+cat >compose.yaml <<'END'
+services:
+  web:
+    build: .
+    image: shop/web
+    ports: ["8080:80"]
+    volumes: ["./files:/www"]
+  seed:
+    image: shop/web
+    command: ["sh", "-c", "echo seeded >>/www/index.html"]
+    volumes: ["./files:/www"]
+END
+echo hush | postroad secret set token
+postroad workload add shop --compose compose.yaml --service web --port 80 --build --on ams-1 --on fra-1 \
+    --secret-file token --yes"#;
+
+const STEPS: [&str; 4] = ["shop: stopping", ": stopping the node", ": starting under Compose", ": removing Postroad"];
+
+#[test]
+fn a_project_goes_on_under_compose_on_its_owner_alone() {
+    let Some(datacenter) = Datacenter::start(3) else { return };
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 admin@fra-1 root@par-1 {UNATTENDED}"));
+    datacenter.run(LAPTOP, PROJECT);
+    datacenter.until_json(LAPTOP, "workload show shop", |shown| {
+        let status = &shown["status"];
+        status["data"]["copy"].is_object() && status["copies"][0]["services"].to_string().contains("has finished")
+    });
+    assert_eq!(datacenter.server_of("shop"), "ams-1");
+    let page = datacenter.run("ams-1", "cat /var/lib/postroad/mounts/shop/project/files/index.html");
+
+    datacenter.control(&["off", "par-1"]);
+    let refused = datacenter.attempt(LAPTOP, "postroad uninstall harbour --yes");
+    assert!(refused.exit == Some(4) && refused.said().contains("could run twice"), "{}", refused.said());
+    datacenter.control(&["boot", "par-1"]);
+    datacenter.until_complete(LAPTOP, datacenter.servers());
+    assert_eq!(datacenter.server_of("shop"), "ams-1");
+
+    for step in STEPS {
+        let mut terminal = datacenter.terminal("postroad uninstall harbour");
+        let reached = terminal.watch(|text| text.contains(step).then_some(()));
+        terminal.press("\x03");
+        let screen = terminal.finish().output;
+        println!("{screen}");
+        assert!(reached.is_some(), "{}", datacenter.logs());
+    }
+    // The last step may have been over before it was cut off.
+    datacenter.run(LAPTOP, "[ ! -e .config/postroad/contexts/harbour.toml ] || postroad uninstall harbour --yes");
+
+    datacenter.run("ams-1", "sync");
+    datacenter.control(&["off", "ams-1"]);
+    datacenter.control(&["boot", "ams-1"]);
+    let request = "curl --silent --max-time 5 ams-1:8080";
+    datacenter.until(LAPTOP, request, |answer| answer == page);
+    let compose = "cd /var/lib/postroad/exported/shop; docker compose";
+    assert_eq!(datacenter.run("ams-1", &format!("{compose} exec -T web cat /run/postroad/secrets/token")), "hush");
+    assert_eq!(datacenter.run("ams-1", &format!("{compose} stop; docker compose ps --quiet; docker ps --quiet")), "");
+    datacenter.run("ams-1", &format!("{compose} up --detach web"));
+    datacenter.until(LAPTOP, request, |answer| answer == page);
+
+    for server in datacenter.servers() {
+        let left = "find /etc/systemd/system /usr/local/bin -name '*postroad*'; ls /etc/postroad";
+        assert_eq!(datacenter.run(server, left), "postroad.toml", "{server}");
+    }
+    assert_eq!(datacenter.run("fra-1", "docker ps --quiet"), "");
+    assert!(datacenter.run("fra-1", "cat /var/lib/postroad/mounts/shop/project/files/index.html").starts_with("kept"));
+}
