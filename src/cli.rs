@@ -75,6 +75,7 @@ use self::context::{
 pub use self::context::{Context, Global};
 #[doc(hidden)]
 pub use self::fleet::{apply, export, plan};
+use self::setup::uninstall;
 pub use crate::deprecated::in_cli::*;
 
 /// Make your own servers a Raft-replicated cluster of supervised actors
@@ -170,6 +171,7 @@ commands! {
     DeployKey => deploy_key,
     Completions => completions,
     Man => man,
+    Uninstall => uninstall,
 }
 
 /// Reads the command line, runs the command and prints its result.

@@ -10,7 +10,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Run applications", &["workload", "secret", "backups", "address", "certificate", "link", "deploy-key"]),
     ("Keep the cluster in files", &["export", "plan", "apply"]),
     ("Find out what is wrong", &["diagnose", "console", "alert", "audit"]),
-    ("Look after the cluster", &["node", "context", "update", "backup", "restore", "control", "relay", "setting"]),
+    (
+        "Look after the cluster",
+        &["node", "context", "update", "backup", "restore", "control", "relay", "setting", "uninstall"],
+    ),
     ("Check and balance other servers", &["health", "balancer", "media"]),
     ("Set up a host by hand", &["init", "token", "join", "leave", "service", "config", "completions", "man"]),
     ("Look inside", &["explain", "top", "actor", "tail", "trace", "connect"]),

@@ -89,6 +89,7 @@ pub const COMMANDS: &[(Reach, &str, &str)] = &[
     (Here, "man", "-"),
     (Here, "service", "inspect probe"),
     (Here, "setup", "-"),
+    (Here, "uninstall", "-"),
     (Here, "update", "describe keygen sign verify"),
     (Here, "workload", "example"),
 ];

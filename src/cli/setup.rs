@@ -16,6 +16,8 @@ mod restic;
 mod shell;
 mod show;
 mod steps;
+#[doc(hidden)]
+pub mod uninstall;
 mod wanted;
 
 use std::path::PathBuf;

@@ -4,6 +4,7 @@ mod deploy_key;
 mod interrupted;
 mod refused;
 mod tutorial;
+mod uninstall;
 
 use postroad_test_support::datacenter::{
     Datacenter, LAPTOP, data,
