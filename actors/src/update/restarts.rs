@@ -1,4 +1,5 @@
-//! Workers that keep ending. The supervisor replaces each at once, so hardly anything else shows it.
+//! Workers that keep ending. The supervisor replaces each at once, so hardly anything else shows it. The same goes
+//! for a host whose own program is older than its node's worker.
 
 use std::sync::Arc;
 
@@ -18,21 +19,38 @@ use postroad_runtime::supervisor::ChildSpec;
 use crate::{
     component::{Component, StatusInput},
     context::NodeContext,
-    problem::{ProblemCollector, Severity, at_once},
+    ports::release::ReleaseStore,
+    problem::{ProblemCollector, Severity, at_once, lasting},
 };
 
 /// Passes on what the supervisor says of this node's workers.
 #[derive(Debug)]
-pub struct Workers(Arc<NodeContext>);
+pub struct Workers {
+    node: Arc<NodeContext>,
+    releases: Option<Arc<dyn ReleaseStore>>,
+}
+
+pub(crate) struct WorkersStatus {
+    restarts: Option<Restarts>,
+    /// The path of the host's own program, if an update is over and has left that as it was.
+    outdated_program: Option<String>,
+}
 
 impl Workers {
-    pub(crate) fn new(node: Arc<NodeContext>) -> Arc<Self> {
-        Arc::new(Self(node))
+    pub(crate) fn new(node: Arc<NodeContext>, releases: Option<Arc<dyn ReleaseStore>>) -> Arc<Self> {
+        Arc::new(Self { node, releases })
+    }
+
+    fn outdated_program(&self) -> Option<String> {
+        if self.node.snapshot()?.content.updates.is_active {
+            return None;
+        }
+        self.releases.as_ref()?.outdated_host_program()
     }
 }
 
 impl Component for Workers {
-    type Status = Option<Restarts>;
+    type Status = WorkersStatus;
 
     fn children(self: &Arc<Self>) -> Vec<ChildSpec> {
         Vec::new()
@@ -41,14 +59,23 @@ impl Component for Workers {
     fn apply(self: &Arc<Self>, _before: Option<&ActiveSnapshot>, _after: &ActiveSnapshot) {}
 
     fn report(&self, report: &mut FleetReport) {
-        report.updates.restarts = self.0.handover.port.restarts();
+        report.updates.restarts = self.node.handover.port.restarts();
     }
 
-    fn status(&self, _input: &StatusInput<'_>) -> Option<Restarts> {
-        self.0.handover.port.restarts()
+    fn status(&self, _input: &StatusInput<'_>) -> WorkersStatus {
+        WorkersStatus { restarts: self.node.handover.port.restarts(), outdated_program: self.outdated_program() }
     }
 
-    fn problems(own: &Option<Restarts>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
+    fn problems(status: &WorkersStatus, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
+        if let Some(path) = &status.outdated_program {
+            let message = format!(
+                "the update is half done: keepers and commands still start from {path}, which is of an earlier release"
+            );
+            let hint = "On your own machine, with the node's release, name all hosts: postroad setup CLUSTER TARGET";
+            let subject = format!("node {}", input.name(input.me));
+            collector.add_own(lasting(Severity::AtRisk, "UPDATE_NODE_BEHIND"), subject, message, hint);
+        }
+        let own = &status.restarts;
         // Where reports carry restarts, every control node says the same, so that a new leader opens no second alert.
         let is_shared = input.agreed.as_ref().is_some_and(|state| state.level >= Level(3));
         let others = input.reports.iter().filter(|(node, _)| **node != input.me);

@@ -1,4 +1,4 @@
-//! Reads the archive of a release: a gzipped tar file with a program and its description.
+//! Reads and writes the archive of a release: a gzipped tar file with a program and its description.
 //!
 //! No name in the archive ever becomes a path on this host. The program is copied to a file that the caller has opened,
 //! and every other member is skipped.
@@ -10,7 +10,7 @@ use std::{
     path::{Component, Path},
 };
 
-use flate2::bufread::GzDecoder;
+use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
 use postroad_cluster::{
     archive::{Description, Digest, damaged},
     limits::PROGRAM_BYTES_MAX,
@@ -66,6 +66,25 @@ pub fn describe_own_program(version: &str) -> io::Result<Description> {
     let version = version.to_owned();
     let architecture = std::env::consts::ARCH.to_owned();
     Ok(Description { version, level: Level::NEWEST, architecture, program_bytes, program_sha256 })
+}
+
+/// The archive of a program, with nothing but its description. The same program gives the same bytes, so an upload
+/// that was interrupted goes on.
+///
+/// # Errors
+/// Those of encoding.
+#[doc(hidden)]
+pub fn pack(description: &Description, program: &[u8]) -> io::Result<Vec<u8>> {
+    let text = serde_json::to_vec(description)?;
+    let mut members = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+    for (name, mode, content) in [(PROGRAM, 0o755, program), (DESCRIPTION, 0o644, text.as_slice())] {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_size(content.len() as u64);
+        header.set_mode(mode);
+        members.append_data(&mut header, name, content)?;
+    }
+    members.into_inner()?.finish()
 }
 
 /// Reads a whole archive, and returns its description if the program matches that.

@@ -7,7 +7,8 @@ use std::{
     fmt,
     fs::{self, File},
     io::{self, ErrorKind, Seek as _},
-    path::Path,
+    os::unix::process::parent_id,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
 
@@ -17,13 +18,14 @@ use postroad_cluster::{
     refusal::{Refusal, code},
 };
 use postroad_core::collect::Collect;
+use postroad_host::system::{handover::worker, systemd};
 use postroad_runtime::locks::lock;
 
 use super::{
     archive,
     directory::{Directory, UNPACKED, WHOLE},
     program,
-    record::{self, Pending, Program, Record},
+    record::{self, Pending, Program, Record, Stamp},
     signature::{self, Signature, TrustedKeys},
     spool,
 };
@@ -40,6 +42,8 @@ struct Shared {
     keys: TrustedKeys,
     /// That of the running program.
     version: String,
+    /// See [`host_program`].
+    host_program: Option<PathBuf>,
     ask_reload: AskReload,
     /// Held while archives are written or removed.
     spooling: Mutex<()>,
@@ -68,7 +72,15 @@ impl SystemReleases {
         let version = version.to_owned();
         let spooling = Mutex::default();
         let installing = tokio::sync::Mutex::default();
-        Self(Arc::new(Shared { directory, keys, version, ask_reload, spooling, installing }))
+        Self(Arc::new(Shared {
+            directory,
+            keys,
+            version,
+            host_program: host_program(),
+            ask_reload,
+            spooling,
+            installing,
+        }))
     }
 
     fn blocking<T: Send + 'static>(
@@ -187,6 +199,19 @@ impl Shared {
         Err(damaged("this node's copy has changed on its disk"))
     }
 
+    /// Refuses to go back to the host's own program if that is of another release by now. The attempt would use up the
+    /// way back.
+    fn check_host_program(&self, previous: &Program) -> Result<(), Refusal> {
+        let Some(path) = &self.host_program else { return Ok(()) };
+        let version = &previous.version;
+        if previous.archive.is_some() || program::version_of(path).as_ref() == Some(version) {
+            return Ok(());
+        }
+        let message = format!("{} is no longer release {version}, and only root can put that back", path.display());
+        let hint = "On a machine whose context has this host, run: postroad update restore";
+        Err(Refusal::new(code::RELEASE_NO_PREVIOUS, message, hint))
+    }
+
     fn unpack(&self, archive: &Archive) -> Result<(), Refusal> {
         let file = self.open_signed(archive)?;
         self.remove_unused_programs()?;
@@ -230,6 +255,17 @@ impl Shared {
     }
 }
 
+/// The program that systemd starts for this node, and for its keepers. A supervisor of any release keeps its command
+/// line, so that has the path.
+fn host_program() -> Option<PathBuf> {
+    if worker::launch().is_none() || !systemd::is_service() {
+        return None;
+    }
+    let line = fs::read_to_string(format!("/proc/{}/cmdline", parent_id())).ok()?;
+    let path = PathBuf::from(line.split('\0').next()?);
+    path.is_absolute().then_some(path)
+}
+
 fn unavailable(message: &str) -> Refusal {
     Refusal::new(code::RELEASE_UNAVAILABLE, message, "Try again: postroad update retry")
 }
@@ -250,6 +286,13 @@ impl ReleaseStore for SystemReleases {
             previous: record.way_back().map(|program| program.version.clone()),
             last: record.pending.map(|pending| (pending.number, Outcome::UnderWay)).or(record.last),
         }
+    }
+
+    fn outdated_host_program(&self) -> Option<String> {
+        let path = self.0.host_program.as_deref()?;
+        let record = self.0.record();
+        let is_outdated = record.installed().is_some() && Stamp::of(path) == record.host;
+        is_outdated.then(|| path.display().to_string())
     }
 
     fn held(&self, id: Digest) -> ReleaseFuture<Held> {
@@ -306,6 +349,7 @@ impl ReleaseStore for SystemReleases {
                     let hint = "Install the wanted release on that host by its package or tarball";
                     Refusal::new(code::RELEASE_NO_PREVIOUS, "this node has no previous release to go back to", hint)
                 })?;
+                shared.check_host_program(previous)?;
                 Ok(Some((previous.clone(), None)))
             })
         }))
