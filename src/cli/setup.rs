@@ -7,6 +7,7 @@ mod docker;
 mod facts;
 mod firewall;
 mod fitness;
+pub(super) mod host_program;
 mod plan;
 mod ports;
 mod program;
@@ -16,6 +17,8 @@ mod restic;
 mod shell;
 mod show;
 mod steps;
+#[doc(hidden)]
+pub mod upgrade;
 mod wanted;
 
 use std::path::PathBuf;
@@ -75,10 +78,11 @@ pub(super) struct Hosts {
     /// Where other nodes reach a control node [default: the address that ssh dials, port 9443]
     #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = wanted::address)]
     addresses: Vec<(String, String)>,
-    /// Install this Debian package, tarball or program [default: this program]
+    /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
+    /// [default: this program]
     #[arg(long, value_name = "FILE")]
-    package: Option<PathBuf>,
-    /// The public key, or its file, whose releases the hosts install in an update
+    package: Vec<PathBuf>,
+    /// The public key, or its file, whose signed releases the hosts install in an update without ssh
     #[arg(long, value_name = "KEY")]
     release_key: Option<String>,
     /// Do not install or start Docker and Compose
@@ -106,6 +110,8 @@ struct Survey {
     /// The name of the context to write, and what it holds now.
     context: Option<Name>,
     saved: Option<Saved>,
+    /// Whether hosts have got their nodes' release before the plan.
+    has_caught_up: bool,
 }
 
 impl Command {
@@ -116,7 +122,13 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let (wanted, bytes) = self.hosts.wanted(self.cluster.clone())?;
         let saved = Saved::read(&self.cluster)?;
-        let seen = self.hosts.look(&wanted, saved.iter().flat_map(Saved::targets).collect())?;
+        let known: Vec<Target> = saved.iter().flat_map(Saved::targets).collect();
+        let mut seen = self.hosts.look(&wanted, known.clone())?;
+        // This comes before the plan, because an old program of a host may not let the command reach its node.
+        let has_caught_up = host_program::catch_up(&wanted, &bytes, &seen, self.hosts.yes)?;
+        if has_caught_up {
+            seen = self.hosts.look(&wanted, known)?;
+        }
         let members = seen.iter().filter_map(|seen| Some((seen, seen.member_of(&self.cluster)?)));
         let controls = members.filter(|(_, member)| member.is_running && highest(&member.roles) == Role::Control);
         // The context's own hosts say which cluster is meant, and the newest node may not have the log yet.
@@ -127,7 +139,7 @@ impl Command {
             context,
             wanted,
             &bytes,
-            Survey { seen, answered, context: Some(self.cluster.clone()), saved },
+            Survey { seen, answered, context: Some(self.cluster.clone()), saved, has_caught_up },
         )
     }
 }
@@ -151,12 +163,13 @@ impl Hosts {
         };
         let seen = self.look(&wanted, controls)?;
         let name = saved.as_ref().map(|saved| saved.name.clone());
-        self.carry_out(context, wanted, &bytes, Survey { seen, answered: Some((client, roster)), context: name, saved })
+        let survey = Survey { seen, answered: Some((client, roster)), context: name, saved, has_caught_up: false };
+        self.carry_out(context, wanted, &bytes, survey)
     }
 
     fn wanted(&self, cluster: Name) -> Result<(Wanted, Vec<u8>), Failure> {
         let release_key = self.release_key.as_deref().map(wanted::release_key).transpose()?;
-        let (program, bytes) = Program::read(self.package.as_deref())?;
+        let (program, bytes) = Program::read_all(&self.package)?;
         let sites = self.sites.iter().flat_map(|site| site.0.clone()).collect();
         let names = self.names.clone();
         let addresses = self.addresses.clone();
@@ -191,7 +204,7 @@ impl Hosts {
         bytes: &[u8],
         survey: Survey,
     ) -> Result<Output, Failure> {
-        let Survey { seen, answered, context: name, saved } = survey;
+        let Survey { seen, answered, context: name, saved, has_caught_up } = survey;
         let (client, roster) = answered.unzip();
         // Also where an interrupted run has created the cluster.
         let is_setup =
@@ -224,7 +237,8 @@ impl Hosts {
             plan.learn_addresses(&steps::roster(&client)?);
         }
 
-        let outcome = if changes { "is ready" } else { "is ready, and nothing had to be changed" };
+        let has_changed = changes || has_caught_up;
+        let outcome = if has_changed { "is ready" } else { "is ready, and nothing had to be changed" };
         let mut parts = vec![format!("{cluster} {outcome}"), show::table(&plan, context.style)];
         if is_setup && changes && records.authority.exists() {
             let authority = records.authority.display();
@@ -234,7 +248,7 @@ impl Hosts {
             "cluster": cluster,
             "context": records.after.as_ref().map(|saved| &saved.name),
             "authority": records.authority.exists().then(|| records.authority.to_string_lossy()),
-            "changed": changes,
+            "changed": has_changed,
             "nodes": show::nodes(&wanted, &plan),
         });
         Ok(Output::new(data, parts.join("\n\n"))

@@ -1,6 +1,7 @@
 //! `postroad update`: installs a release on every node of the cluster, while connections stay open.
 
 mod follow;
+pub(super) mod own_release;
 mod sign;
 mod start;
 mod upload;
@@ -16,13 +17,13 @@ use postroad_cluster::update::record::no_run;
 use postroad_host::output::{errors::Failure, result::Output};
 
 use self::follow::Follow;
-use super::{Context, confirm};
+use super::{Context, confirm, setup::host_program};
 
 /// Install a release on every node, while connections stay open
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad update start postroad-0.3.0.tar.gz\n\n\
                         A node installs only a release that is signed by a key in its own configuration, under \
-                        [update] keys.")]
+                        [update] keys. To install this machine's release over ssh, with no key: postroad upgrade")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -122,6 +123,7 @@ impl Command {
                     *yes,
                     "every node that the latest update has changed goes back to its previous release",
                 )?;
+                host_program::put_back(context)?;
                 follow.run(
                     context,
                     context.send(endpoint::UPDATE_RESTORE.with(&UpdateRetry { skip: Vec::new(), force: *force }))?,

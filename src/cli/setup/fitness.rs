@@ -39,12 +39,23 @@ pub(super) fn check_system(host: &Seen) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn check_program(host: &Seen, program: &Program) -> Result<(), Failure> {
+/// The first of the programs that fits the host. A refusal is about the one for its processor.
+pub(super) fn choose_program<'a>(host: &Seen, programs: &'a Program) -> Result<&'a Program, Failure> {
+    let fitting = programs.all().find(|program| check_program(host, program).is_ok());
+    let program = fitting.unwrap_or_else(|| programs.for_machine(&host.facts.text("machine")));
+    check_program(host, program)?;
+    Ok(program)
+}
+
+/// Whether the host can execute the program.
+pub(super) fn check_runs(host: &Seen, program: &Program) -> Result<(), Failure> {
     let facts = &host.facts;
     let machine = facts.text("machine");
     if let Some(needed) = program.machine.filter(|needed| *needed != machine) {
-        let hint =
-            format!("Give a build for {machine} with --package. Add each architecture with a command of its own");
+        let hint = format!(
+            "Add a build of the same release for {machine} with --package. For x86_64 and aarch64, run .ci/package in \
+             a checkout, and give --package target/package"
+        );
         return Err(unfit(host, &format!("is {machine}, and {} is for {needed}", program.title), &hint));
     }
     let static_build = "Give the tarball with --package: its program is static";
@@ -54,10 +65,17 @@ pub(super) fn check_program(host: &Seen, program: &Program) -> Result<(), Failur
         return Err(unfit(host, &format!("has {has}, and {} needs {}", program.title, version(needed)), static_build));
     }
     if let Some(loader) = program.loader.as_ref()
-        && facts.has("lacks-loader")
+        && facts.all("lacks-loader").any(|lacking| lacking == loader.as_str())
     {
         return Err(unfit(host, &format!("lacks {loader}, which {} needs", program.title), static_build));
     }
+    Ok(())
+}
+
+/// Whether the program can become the host's own.
+pub(super) fn check_program(host: &Seen, program: &Program) -> Result<(), Failure> {
+    check_runs(host, program)?;
+    let facts = &host.facts;
     if program.is_debian_package && !facts.has("apt") {
         return Err(unfit(host, "cannot install a Debian package", "Give the tarball with --package"));
     }

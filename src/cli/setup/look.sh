@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Describes this host, and changes nothing. $1 is the dynamic loader that the program needs, if any.
+# Describes this host, and changes nothing. The arguments are the dynamic loaders that the programs need.
 # Each fact has a mark, since a login shell may print lines of its own.
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL=C POSTROAD_CONTEXT=localhost
@@ -19,7 +19,7 @@ fact hostname "$(uname -n)"
 fact boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
 fact processes "$(readlink /proc/self/ns/pid 2>/dev/null)"
 fact glibc "$(getconf GNU_LIBC_VERSION 2>/dev/null)"
-[ -z "$1" ] || [ -e "$1" ] || fact lacks-loader
+for loader; do [ -e "$loader" ] || fact lacks-loader "$loader"; done
 [ -d /run/systemd/system ] && fact systemd
 [ -r /etc/os-release ] && (. /etc/os-release; fact distribution "$ID"; fact release "$VERSION_ID")
 has apt-get && fact apt
@@ -93,9 +93,14 @@ has restic && fact restic "$(restic version 2>/dev/null)"
     fact unit "$(sed -n 's/^ExecStart=//p' /etc/systemd/system/postroad.service | head -n 1)"
 systemctl is-active --quiet postroad 2>/dev/null && fact active
 systemctl is-enabled --quiet postroad 2>/dev/null && fact enabled
+# During a reload the supervisor may name a release that it is only trying.
+fact node-release "$(systemctl show --value --property StatusText postroad 2>/dev/null |
+    sed -n '/under way/d; s/^Worker [0-9]* runs release \([^; ]*\).*/\1/p')"
+for kept in /usr/local/lib/postroad/before-*; do [ -f "$kept" ] && fact kept "${kept##*/before-}"; done
 for program in /usr/local/bin/postroad /usr/bin/postroad; do
     [ -x $program ] || continue
     fact program $program
+    fact host-release "$($program --version 2>/dev/null | cut -d ' ' -f 2)"
     fact digest "$(sha256sum <$program)"
     if $program service inspect --help >/dev/null 2>&1; then
         fact inspection "$($program --json service inspect 2>/dev/null | hex)"

@@ -320,10 +320,9 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
     let mut steps = Vec::new();
     let mut edits = Edits { configuration, list: Vec::new() };
     // A member keeps its program: an update changes it in turn, and takes it back if it fails.
-    let has_program = facts.text("digest").starts_with(&wanted.program.digest);
+    let has_program = wanted.program.all().any(|program| facts.text("digest").starts_with(&program.digest));
     if is_new && !has_program {
-        fitness::check_program(&seen, &wanted.program)?;
-        wanted.program.path().clone_into(&mut host.program);
+        fitness::choose_program(&seen, &wanted.program)?.path().clone_into(&mut host.program);
         steps.push(Step::Program);
     }
 

@@ -1,18 +1,25 @@
 //! The program that the hosts get, and what it needs of them.
 
 use std::{
+    env::consts::ARCH,
     fs,
     io::Write as _,
-    path::Path,
+    iter,
+    ops::Range,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
 };
 
 use data_encoding::HEXLOWER;
+use postroad_cluster::archive::ReleaseVersion;
+use postroad_core::collect::StableSort as _;
 use postroad_host::{input, output::errors::Failure};
 
+use crate::version::{version, version_in};
+
 /// A release has a few dozen megabytes, and a build for a debugger some hundred.
-const BYTES_MAX: u64 = 2 << 30;
+pub(super) const BYTES_MAX: u64 = 2 << 30;
 
 /// What a plan knows of the program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,37 +33,118 @@ pub(super) struct Program {
     pub(super) machine: Option<&'static str>,
     pub(super) loader: Option<String>,
     pub(super) glibc: Option<(u32, u32)>,
+    /// The release that it announces.
+    pub(super) version: Option<String>,
+    /// The tarball that it is from.
+    pub(super) tarball: Option<PathBuf>,
+    /// Its part of the bytes that were read with it.
+    pub(super) sent: Range<usize>,
+    /// The same release for hosts that this program does not fit, in the order of preference.
+    pub(super) others: Vec<Self>,
+}
+
+pub(super) fn unusable(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Failure {
+    Failure::failed("RELEASE_UNREADABLE", format!("could not use {what}: {why}"))
+        .hint("--package takes Postroad's Debian package, its tarball, a directory of those, or the program itself")
 }
 
 impl Program {
+    /// Reads each `--package`. This program is added if they are of its release, and none is for its processor.
+    pub(super) fn read_all(packages: &[PathBuf]) -> Result<(Self, Vec<u8>), Failure> {
+        let mut all = Vec::new();
+        for package in packages {
+            for file in files_of(package)? {
+                all.push(Self::read(Some(&file))?);
+            }
+        }
+        // The tarball's program fits any Linux, so one choice serves all hosts of a processor.
+        all.stable_sort_by_key(|(program, _)| program.is_debian_package);
+        if all.iter().all(|(program, _)| program.machine != Some(ARCH) && program.is_release(version())) {
+            all.push(Self::read(None)?);
+        }
+        let (mut first, mut bytes) = all.remove(0);
+        for (mut other, sent) in all {
+            if other.version != first.version {
+                let message = format!("{} and {} hold different releases", first.title, other.title);
+                return Err(Failure::usage(message).hint("Give the packages of one release"));
+            }
+            other.sent = bytes.len()..bytes.len() + sent.len();
+            bytes.extend(sent);
+            first.others.push(other);
+        }
+        Ok((first, bytes))
+    }
+
     /// Reads `--package`, or else this program. The bytes are what is sent to a host.
     pub(super) fn read(package: Option<&Path>) -> Result<(Self, Vec<u8>), Failure> {
         let path = package.unwrap_or(Path::new("/proc/self/exe"));
-        let unusable = |why: String| {
-            Failure::failed("RELEASE_UNREADABLE", format!("could not use {}: {why}", path.display()))
-                .hint("--package takes Postroad's Debian package, its tarball, or the program itself")
-        };
+        let unusable = |why: String| unusable(path.display(), why);
         let file = if package.is_some() { input::read_bytes(path, BYTES_MAX) } else { fs::read(path) };
         let file = file.map_err(|error| unusable(error.to_string()))?;
         let is_debian_package = file.starts_with(b"!<arch>\n");
         let unpacked = match &file[..] {
-            _ if is_debian_package => Some(unpack(data_of_package(&file).unwrap_or_default())),
+            _ if is_debian_package => Some(unpack_package(&file)),
             [0x1f, 0x8b, ..] => Some(unpack(&file)),
             _ => None,
         };
         let unpacked = unpacked.transpose().map_err(unusable)?;
         let program = unpacked.as_ref().unwrap_or(&file);
         let needs = needs(program).ok_or_else(|| unusable("it holds no program for 64-bit Linux".to_owned()))?;
-        let title = package
-            .map_or_else(|| format!("postroad {}", crate::version::version()), |package| package.display().to_string());
+        let title = package.map_or_else(|| format!("postroad {}", version()), |package| package.display().to_string());
+        let announced = if package.is_some() { version_in(program) } else { Some(version()) };
+        let version = announced.filter(|text| ReleaseVersion::parse(text).is_some()).map(str::to_owned);
         let digest = HEXLOWER.encode(&postroad_trust::sha256(&[program]));
-        let described = Self { title, is_debian_package, digest, ..needs };
-        Ok((described, unpacked.filter(|_| !is_debian_package).unwrap_or(file)))
+        let (tarball, bytes) = match unpacked {
+            Some(unpacked) if !is_debian_package => (Some(path.to_owned()), unpacked),
+            _ => (None, file),
+        };
+        let sent = 0..bytes.len();
+        Ok((Self { title, is_debian_package, digest, version, tarball, sent, ..needs }, bytes))
+    }
+
+    /// This one and its others.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
+        iter::once(self).chain(&self.others)
+    }
+
+    /// The first of them that is for this processor, or else this one.
+    pub(super) fn for_machine(&self, machine: &str) -> &Self {
+        self.all().find(|program| program.machine == Some(machine)).unwrap_or(self)
+    }
+
+    pub(super) fn is_release(&self, release: &str) -> bool {
+        self.version.as_deref() == Some(release)
     }
 
     pub(super) const fn path(&self) -> &'static str {
         if self.is_debian_package { "/usr/bin/postroad" } else { "/usr/local/bin/postroad" }
     }
+}
+
+/// The file itself, or the packages and tarballs in a directory.
+fn files_of(package: &Path) -> Result<Vec<PathBuf>, Failure> {
+    if !package.is_dir() {
+        return Ok(vec![package.to_owned()]);
+    }
+    let mut files = Vec::new();
+    for entry in fs::read_dir(package).map_err(|error| unusable(package.display(), error))? {
+        let entry = entry.map_err(|error| unusable(package.display(), error))?;
+        let path = entry.path();
+        let is_packed = path.extension().is_some_and(|ending| ending == "deb" || ending == "gz");
+        if is_packed && entry.file_name().to_string_lossy().starts_with("postroad") {
+            files.push(path);
+        }
+    }
+    if files.is_empty() {
+        return Err(unusable(package.display(), "it has no postroad*.deb and no postroad*.tar.gz"));
+    }
+    files.sort_unstable();
+    Ok(files)
+}
+
+/// The program in a Debian package.
+pub(super) fn unpack_package(package: &[u8]) -> Result<Vec<u8>, String> {
+    unpack(data_of_package(package).unwrap_or_default())
 }
 
 /// The member of a Debian package that holds its files: see deb(5).
@@ -162,5 +250,14 @@ mod tests {
                 assert_eq!(Program::read(Some(&path("part"))).unwrap_err().code, "RELEASE_UNREADABLE");
             }
         }
+
+        assert_eq!(Program::read_all(&[path("")]).unwrap_err().code, "RELEASE_UNREADABLE");
+        fs::write(path("postroad-1.deb"), &package).unwrap();
+        fs::write(path("postroad-2.tar.gz"), &tarball).unwrap();
+        fs::write(path("postroad-2.tar.gz.minisig"), "").unwrap();
+        let (programs, bytes) = Program::read_all(&[path("")]).unwrap();
+        let sent: Vec<&[u8]> = programs.all().map(|program| &bytes[program.sent.clone()]).collect();
+        let is_in_order = sent == [shell.as_slice(), package.as_slice()];
+        assert!(is_in_order, "{programs:?}");
     }
 }

@@ -6,7 +6,7 @@ use postroad_cluster::printable::some;
 use postroad_host::output::errors::Failure;
 
 use super::{
-    plan::{self, Host, Plan, Step},
+    plan::{self, Plan, Step},
     shell::say,
     wanted::{self, Roster, Seen, Wanted},
 };
@@ -88,13 +88,6 @@ pub(super) fn ask(wanted: &mut Wanted, seen: &[Seen], roster: Option<&Roster>) -
         let question = format!("\nInstall restic, which backups need, on {}? [yes]:", some(lacking));
         settle(&question, wanted, &replan, |text, wanted| {
             wanted.installs_restic = is_yes(text)?;
-            Ok(())
-        })?;
-    }
-    if wanted.release_key.is_none() && first.named().any(Host::is_new) {
-        say("\nHosts install an update only if a key that they trust has signed it. This command can add one later.");
-        settle("Public key or its file, from postroad update keygen [none]:", wanted, &replan, |text, wanted| {
-            wanted.release_key = (!matches!(text, "" | "none")).then(|| wanted::release_key(text)).transpose()?;
             Ok(())
         })?;
     }

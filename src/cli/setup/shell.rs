@@ -49,7 +49,8 @@ pub(super) fn log_in(target: &Target) -> Result<(), Failure> {
 }
 
 pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result<Seen, Failure> {
-    let words = ["sh", "-c", include_str!("look.sh"), "sh", program.loader.as_deref().unwrap_or_default()];
+    let mut words = vec!["sh", "-c", include_str!("look.sh"), "sh"];
+    words.extend(program.all().filter_map(|program| program.loader.as_deref()));
     let needs_root = |message: String| {
         Failure::refused("HOST_NEEDS_ROOT", message).hint(
             "Log in as root, or as a user whom sudo lets run any command. Type its password at a terminal, or else put \

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     configuration::{self, Edit},
-    firewall,
+    firewall, fitness,
     plan::{Host, Plan, Step},
     ports,
     wanted::Wanted,
@@ -47,11 +47,12 @@ fn describe(wanted: &Wanted, host: &Host, step: &Step) -> String {
     let user = if host.has_workloads { ", as root" } else { "" };
     let unit = if facts.has("unit") { "replace" } else { "write" };
     let units = format!("{unit} Postroad's units in /etc/systemd/system");
+    let program = fitness::choose_program(&host.seen, &wanted.program).unwrap_or(&wanted.program);
     match step {
-        Step::Program if wanted.program.is_debian_package => format!("install {} with apt", wanted.program.title),
+        Step::Program if program.is_debian_package => format!("install {} with apt", program.title),
         Step::Program => {
             let replaced = if facts.text("program") == host.program { ", in place of the one there" } else { "" };
-            format!("install {} as {}{replaced}", wanted.program.title, host.program)
+            format!("install {} as {}{replaced}", program.title, host.program)
         }
         Step::Docker(packages) if packages.is_empty() => "start Docker, now and at boot".to_owned(),
         Step::Docker(packages) => format!("install the packages {} and what they need", packages.join(", ")),
@@ -129,9 +130,6 @@ pub(super) fn plan(wanted: &Wanted, plan: &Plan, here: &[String], style: Style) 
     notes.extend(with("selinux").map(|hosts| {
         format!("{hosts}: SELinux may deny containers their bind mounts, since Postroad labels no files for it")
     }));
-    if wanted.release_key.is_none() && plan.named().any(Host::is_new) {
-        notes.push("Only hosts that trust a release key take part in updates: --release-key FILE".to_owned());
-    }
     list("Good to know:".to_owned(), &notes);
     parts.join("\n\n") + "\n"
 }

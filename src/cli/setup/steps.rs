@@ -6,13 +6,14 @@ use std::{
 };
 
 use postroad_api::{endpoint, status::relays::RelayState, types};
-use postroad_client::Client;
+use postroad_client::{Client, ssh::Target};
 use postroad_cluster::{id::Role, printable::cleaned, refusal::Kind};
 use postroad_host::output::errors::Failure;
 use postroad_trust::Authority;
 
 use super::{
     configuration::{Configuration, Edit},
+    fitness, host_program,
     plan::{Host, Plan, Step},
     ports,
     program::Program,
@@ -52,7 +53,7 @@ pub(super) fn roster(client: &Client) -> Result<Roster, Failure> {
 pub(super) struct Work<'a> {
     pub(super) plan: &'a Plan,
     pub(super) program: &'a Program,
-    /// The program or its package.
+    /// Those of all programs and packages.
     pub(super) bytes: &'a [u8],
     /// It is there if the plan founds the cluster or gives a vote.
     pub(super) authority: Option<&'a Authority>,
@@ -120,8 +121,7 @@ impl Work<'_> {
         match step {
             Step::Program => {
                 begin("installing the program");
-                let verb = if self.program.is_debian_package { "package" } else { "program" };
-                shell::run(target, "install the program", &[verb, &self.bytes.len().to_string()], self.bytes)?;
+                host_program::install(target, fitness::choose_program(&host.seen, self.program)?, self.bytes)?;
             }
             Step::Docker(packages) => {
                 begin(if packages.is_empty() { "starting Docker" } else { "installing Docker's packages" });
@@ -216,18 +216,22 @@ impl Work<'_> {
 }
 
 /// The file is read again, since a package or its operator may have written it after the plan was made.
-fn configure(host: &Host, edits: &[Edit]) -> Result<(), Failure> {
-    let target = host.target();
-    let what = "write the configuration";
+pub(super) fn read_configuration(target: &Target, what: &str) -> Result<Configuration, Failure> {
     let present = shell::run(target, what, &["read"], &[])?;
     let present = present.bytes("configuration").ok_or_else(|| "the present file did not arrive".to_owned());
     let present = present.and_then(|bytes| Configuration::parse(&bytes));
-    let text = present.map_err(|why| shell::failed(target, what, why.as_bytes()))?.with(edits);
+    present.map_err(|why| shell::failed(target, what, why.as_bytes()))
+}
+
+fn configure(host: &Host, edits: &[Edit]) -> Result<(), Failure> {
+    let target = host.target();
+    let what = "write the configuration";
+    let text = read_configuration(target, what)?.with(edits);
     shell::run(target, what, &["configure", &host.program, &text.len().to_string()], text.as_bytes()).map(drop)
 }
 
 /// A cluster that is coming up refuses in many ways for a moment, so every failure is tried again.
-fn patiently<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+pub(super) fn patiently<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     /// After this the operator is told what the command waits for.
     const QUIET: Duration = Duration::from_secs(15);
     let began = Instant::now();

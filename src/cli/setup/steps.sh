@@ -15,6 +15,8 @@ configuration=/etc/postroad/postroad.toml
 # It exists from a change of the configuration until the node runs with it.
 pending=/etc/postroad/setup.pending
 token=/etc/postroad/setup.token
+# With a release after it, this is the host's program from before that release.
+kept=/usr/local/lib/postroad/before-
 new=
 trap 'rm -f "$new"' EXIT
 
@@ -118,6 +120,42 @@ $(journalctl --unit postroad --lines 8 --output cat --no-pager 2>/dev/null)"
 reload)
     quietly "$1" --config $configuration node reload
     rm -f $pending
+    ;;
+trust)
+    # The node reads this configuration once, and keeps it until its next reload. The file is put back at once.
+    mkdir -p /etc/postroad
+    file=$(readlink -f $configuration)
+    new=$file.new
+    if [ -e "$file" ]; then cp -p "$file" "$new"; fi
+    receive "$2"
+    if [ -e "$file" ]; then
+        ln -f "$file" "$file.before-upgrade"
+        trap 'mv -f "$file.before-upgrade" "$file"' EXIT
+    else
+        trap 'rm -f "$file"' EXIT
+    fi
+    mv -f "$new" "$file"
+    quietly "$1" node reload
+    ;;
+keep)
+    [ "$("$1" --version)" != "postroad $2" ] || exit 0
+    mkdir -p ${kept%/*}
+    new=${kept%/*}/new
+    # A node knows its host's program by the size and the modification time, so each copy keeps that time.
+    cp -p "$1" "$new"
+    sync "$new" 2>/dev/null || sync
+    rm -f "$kept"*
+    mv "$new" "$kept$2"
+    ;;
+put-back)
+    new=${1%/*}/.postroad.new
+    cp -p "$kept$2" "$new"
+    sync "$new" 2>/dev/null || sync
+    mv -f "$new" "$1"
+    # A node that has changed to its host's program since must return to the update's, which has the way back.
+    main=$(systemctl show --value --property MainPID postroad)
+    if [ "$main" != 0 ] && ! readlink "/proc/$main/exe" | grep -q /releases/; then quietly "$1" node reload; fi
+    rm "$kept$2"
     ;;
 run)
     "$@"

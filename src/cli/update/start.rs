@@ -66,21 +66,31 @@ impl Start {
         let files = upload::read(&self.release.archives)?;
         let observe_seconds = self.observe.map(|time| time.as_secs());
         let request = UpdateStart { observe_seconds, force: self.force, ..self.release.request(&files) };
-        let (_, plan) = accepted_plan(context, &request)?;
-        if !plan.nodes.iter().any(|node| node.action.replaces()) {
-            // The last update stays, and with it the way back.
-            let output = context.send(endpoint::UPDATE_PAGE.request())?;
-            return Ok(Output { human: describe(&plan).join("\n"), ..output });
-        }
-        let progress = ProgressOutput::new(context.style, context.global.json);
-        let warnings = upload::send(context, &files, &progress)?;
-        // Only now is the signature verified.
-        for line in describe(&plan) {
-            progress.line(line);
-        }
-        let started = context.send(endpoint::UPDATE_START.with(&request))?;
-        Ok(self.follow.run(context, started)?.warn(warnings))
+        begin(context, &files, &request, &self.follow)
     }
+}
+
+/// Uploads the archives, starts the update and follows it.
+pub(super) fn begin(
+    context: &Context,
+    files: &[LocalArchive],
+    request: &UpdateStart,
+    follow: &Follow,
+) -> Result<Output, Failure> {
+    let (_, plan) = accepted_plan(context, request)?;
+    if !plan.nodes.iter().any(|node| node.action.replaces()) {
+        // The last update stays, and with it the way back.
+        let output = context.send(endpoint::UPDATE_PAGE.request())?;
+        return Ok(Output { human: describe(&plan).join("\n"), ..output });
+    }
+    let progress = ProgressOutput::new(context.style, context.global.json);
+    let warnings = upload::send(context, files, &progress)?;
+    // Only now is the signature verified.
+    for line in describe(&plan) {
+        progress.line(line);
+    }
+    let started = context.send(endpoint::UPDATE_START.with(request))?;
+    Ok(follow.run(context, started)?.warn(warnings))
 }
 
 /// The plan, unless it says that the update cannot start.

@@ -39,6 +39,8 @@ const SPREAD_POLL: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(super) struct LocalArchive {
     pub(super) path: PathBuf,
+    /// How messages call it.
+    pub(super) name: PathBuf,
     pub(super) archive: Archive,
 }
 
@@ -79,7 +81,8 @@ pub(super) fn read_one(path: &Path) -> Result<LocalArchive, Failure> {
     };
     let signature = input::read_text(&beside, SIGNATURE_BYTES_MAX as u64).map_err(no_signature)?;
     let key = Signature::parse(&signature).map_err(|refusal| about(&beside, refusal))?.key();
-    Ok(LocalArchive { path: path.to_owned(), archive: Archive { id, bytes, signature, key, description } })
+    let archive = Archive { id, bytes, signature, key, description };
+    Ok(LocalArchive { path: path.to_owned(), name: path.to_owned(), archive })
 }
 
 /// Reads the archives of one release, one for each architecture.
@@ -114,7 +117,7 @@ pub(super) fn send(
 ) -> Result<Vec<String>, Failure> {
     let send_all = || {
         for local in archives {
-            upload(context, local, progress).map_err(|failure| about(&local.path, failure))?;
+            upload(context, local, progress).map_err(|failure| about(&local.name, failure))?;
         }
         // Only now, so that a refused archive reaches no other node.
         archives.iter().map(|local| spread(context, local, progress)).collect::<Result<Vec<_>, _>>()
@@ -125,7 +128,7 @@ pub(super) fn send(
 }
 
 fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) -> Result<(), Failure> {
-    let LocalArchive { path, archive } = local;
+    let LocalArchive { path, name, archive } = local;
     let client = context.client()?;
     let file = open(path)?;
     let id = archive.id;
@@ -134,7 +137,7 @@ fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
         let mut held: Held = context::read(&client.fetch(&endpoint::RELEASE_BEGIN.with(archive)).await?)?;
         while !held.is_whole {
             let offset = held.bytes;
-            progress.progress(offset as f64 / total as f64, &format!("uploading {}", path.display()));
+            progress.progress(offset as f64 / total as f64, &format!("uploading {}", name.display()));
             let mut bytes = vec![0; total.saturating_sub(offset).min(UploadPart::BYTES_MAX) as usize];
             file.read_exact_at(&mut bytes, offset).map_err(|error| unreadable(path, error))?;
             let part = UploadPart { total, offset, bytes_base64: BASE64.encode(&bytes) };
@@ -147,7 +150,7 @@ fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
 /// Waits until every control node that answers has the archive. A majority must, so that an update goes on as long as
 /// the cluster does.
 fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) -> Result<Vec<String>, Failure> {
-    let name = local.path.display();
+    let name = local.name.display();
     let mut furthest = 0;
     let mut progressed = Instant::now();
     loop {

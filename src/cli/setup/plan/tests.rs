@@ -84,6 +84,20 @@ fn summary(plan: &Plan) -> String {
 }
 
 #[test]
+fn each_host_gets_the_program_for_its_processor() {
+    let mut wanted = wanted();
+    let arm = Program { digest: "4567".to_owned(), machine: Some("aarch64"), ..Program::default() };
+    wanted.program.others.push(Program { is_debian_package: true, ..arm });
+    let mixed = plan(&wanted, &[host("a", "apt"), host("b", "apt;machine aarch64")], None).unwrap();
+    let programs: Vec<&str> = mixed.hosts.iter().map(|host| host.program.as_str()).collect();
+    assert_eq!(programs, ["/usr/local/bin/postroad", "/usr/bin/postroad"]);
+    for (facts, says) in [("machine aarch64", "cannot install a Debian package"), ("machine riscv64", "is riscv64")] {
+        let refusal = plan(&wanted, &[host("a", facts)], None).unwrap_err();
+        assert!(refusal.message.contains(says), "{refusal:?}");
+    }
+}
+
+#[test]
 fn a_host_in_a_lost_ones_place_gets_its_own_address() {
     let joined = format!("{};{}", member("b", 4, "ff", false), configured(""));
     let hosts = [host("other", &joined), Seen { is_named: false, ..host("a", &member("a", 1, "ff", true)) }];

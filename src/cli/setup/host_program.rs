@@ -1,0 +1,204 @@
+//! A host's own program, from which systemd starts keepers and ssh starts commands.
+//!
+//! Root runs it, and a node's user can write the releases of updates. So it is never taken from those: it changes only
+//! to what the operator sends over ssh. The one that it replaces is kept for the way back.
+
+use postroad_api::{endpoint, status::update::RunStatus};
+use postroad_client::ssh::Target;
+use postroad_cluster::{archive::ReleaseVersion, printable::some, update::record::RunState};
+use postroad_host::output::{errors::Failure, format::plural};
+
+use super::{
+    fitness::{self, unfit},
+    program::Program,
+    shell::{self, each, say},
+    wanted::{Seen, Wanted},
+};
+use crate::cli::{Context, confirm, passphrase};
+
+/// The release of the host's own program.
+pub(super) fn host_release(host: &Seen) -> String {
+    host.facts.text("host-release")
+}
+
+/// The release of its node. It is empty unless systemd runs that, and during a reload.
+pub(super) fn node_release(host: &Seen) -> String {
+    if host.facts.has("active") { host.facts.text("node-release") } else { String::new() }
+}
+
+/// `bytes` are those of all programs.
+pub(super) fn install(target: &Target, program: &Program, bytes: &[u8]) -> Result<(), Failure> {
+    let verb = if program.is_debian_package { "package" } else { "program" };
+    let sent = &bytes[program.sent.clone()];
+    shell::run(target, "install the program", &[verb, &sent.len().to_string()], sent).map(drop)
+}
+
+/// Looks at the hosts of a context, and returns those that let it.
+pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<Seen> {
+    say(&format!("looking at {}", plural(targets.len() as u64, "host")));
+    if passphrase::is_interactive() {
+        for target in targets {
+            // The questions of several logins would be mixed up. A login that fails does so again below.
+            let _ = shell::log_in(target);
+        }
+    }
+    let mut seen = Vec::new();
+    for looked in each(targets, |target| shell::look(target, programs, false)) {
+        match looked {
+            Ok(host) => seen.push(host),
+            Err(failure) => say(&format!("leaving out a host: {}", failure.message)),
+        }
+    }
+    seen
+}
+
+/// The hosts whose own program is to change.
+#[derive(Default)]
+pub(super) struct Replacements<'a> {
+    hosts: Vec<(&'a Seen, &'a Program)>,
+    /// The hosts for which the command has no program, and the remedy.
+    pub(super) notes: Vec<String>,
+}
+
+impl<'a> Replacements<'a> {
+    /// Gives the host this release, unless it has that or a later one.
+    pub(super) fn add(&mut self, host: &'a Seen, release: &str, programs: &'a Program) {
+        let own = host_release(host);
+        let Some(wanted) = ReleaseVersion::parse(release) else { return };
+        if own == release || ReleaseVersion::parse(&own).is_none_or(|own| own > wanted) {
+            return;
+        }
+        // A package's file is replaced only by a package, and any other file only by a plain program.
+        let path = host.facts.text("program");
+        let fits = |program: &&Program| {
+            program.is_release(release) && path == program.path() && fitness::check_program(host, program).is_ok()
+        };
+        if let Some(program) = programs.all().find(fits) {
+            self.hosts.push((host, program));
+            return;
+        }
+        let kind = if path.starts_with("/usr/bin/") { "Debian package" } else { "tarball" };
+        self.notes.push(format!(
+            "{}: {path} stays at {own}. To replace it, give the {kind} of {release} for {} with --package",
+            host.target,
+            host.facts.text("machine")
+        ));
+    }
+
+    /// What is done, as a line of a plan. There is none if no host changes.
+    pub(super) fn describe(&self) -> Option<String> {
+        let (_, program) = self.hosts.first()?;
+        let release = program.version.as_deref()?;
+        let targets = some(self.hosts.iter().map(|(host, _)| host.target.as_str()));
+        Some(format!("replace the host's own program with {release} on {targets}, and keep the old one to go back"))
+    }
+
+    pub(super) fn carry_out(&self, bytes: &[u8]) -> Result<(), Failure> {
+        let replace = |(host, program): &(&Seen, &Program)| {
+            let target = &host.target;
+            say(&format!("{target}: replacing the host's own program"));
+            let release = program.version.as_deref().unwrap_or_default();
+            shell::run(target, "keep the old program", &["keep", program.path(), release], &[])?;
+            install(target, program, bytes)
+        };
+        if self.hosts.iter().any(|(_, program)| program.is_debian_package) {
+            // A package reloads its node, and the cluster must keep its majority.
+            return self.hosts.iter().try_for_each(replace);
+        }
+        each(&self.hosts, replace).into_iter().collect()
+    }
+}
+
+/// For `setup`: gives the cluster's hosts the release that an update has given their nodes. Returns whether any has
+/// changed.
+pub(super) fn catch_up(wanted: &Wanted, bytes: &[u8], seen: &[Seen], yes: bool) -> Result<bool, Failure> {
+    let members: Vec<&Seen> = seen.iter().filter(|host| host.member_of(&wanted.cluster).is_some()).collect();
+    let mut replacements = Replacements::default();
+    for host in &members {
+        replacements.add(host, &node_release(host), &wanted.program);
+    }
+    for note in &replacements.notes {
+        say(note);
+    }
+    let Some(line) = replacements.describe() else {
+        check_connects(members)?;
+        return Ok(false);
+    };
+    say(&format!("\nAn update is half done. The first step is to {line}.\n"));
+    confirm(yes, "these hosts get the release of their nodes")?;
+    replacements.carry_out(bytes)?;
+    Ok(true)
+}
+
+/// Refuses hosts whose programs are all of a release before 0.3.0, which have neither `connect` nor `service inspect`.
+pub(super) fn check_connects<'a>(hosts: impl IntoIterator<Item = &'a Seen>) -> Result<(), Failure> {
+    let running: Vec<&Seen> = hosts.into_iter().filter(|host| host.facts.has("active")).collect();
+    let Some(host) = running.first() else { return Ok(()) };
+    if running.iter().any(|host| !host.facts.has("status")) {
+        return Ok(());
+    }
+    let own = host_release(host);
+    let runs = node_release(host);
+    let hint = if runs.is_empty() || runs == own {
+        "Upgrade by hand this once. On each host, one control node at a time, put this program in the place of the old \
+         one, and run: postroad node reload"
+            .to_owned()
+    } else {
+        format!("Its node runs {runs}. Give the hosts that release first: postroad setup CLUSTER TARGET --package FILE")
+    };
+    Err(unfit(host, &format!("has the program of release {own}, which takes no commands over ssh"), &hint))
+}
+
+/// Whether the cluster would begin or continue a restore now.
+fn can_go_back(run: &RunStatus) -> bool {
+    let is_restore_unfinished = run.is_restore && run.state != RunState::Finished;
+    !run.is_active() && (run.can_restore || is_restore_unfinished)
+}
+
+/// Before a restore: returns the context's hosts to the programs that they had before the latest update. A node that
+/// ran its host's program before the update can go back only afterwards.
+pub(in crate::cli) fn put_back(context: &Context) -> Result<(), Failure> {
+    let Some(hosts) = context.route()?.hosts() else { return Ok(()) };
+    let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
+    let Some(run) = status.run.filter(can_go_back) else { return Ok(()) };
+    // One at a time, since a node may be reloaded.
+    for host in look(&hosts.targets(), &Program::default()) {
+        let Ok(Some(member)) = host.facts.membership() else { continue };
+        let is_in_run = run.nodes.iter().any(|node| node.name == member.name);
+        if is_in_run && host.facts.all("kept").any(|release| release == run.version) {
+            say(&format!("{}: putting back the host's own program", host.target));
+            let step = ["put-back", &host.facts.text("program"), &run.version];
+            shell::run(&host.target, "put back the old program", &step, &[])?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::setup::facts::Facts;
+
+    #[test]
+    fn a_host_gets_the_release_of_its_node_and_no_other() {
+        let programs = Program { version: Some("0.4.0+b".to_owned()), ..Program::default() };
+        // The host's program, its release and its node's; whether it is replaced, and whether there is a note.
+        for (directory, own, runs, expected) in [
+            ("/usr/local/bin", "0.2.0", "0.4.0+b", (true, false)),
+            ("/usr/local/bin", "0.4.0+a", "0.4.0+b", (true, false)),
+            ("/usr/local/bin", "0.4.0+b", "0.4.0+b", (false, false)),
+            ("/usr/local/bin", "0.5.0", "0.4.0+b", (false, false)),
+            ("/usr/local/bin", "0.3.0", "", (false, false)),
+            ("/usr/local/bin", "0.2.0", "0.3.0", (false, true)),
+            ("/usr/bin", "0.3.0", "0.4.0+b", (false, true)),
+        ] {
+            let facts = format!(";active;program {directory}/postroad;host-release {own};node-release {runs}");
+            let facts = Facts::parse(&facts.replace(';', "\n@postroad "));
+            let host = Seen { target: "root@a".parse().unwrap(), dialled: "a".to_owned(), is_named: true, facts };
+            let mut replacements = Replacements::default();
+            replacements.add(&host, &node_release(&host), &programs);
+            let found = (replacements.describe().is_some(), !replacements.notes.is_empty());
+            assert_eq!(found, expected, "{directory} {own} {runs}");
+        }
+    }
+}

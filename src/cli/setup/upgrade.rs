@@ -1,0 +1,275 @@
+//! `postroad upgrade`: gives the cluster this machine's release, over ssh and with no key of the operator's.
+//!
+//! Nodes install only signed releases. So the command signs with a key of its own, has root make each node trust that
+//! until its next reload, and starts an ordinary update. Once that is over, the hosts' own programs follow.
+
+mod members;
+
+use std::{borrow::Cow, env::consts::ARCH, path::PathBuf, thread};
+
+use clap::Args;
+use postroad_admin::console::prose::wrap;
+use postroad_api::{
+    endpoint,
+    status::update::{RunStatus, UpdateStatus},
+};
+use postroad_cluster::{
+    archive::{Description, ReleaseVersion},
+    id::{Name, Role},
+    limits::REPORT_INTERVAL,
+    printable::some,
+    refusal::{Refusal, code},
+    update::record::Phase,
+};
+use postroad_core::level::Level;
+use postroad_host::{
+    input,
+    output::{
+        errors::Failure,
+        result::{Output, Style},
+        table::Table,
+    },
+};
+use postroad_services::release::archive;
+use serde_json::json;
+
+use self::members::{Member, Members};
+use super::{
+    configuration::Edit,
+    host_program::{self, Replacements, host_release, node_release},
+    program::{self, Program, unusable},
+    shell::{self, AGAIN, say},
+    steps::{self, patiently},
+};
+use crate::{
+    cli::{
+        Context, confirm, read,
+        update::own_release::{self, OwnRelease},
+    },
+    version::version,
+};
+
+/// Upgrade the cluster to this machine's release, over ssh
+#[derive(Debug, Args)]
+#[command(after_help = "Example: postroad upgrade\n\n\
+                        The command looks at the hosts of the context, shows a plan, and asks. It then updates one \
+                        node after another while connections stay open, and last replaces each host's own program. \
+                        It needs no signing key. After an interruption, run it again.\n\n\
+                        To go back: postroad update restore. To turn on the new features: postroad update confirm")]
+pub struct Command {
+    /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
+    /// [default: this program]
+    #[arg(long, value_name = "FILE")]
+    package: Vec<PathBuf>,
+    /// Leave this node and its host as they are; may be repeated
+    #[arg(long, value_name = "NODE")]
+    skip: Vec<Name>,
+    /// Ask no questions, and follow the plan
+    #[arg(long)]
+    yes: bool,
+}
+
+/// What the cluster's update has yet to do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Update {
+    Start,
+    /// An earlier command has started it.
+    Resume,
+    Nothing,
+}
+
+impl Command {
+    /// Upgrades the nodes and their hosts, or those that an earlier run has left.
+    ///
+    /// # Errors
+    /// When a node has no host that answers and fits, the plan is not confirmed, or the update fails.
+    pub fn run(&self, context: &Context) -> Result<Output, Failure> {
+        let Some(hosts) = context.route()?.hosts() else {
+            return Err(Failure::usage("an upgrade reaches the hosts over ssh, and this command has no context")
+                .hint("Name one with --context, or add one: postroad context add NAME TARGET"));
+        };
+        let (programs, bytes) = Program::read_all(&self.package)?;
+        let release = programs.version.as_deref().ok_or_else(|| unusable(&programs.title, "it names no release"))?;
+        let seen = host_program::look(&hosts.targets(), &programs);
+        host_program::check_connects(&seen)?;
+        let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
+        // An update that is under way may just be replacing the leader.
+        let roster = patiently(|| steps::roster(&hosts.client))?;
+        let members = Members::find(&roster, &seen, &self.skip, &programs, release)?;
+        let update = choose_update(status.run.as_ref(), &members, release)?;
+        let planned = replacements(&members, &[], &programs, release);
+        let changes = update != Update::Nothing || planned.describe().is_some();
+        if changes {
+            say(&describe(&members, update, &planned, status.run.as_ref(), release, context.style));
+            confirm(self.yes, "the hosts will be changed as the plan says")?;
+        }
+
+        let followed = match update {
+            Update::Start => Some(start(context, &members, &programs, &bytes)?),
+            Update::Resume => Some(own_release::resume(context)?),
+            Update::Nothing => None,
+        };
+        let mut left: Vec<&str> = members.outdated().map(|member| member.name).collect();
+        if let Some(output) = &followed {
+            let ended: UpdateStatus = read(output)?;
+            for node in ended.run.iter().flat_map(|run| &run.nodes).filter(|node| node.phase == Phase::Done) {
+                left.retain(|name| *name != node.name.as_str());
+            }
+        }
+        let replaced = replacements(&members, &left, &programs, release);
+        replaced.carry_out(&bytes)?;
+        if !left.is_empty() {
+            let hint = format!("{AGAIN}. For the reasons: postroad update status");
+            return Err(Failure::failed("UPDATE_FAILED", format!("the update has left out {}", some(&left))).hint(hint));
+        }
+
+        let nodes: Vec<&str> = members.all.iter().map(|member| member.name).collect();
+        let outcome = if changes { "Upgraded to" } else { "Nothing had to be changed for" };
+        let mut human = format!("{outcome} {release}: {}", some(&nodes));
+        let mut warnings = Vec::new();
+        if let Some(output) = followed {
+            human = format!("{human}\n{}", output.human);
+            warnings = output.warnings;
+        }
+        let data = json!({ "release": release, "changed": changes, "nodes": nodes });
+        Ok(Output::new(data, human).warn(warnings).warn(replaced.notes).warn(members.notes.clone()))
+    }
+}
+
+fn choose_update(latest: Option<&RunStatus>, members: &Members<'_>, release: &str) -> Result<Update, Failure> {
+    let needed = if members.outdated().next().is_some() { Update::Start } else { Update::Nothing };
+    let Some(run) = latest else { return Ok(needed) };
+    let is_ours = run.version == release && !run.is_restore;
+    // A stopped update with nodes to replace is started anew, since those may no longer trust its key.
+    if is_ours && (run.is_active() || run.is_open() && needed == Update::Nothing) {
+        return Ok(Update::Resume);
+    }
+    if run.is_active() {
+        let hint = "Wait for its end: postroad update status --follow";
+        return Err(Refusal::new(code::UPDATE_UNDER_WAY, format!("the {}", run.summary()), hint).into());
+    }
+    Ok(needed)
+}
+
+/// The hosts' own programs, without those of the nodes that the update has `left` out.
+fn replacements<'a>(members: &Members<'a>, left: &[&str], programs: &'a Program, release: &str) -> Replacements<'a> {
+    let mut replacements = Replacements::default();
+    for member in members.all.iter().filter(|member| !left.contains(&member.name)) {
+        replacements.add(member.host, release, programs);
+    }
+    replacements
+}
+
+fn describe(
+    members: &Members<'_>,
+    update: Update,
+    replacements: &Replacements<'_>,
+    latest: Option<&RunStatus>,
+    release: &str,
+    style: Style,
+) -> String {
+    let mut table = Table::new(["node", "target", "node runs", "host has"]);
+    for Member { name, host, .. } in &members.all {
+        table.row([(*name).to_owned(), host.target.to_string(), node_release(host), host_release(host)]);
+    }
+    let mut steps = Vec::new();
+    match update {
+        Update::Start => {
+            let reloaded = some(members.trusting().iter().map(|member| member.name));
+            steps.push(format!("reload {reloaded} in turn, to trust a key that exists only for this upgrade"));
+            let outdated = some(members.outdated().map(|member| member.name));
+            steps.push(format!("update {outdated}: relays first, control nodes last, and the first node is observed"));
+        }
+        Update::Resume => steps.push("continue the update that has begun".to_owned()),
+        Update::Nothing => {}
+    }
+    steps.extend(replacements.describe());
+    let mut notes = Vec::new();
+    if update != Update::Nothing {
+        notes.push("Links stay open and replicas keep running. The ingress closes its WebSockets".to_owned());
+    }
+    if let Some(run) = latest
+        && update == Update::Start
+        && run.can_restore
+        && run.version != release
+    {
+        notes.push(format!("The {} can no longer be undone afterwards", run.title()));
+    }
+    notes.extend(replacements.notes.iter().chain(&members.notes).cloned());
+    let mut lines = vec![String::new(), style.heading(format!("The plan for the upgrade to {release}")), String::new()];
+    lines.push(table.render_whole(style).trim_end().to_owned());
+    for (title, items) in [("Steps:", steps), ("Good to know:", notes)] {
+        if !items.is_empty() {
+            lines.extend([String::new(), style.heading(title)]);
+            lines.extend(items.iter().flat_map(|item| wrap("  - ", item)));
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Has the nodes trust a new key, starts the update, and follows it to its end.
+fn start(context: &Context, members: &Members<'_>, programs: &Program, bytes: &[u8]) -> Result<Output, Failure> {
+    say("packing the release");
+    let mut archives = Vec::new();
+    for program in programs.all() {
+        if members.outdated().any(|member| programs.for_machine(&member.host.facts.text("machine")) == program) {
+            archives.push((program.title.as_str(), archive_of(program, bytes)?));
+        }
+    }
+    let release = OwnRelease::sign(&archives)?;
+    let trusting = members.trusting();
+    for member in &trusting {
+        say(&format!("{}: trusting this upgrade's key", member.name));
+        trust(member, &release.public_key)?;
+        patiently(|| release.check_accepted(context, member.name)).map_err(|failure| failure.hint(AGAIN))?;
+        if member.role != Role::Node {
+            // The holders of leases get time to reach this voter again, before the next one is reloaded.
+            thread::sleep(REPORT_INTERVAL);
+        }
+    }
+    let controls = trusting.iter().filter(|member| member.role == Role::Control);
+    let through = context.through(controls.map(|member| member.host.target.clone()).collect());
+    say("starting the update. If this command ends early, run it again to finish the hosts");
+    release.install(&through)
+}
+
+/// Reloads the node with one more key. Its file stays as it was, so its next reload forgets the key.
+fn trust(member: &Member<'_>, key: &str) -> Result<(), Failure> {
+    let target = &member.host.target;
+    let what = "have the node trust a key";
+    let configuration = steps::read_configuration(target, what)?;
+    let before = configuration.get("update.keys").filter(|keys| !keys.is_empty());
+    let value = before.as_ref().map_or_else(|| key.to_owned(), |keys| format!("{keys}, {key}"));
+    let text = configuration.with(&[Edit { key: "update.keys", value, before }]);
+    let step = ["trust", &member.host.facts.text("program"), &text.len().to_string()];
+    shell::run(target, what, &step, text.as_bytes()).map(drop)
+}
+
+/// The archive by which an update installs the program. `bytes` are those of all programs.
+fn archive_of(program: &Program, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
+    let title = &program.title;
+    if let Some(tarball) = &program.tarball {
+        return input::read_bytes(tarball, program::BYTES_MAX).map_err(|error| unusable(title, error));
+    }
+    // Only a tarball states its format level. That of any other file is known if its minor version is this program's.
+    let release = program.version.clone().unwrap_or_default();
+    let minor = |text: &str| ReleaseVersion::parse(text).map(|parsed| (parsed.major, parsed.minor));
+    if minor(&release) != minor(version()) {
+        let why = format!("this command is release {}, and does not know the format level of {release}", version());
+        return Err(unusable(title, why).hint("Give that release's tarball too, or run that release's own command"));
+    }
+    let mut content = Cow::Borrowed(&bytes[program.sent.clone()]);
+    if program.is_debian_package {
+        content = Cow::Owned(program::unpack_package(&content).map_err(|why| unusable(title, why))?);
+    }
+    let (program_sha256, program_bytes) = archive::digest(&*content).map_err(|error| unusable(title, error))?;
+    let architecture = match program.machine {
+        Some("ppc64le") => "powerpc64",
+        Some(machine) => machine,
+        None => ARCH,
+    };
+    let architecture = architecture.to_owned();
+    let description =
+        Description { version: release, level: Level::NEWEST, architecture, program_bytes, program_sha256 };
+    archive::pack(&description, &content).map_err(|error| unusable(title, error))
+}

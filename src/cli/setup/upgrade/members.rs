@@ -1,0 +1,167 @@
+//! Which nodes an upgrade concerns, each with its host, or why it is refused. It asks nobody.
+
+use postroad_cluster::{
+    archive::ReleaseVersion,
+    id::{Name, Role},
+    printable::some,
+    refusal::{Refusal, code},
+};
+use postroad_host::output::errors::Failure;
+
+use crate::cli::setup::{
+    configuration::Configuration,
+    fitness::{self, unfit},
+    host_program::node_release,
+    program::Program,
+    wanted::{Roster, Seen},
+};
+
+#[derive(Debug)]
+pub(super) struct Member<'a> {
+    pub(super) name: &'a str,
+    pub(super) role: Role,
+    pub(super) host: &'a Seen,
+    is_outdated: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Members<'a> {
+    pub(super) all: Vec<Member<'a>>,
+    /// The nodes that are left out although the operator has not asked for that.
+    pub(super) notes: Vec<String>,
+}
+
+fn is_host_of(host: &Seen, roster: &Roster, node: &str) -> bool {
+    let Ok(Some(member)) = host.facts.membership() else { return false };
+    member.fingerprint == roster.fingerprint && member.name.as_str() == node
+}
+
+impl<'a> Members<'a> {
+    pub(super) fn find(
+        roster: &'a Roster,
+        seen: &'a [Seen],
+        skip: &[Name],
+        programs: &Program,
+        release: &str,
+    ) -> Result<Self, Failure> {
+        if let Some(name) = skip.iter().find(|name| roster.node(name).is_none()) {
+            let hint = "See them all: postroad node list";
+            return Err(Failure::usage(format!("the cluster has no node {name}")).hint(hint));
+        }
+        let mut members = Self { all: Vec::new(), notes: Vec::new() };
+        let mut lacking = Vec::new();
+        for node in &roster.nodes {
+            let name = node.name.as_str();
+            if skip.iter().any(|skipped| skipped.as_str() == name) {
+                continue;
+            }
+            let Some(host) = seen.iter().find(|host| is_host_of(host, roster, name)) else {
+                lacking.push(name);
+                continue;
+            };
+            let leave_out = format!("leave it out with --skip {name}");
+            fitness::check_system(host)
+                .map_err(|failure| failure.hint(format!("Upgrade it by hand, and {leave_out}")))?;
+            if !host.facts.has("active") {
+                return Err(unfit(host, "has no node that systemd runs", &format!("Start it, or {leave_out}")));
+            }
+            let configuration = Configuration::parse(&host.facts.configuration()).map_err(|why| {
+                unfit(
+                    host,
+                    &format!("has an error in its configuration: {why}"),
+                    &format!("Correct it, or {leave_out}"),
+                )
+            })?;
+            if configuration.get("relay.protected").is_some_and(|value| value == "on") {
+                members.notes.push(format!("{name} is protected, and takes no part in updates. Upgrade it by hand"));
+                continue;
+            }
+            let runs = node_release(host);
+            if ReleaseVersion::parse(&runs) > ReleaseVersion::parse(release) {
+                let message = format!("{name} runs {runs}, which is newer than {release}");
+                let hint = "Install that release on this machine; to undo the last update: postroad update restore";
+                return Err(Refusal::new(code::RELEASE_OLDER, message, hint).into());
+            }
+            let is_outdated = runs != release;
+            if is_outdated {
+                fitness::check_runs(host, programs.for_machine(&host.facts.text("machine")))?;
+            }
+            members.all.push(Member { name, role: node.role, host, is_outdated });
+        }
+        if let Some(first) = lacking.first() {
+            let message = format!("the context has no host that answers for {}", some(&lacking));
+            let hint = format!("Add each: postroad context add NAME TARGET; or leave each out, as with --skip {first}");
+            return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
+        }
+        if members.all.iter().all(|member| member.role != Role::Control) {
+            return Err(Failure::usage("an upgrade needs the host of a control node").hint("Do not skip them all"));
+        }
+        Ok(members)
+    }
+
+    pub(super) fn outdated(&self) -> impl Iterator<Item = &Member<'a>> {
+        self.all.iter().filter(|member| member.is_outdated)
+    }
+
+    /// The nodes that must trust the key: those that install the release, and a control node that takes its upload.
+    pub(super) fn trusting(&self) -> Vec<&Member<'a>> {
+        let mut trusting: Vec<&Member<'a>> = self.outdated().collect();
+        if trusting.iter().all(|member| member.role != Role::Control) {
+            trusting.extend(self.all.iter().find(|member| member.role == Role::Control));
+        }
+        trusting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use data_encoding::HEXLOWER;
+    use serde_json::json;
+
+    use super::*;
+    use crate::cli::setup::{facts::Facts, wanted::Enrolled};
+
+    fn host(name: &str, fingerprint: &str, more: &str) -> Seen {
+        let member = json!({
+            "cluster": "harbour", "fingerprint": fingerprint, "id": 1, "name": name, "roles": [], "is_running": true,
+        });
+        let inspection = HEXLOWER.encode(json!({ "data": { "member": member } }).to_string().as_bytes());
+        let facts = format!(";system Linux;systemd;machine x86_64;inspection {inspection};{more}");
+        let facts = Facts::parse(&facts.replace(';', "\n@postroad "));
+        Seen { target: format!("root@{name}").parse().unwrap(), dialled: name.to_owned(), is_named: false, facts }
+    }
+
+    #[test]
+    fn every_node_needs_a_fitting_host_unless_it_is_skipped() {
+        let node = |name: &str, role| Enrolled {
+            name: name.to_owned(),
+            role,
+            address: None,
+            site: None,
+            is_alive: true,
+            is_promoted: true,
+        };
+        let roster =
+            Roster { fingerprint: "ff".to_owned(), nodes: vec![node("a", Role::Control), node("b", Role::Node)] };
+        let programs = Program { machine: Some("x86_64"), ..Program::default() };
+        // The cluster and the facts of b's host, and what is skipped; the nodes that trust the key, or the refusal.
+        for (fingerprint, facts, skip, expected) in [
+            ("ff", "active;node-release 0.3.0", "", "b, a"),
+            ("ff", "active;node-release 0.5.0", "", "RELEASE_OLDER"),
+            ("ff", "active;node-release 0.3.0;machine aarch64", "", "HOST_UNFIT"),
+            ("ff", "node-release 0.3.0", "", "HOST_UNFIT"),
+            ("ee", "active;node-release 0.3.0", "", "HOST_NOT_IN_CONTEXT"),
+            ("ee", "active;node-release 0.3.0", "b", "a"),
+            ("ff", "active;node-release 0.3.0", "a", "USAGE"),
+            ("ff", "active;node-release 0.3.0", "c", "USAGE"),
+        ] {
+            let seen = [host("a", "ff", "active;node-release 0.4.0"), host("b", fingerprint, facts)];
+            let skip: Vec<Name> = skip.split_whitespace().map(|name| name.parse().unwrap()).collect();
+            let found = match Members::find(&roster, &seen, &skip, &programs, "0.4.0") {
+                Ok(members) => some(members.trusting().iter().map(|member| member.name)),
+                Err(refusal) => refusal.code.into_owned(),
+            };
+            assert_eq!(found, expected, "{fingerprint} {facts} {skip:?}");
+        }
+    }
+}

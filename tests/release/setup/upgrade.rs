@@ -1,0 +1,63 @@
+//! A fleet that the previous release has set up, with no release key, is upgraded from the laptop and goes back.
+
+use postroad::boot::RELEASE;
+use postroad_test_support::{
+    datacenter::{
+        Datacenter, LAPTOP,
+        shop::{SETUP, UNATTENDED},
+    },
+    releases::Release,
+};
+
+const CONFIGURATION: &str = "ls -A /etc/postroad; cat /etc/postroad/postroad.toml";
+
+/// Runs `postroad upgrade` until each of these texts has been on its screen, and presses Ctrl-C.
+#[track_caller]
+fn interrupt_after(datacenter: &Datacenter, texts: &[&str]) {
+    let mut terminal = datacenter.terminal("postroad upgrade");
+    for text in texts {
+        let shown = terminal.watch(|screen| screen.contains(text).then_some(()));
+        assert!(shown.is_some(), "{text}: {}\n{}", terminal.text(), datacenter.logs());
+    }
+    terminal.press("\x03");
+    println!("{}", terminal.finish().output);
+}
+
+#[track_caller]
+fn assert_all_run(datacenter: &Datacenter, release: &str) {
+    datacenter.until_json(LAPTOP, "node list", |list| {
+        list["nodes"].as_array().unwrap().iter().all(|node| node["alive"] == true && node["release"] == release)
+    });
+    for server in datacenter.servers() {
+        assert_eq!(datacenter.run(server, "postroad --version"), format!("postroad {release}"), "{server}");
+    }
+}
+
+#[test]
+fn the_previous_release_is_upgraded_despite_interruptions_and_both_programs_go_back() {
+    let Some(datacenter) = Datacenter::start(3) else { return };
+    datacenter.copy_to_laptop(&Release::PREVIOUS.program(), "previous");
+    let previous = datacenter.run(LAPTOP, "strip previous; chmod +x previous; ./previous --version | cut -d ' ' -f 2");
+    datacenter.run(LAPTOP, &format!("{} {UNATTENDED}", SETUP.replacen("postroad", "./previous", 1)));
+    let configuration = datacenter.run("fra-1", CONFIGURATION);
+
+    interrupt_after(&datacenter, &["fra-1: trusting"]);
+    interrupt_after(&datacenter, &["starting the update", "prepares", "is observed before other nodes"]);
+    println!("{}", datacenter.run(LAPTOP, "postroad upgrade --yes 2>&1"));
+    assert_all_run(&datacenter, RELEASE);
+    assert_eq!(datacenter.run("fra-1", CONFIGURATION), configuration);
+    assert!(datacenter.run(LAPTOP, "postroad upgrade").starts_with("Nothing had to be changed"));
+
+    // This leaves par-1 as a signed update does.
+    datacenter.run("par-1", "mv /usr/local/lib/postroad/before-* /usr/local/bin/postroad");
+    let status = "postroad --json --node par-1 status || true";
+    datacenter.until(LAPTOP, status, |said| said.contains("UPDATE_NODE_BEHIND"));
+    println!("{}", datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED} --no-restic 2>&1")));
+    assert_all_run(&datacenter, RELEASE);
+    datacenter.until(LAPTOP, status, |said| said.contains("harbour") && !said.contains("UPDATE_NODE_BEHIND"));
+
+    // From here on fra-1 runs its host's program, and the others still run that of the update.
+    datacenter.run("fra-1", "postroad node reload");
+    println!("{}", datacenter.run(LAPTOP, "postroad update restore --yes 2>&1"));
+    assert_all_run(&datacenter, &previous);
+}
