@@ -76,6 +76,7 @@ pub use self::context::{Context, Global};
 #[doc(hidden)]
 pub use self::fleet::{apply, export, plan};
 use self::setup::uninstall;
+use self::setup::upgrade;
 pub use crate::deprecated::in_cli::*;
 
 /// Make your own servers a Raft-replicated cluster of supervised actors
@@ -159,6 +160,7 @@ commands! {
     Backups => backups,
     Backup => backup,
     Restore => restore,
+    Upgrade => upgrade,
     Update => update,
     Setting => setting,
     Alert => alert,

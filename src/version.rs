@@ -23,3 +23,13 @@ pub fn version() -> &'static str {
     let text = std::hint::black_box(&FIELD)[START..].utf8_chunks().next().map_or("", |chunk| chunk.valid());
     text.trim_end_matches('\0')
 }
+
+/// The version in the file of another program, which may be for another processor.
+pub(crate) fn version_in(program: &[u8]) -> Option<&str> {
+    const START: usize = MARK.len();
+    // The mark is taken from the field, because a second copy of it in this program's file could be found first.
+    let mark = &std::hint::black_box(&FIELD)[..START];
+    let at = program.windows(START).position(|window| window == mark)?;
+    let text = program.get(at + START..at + FIELD.len())?;
+    Some(str::from_utf8(text).ok()?.trim_end_matches('\0'))
+}

@@ -191,7 +191,7 @@ components! { |node, opened|
     certificates: Certificates =
         Certificates::new(node, opened.judging.clone(), control.clone(), opened.acme, Arc::clone(&opened.report_soon)),
     // Workers that the supervisor has restarted.
-    workers: Workers = Workers::new(node),
+    workers: Workers = Workers::new(node, opened.releases.clone()),
     // The run that replaces the program on every node, and this node's part in it.
     update: Updates = Updates::new(node, opened.judging, opened.releases, control.clone(), opened.report_soon),
 }

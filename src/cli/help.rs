@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Find out what is wrong", &["diagnose", "console", "alert", "audit"]),
     (
         "Look after the cluster",
-        &["node", "context", "update", "backup", "restore", "control", "relay", "setting", "uninstall"],
+        &["node", "context", "upgrade", "update", "backup", "restore", "control", "relay", "setting", "uninstall"],
     ),
     ("Check and balance other servers", &["health", "balancer", "media"]),
     ("Set up a host by hand", &["init", "token", "join", "leave", "service", "config", "completions", "man"]),

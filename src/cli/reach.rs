@@ -60,6 +60,7 @@ pub const COMMANDS: &[(Reach, &str, &str)] = &[
     (Cluster, "token", "create list revoke"),
     (Cluster, "trace", "-"),
     (Cluster, "update", "abandon confirm pause plan restore retry start status"),
+    (Cluster, "upgrade", "-"),
     (Cluster, "workload", "add adopt apply check data disable exec explain history list logs mcp move promote"),
     (Cluster, "workload", "reload remove restart restore retry rollback run set show start stop wait"),
     (Node, "actor", "-"),

@@ -5,6 +5,7 @@ mod interrupted;
 mod refused;
 mod tutorial;
 mod uninstall;
+mod upgrade;
 
 use postroad_test_support::datacenter::{
     Datacenter, LAPTOP, data,

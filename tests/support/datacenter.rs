@@ -170,6 +170,12 @@ impl Datacenter {
         files
     }
 
+    /// Copies a file of this machine into the laptop's home.
+    pub fn copy_to_laptop(&self, file: &std::path::Path, name: &str) {
+        let mut command = self.command(&["on", LAPTOP, "sh", "-c", "cat >\"$0\"", name]);
+        assert!(command.stdin(std::fs::File::open(file).unwrap()).status().unwrap().success());
+    }
+
     /// The end of each node's log.
     pub fn logs(&self) -> String {
         let log = |host: &&str| {

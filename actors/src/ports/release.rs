@@ -59,6 +59,12 @@ pub trait ReleaseStore: Send + Sync + fmt::Debug + 'static {
     /// Nothing announces a change, so ask again while an attempt is under way.
     fn installation(&self) -> Installation;
 
+    /// The path of the host's own program, if systemd starts that and an update has left it at an earlier release.
+    #[doc(hidden)]
+    fn outdated_host_program(&self) -> Option<String> {
+        None
+    }
+
     fn held(&self, id: Digest) -> ReleaseFuture<Held>;
 
     /// Up to `length` bytes of a whole archive.
