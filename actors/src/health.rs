@@ -2,23 +2,29 @@
 //!
 //! - `prober`: the actor that probes
 //! - `judge`: the actor of the vote
+//! - `ingress`: the actors that keep dead hosts out of DNS; `names`: what people see of that
 //! - [`status`]: the servers as people see them; `problems`: what of that needs attention
 
+mod ingress;
 mod judge;
+mod names;
 mod prober;
 mod problems;
 mod staleness;
 pub mod status;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
+    net::SocketAddr,
     sync::{Arc, Mutex},
 };
 
+use postroad_api::status::health::IngressName;
 use postroad_cluster::{
     health::{
         dns,
+        ingress::{IngressReport, NameLists, publisher::Event as PublisherEvent},
         judge::{Event as JudgeEvent, Frame, Judge},
         limits::FRAMES_MAX,
         prober::{Event, Prober},
@@ -56,6 +62,8 @@ pub struct Health {
     consensus: Option<Consensus>,
     /// Moments of the vote while this node leads, oldest first.
     past: Mutex<VecDeque<(WallTime, Arc<Frame>)>>,
+    /// Where clients reach this node's ingress.
+    own_addresses: Mutex<BTreeSet<SocketAddr>>,
 }
 
 impl fmt::Debug for Health {
@@ -70,7 +78,7 @@ impl Health {
         server_probes: Arc<dyn ServerProbes>,
         consensus: Option<Consensus>,
     ) -> Arc<Self> {
-        Arc::new(Self { node, server_probes, consensus, past: Mutex::default() })
+        Arc::new(Self { node, server_probes, consensus, past: Mutex::default(), own_addresses: Mutex::default() })
     }
 
     /// The servers that clients get on a route, as far as this node knows; nothing if there is no such route.
@@ -88,6 +96,25 @@ impl Health {
     #[doc(hidden)]
     pub fn all_routes(&self) -> BTreeMap<Name, Vec<RouteServer>> {
         self.node.snapshot().map(|accepted| accepted.content.health.routes.clone()).unwrap_or_default()
+    }
+
+    /// The addresses of the names of the ingress, on a node with a DNS responder.
+    #[doc(hidden)]
+    pub fn name_lists(&self) -> NameLists {
+        self.node.snapshot().map(|accepted| accepted.content.health.ingress.names.clone()).unwrap_or_default()
+    }
+
+    /// The names of the ingress as people see them, on control nodes.
+    #[doc(hidden)]
+    pub fn ingress_names(&self) -> Vec<IngressName> {
+        let Some(consensus) = &self.consensus else { return Vec::new() };
+        let runs_command = consensus.is_leader() && self.has_dns_command();
+        let publisher = if runs_command { ingress::publisher(&self.node) } else { None };
+        names::describe(&consensus.state(), publisher.as_deref())
+    }
+
+    fn has_dns_command(&self) -> bool {
+        self.node.settings.dns.as_ref().is_some_and(|host| host.has_command())
     }
 
     /// The supervisor to which the host adds its DNS responder, which is then sent each change of the routes.
@@ -140,6 +167,7 @@ impl Component for Health {
                 Prober { answered: prober::answered(&health.node), ..Prober::new(health.node.entropy.next_u64()) };
             Ok((prober, ProberHandler::new(Arc::clone(&health))))
         }));
+        children.extend(ingress::children(self));
         children
     }
 
@@ -155,12 +183,21 @@ impl Component for Health {
         {
             let _ = responder.send(dns::Event::Routes { routes: view.routes.clone() });
         }
+        if before.is_none_or(|before| before.content.health.ingress != view.ingress) {
+            if let Some(prober) = addresses::ingress_prober(&self.node.registry) {
+                let _ = prober.send(ingress::view_event(&view.ingress.targets));
+            }
+            if let Some(responder) = addresses::dns(&self.node.registry) {
+                let _ = responder.send(dns::Event::Names { names: view.ingress.names.clone() });
+            }
+        }
     }
 
     fn report(&self, report: &mut FleetReport) {
         if let Some(prober) = self.probes() {
             report.health = prober.report(self.node.now());
         }
+        report.health.ingress = ingress::report(self);
     }
 
     fn heard(&self, from: NodeId, report: &FleetReport) {
@@ -168,6 +205,13 @@ impl Component for Health {
             let reached = report.relays.iter().filter(|(_, measured)| measured.is_ok());
             let sessions = reached.map(|(relay, _)| *relay).collect_set();
             let _ = judge.send(JudgeEvent::Reported { from, report: report.health.clone(), sessions });
+        }
+        // The reports of nodes that have no part in DNS cost the publisher nothing.
+        let is_recorded = self.consensus.as_ref().is_some_and(|group| group.state().health.ingress.contains_key(&from));
+        if (is_recorded || report.health.ingress != IngressReport::default())
+            && let Some(publisher) = addresses::dns_publisher(&self.node.registry)
+        {
+            let _ = publisher.send(PublisherEvent::Reported { from, report: report.health.ingress.clone() });
         }
     }
 
@@ -177,5 +221,6 @@ impl Component for Health {
 
     fn problems(status: &HealthSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         problems::find(status, input, collector);
+        names::find_problems(input, collector);
     }
 }

@@ -10,6 +10,7 @@
 //! | what the leader makes of all reports, by the rule of [`crate::vote`] | [`judge`] |
 //! | which servers of a route clients get | [`route`] |
 //! | which addresses DNS gives out for them | `dns` |
+//! | which ingress nodes the names of workloads and links lead to | `ingress` |
 //! | every bound of it and its reason | [`limits`] |
 
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ use crate::{
 
 #[doc(hidden)]
 pub mod dns;
+#[doc(hidden)]
+pub mod ingress;
 pub mod judge;
 pub mod limits;
 pub mod prober;
@@ -59,6 +62,9 @@ pub enum HealthAction {
     Remove { name: Name },
     /// The vote has another result for these servers; proposed by the leader.
     Judge { results: BTreeMap<Name, Judged> },
+    /// The leader has found this of the nodes that have a part in DNS.
+    #[doc(hidden)]
+    Ingress { nodes: ingress::DnsNodes },
 }
 
 impl Capability for Health {
@@ -78,6 +84,7 @@ impl Capability for Health {
             HealthAction::Set { name, spec, changed } => rules::set(records, entry, &name, *spec, changed, cluster),
             HealthAction::Remove { name } => rules::remove(records, &name),
             HealthAction::Judge { results } => Ok(rules::judge(records, entry, results)),
+            HealthAction::Ingress { nodes } => Ok(ingress::replace(&mut records.ingress, nodes, cluster)),
         }
     }
 

@@ -64,7 +64,8 @@ impl Command {
         match &self.verb {
             None => {
                 let (page, output) = context.call(endpoint::HEALTH_PAGE.request())?;
-                Ok(Output { human: mark_if_stale(&overview(&page, context.style), &output), ..output })
+                let text = overview(&page, context.style) + &ingress_names(&page, context.style);
+                Ok(Output { human: mark_if_stale(&text, &output), ..output })
             }
             Some(Verb::Explain { name }) => explain::run(context, name),
             Some(Verb::Events) => {
@@ -128,6 +129,22 @@ fn overview(page: &Mesh, style: Style) -> String {
         lines.push(format!("What each node has found: postroad health explain {}", first.name));
     }
     lines.join("\n")
+}
+
+/// The names of the ingress with their addresses, to follow the servers. Nothing if no name has any.
+fn ingress_names(page: &Mesh, style: Style) -> String {
+    let mut table = Table::new(["name of the ingress", "addresses", "left out", "command"]);
+    for name in page.names.iter().filter(|name| !name.addresses.is_empty()) {
+        let addresses: Vec<String> = name.addresses.iter().map(ToString::to_string).collect();
+        let left_out = if name.left_out.is_empty() { "-".to_owned() } else { some(name.left_out.keys()) };
+        let command = match name.is_published {
+            Some(true) => "done",
+            Some(false) => "pending",
+            None => "-",
+        };
+        table.row([name.name.clone(), addresses.join(" "), left_out, command.to_owned()]);
+    }
+    if table.is_empty() { String::new() } else { format!("\n\n{}", table.render_whole(style)) }
 }
 
 /// How many servers are in which state, and whether there can be a verdict at all.
@@ -259,7 +276,15 @@ mod tests {
 
     fn page(servers: Vec<ServerHealth>) -> Mesh {
         let judged_by = Some("ams-1".to_owned());
-        Mesh { now: NOW, judged_by, rules: Rules::default(), servers, events: Vec::new(), past: Vec::new() }
+        Mesh {
+            now: NOW,
+            judged_by,
+            rules: Rules::default(),
+            servers,
+            events: Vec::new(),
+            past: Vec::new(),
+            names: Vec::new(),
+        }
     }
 
     #[test]

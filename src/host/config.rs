@@ -169,6 +169,10 @@ pub struct Health {
     pub dns_zone: Option<String>,
     /// The names in its NS records, with commas.
     pub dns_name_servers: Option<String>,
+    #[doc(hidden)]
+    pub dns_command: Option<PathBuf>,
+    #[doc(hidden)]
+    pub dns_addresses: Option<String>,
 }
 
 /// Workloads on this host.
@@ -460,6 +464,8 @@ fn config(settings: &[Setting]) -> Config {
             dns_listen: text(settings, "health", "dns_listen").map(|text| text.parse().expect(CHECKED)),
             dns_zone: text(settings, "health", "dns_zone").map(str::to_owned),
             dns_name_servers: text(settings, "health", "dns_name_servers").map(str::to_owned),
+            dns_command: text(settings, "health", "dns_command").map(PathBuf::from),
+            dns_addresses: text(settings, "health", "dns_addresses").map(str::to_owned),
         },
         workload: Workload {
             run: text(settings, "workload", "run") == Some("on"),

@@ -242,9 +242,8 @@ mod tests {
                 };
                 let health = HealthReport {
                     run: 1,
-                    is_late: false,
                     probes: [("web".parse().unwrap(), probes)].into(),
-                    host: None,
+                    ..HealthReport::default()
                 };
                 FleetReport { health, ..FleetReport::default() }
             };
@@ -289,9 +288,8 @@ mod tests {
                 };
                 let health = HealthReport {
                     run: 1,
-                    is_late: false,
                     probes: [("web".parse().unwrap(), probes)].into(),
-                    host: None,
+                    ..HealthReport::default()
                 };
                 FleetReport { health, ..FleetReport::default() }
             };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use postroad_api::format::duration;
 use postroad_cluster::limits::{POLICY_STALE_AFTER, REPORT_STALE};
+use postroad_core::level::Level;
 use postroad_runtime::locks::lock;
 
 use super::Health;
@@ -16,7 +17,8 @@ impl Health {
     pub fn staleness(&self) -> Option<(Duration, String)> {
         let snapshot = self.node.snapshot()?;
         let has_servers = self.consensus.as_ref().is_some_and(|group| !group.state().health.servers.is_empty());
-        if !has_servers && snapshot.content.health.routes.is_empty() {
+        if !has_servers && snapshot.content.health.routes.is_empty() && snapshot.content.health.ingress.names.is_empty()
+        {
             return None;
         }
         let confirmed = *lock(&self.node.connections.confirmed_report);
@@ -41,6 +43,12 @@ impl Health {
         if let Some((_, warning)) = self.staleness() {
             let hint = "Make sure that most control nodes run, and that this node reaches them";
             collector.add_own(at_once(Severity::AtRisk, "SERVER_VERDICTS_STALE"), "servers", warning, hint);
+        }
+        // Below that level no report can say that this node has the command.
+        if self.has_dns_command() && self.consensus.as_ref().is_some_and(|group| group.state().level < Level(4)) {
+            let message = "health.dns_command is not run until the cluster is at format level 4";
+            let hint = "Upgrade the nodes that are behind: postroad node list";
+            collector.add_own(at_once(Severity::AtRisk, "DNS_INCOMPLETE"), "dns", message, hint);
         }
     }
 }

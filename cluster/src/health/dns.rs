@@ -12,7 +12,7 @@ use postroad_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::route::RouteServer;
+use super::{ingress::NameLists, route::RouteServer};
 use crate::id::Name;
 
 /// How often host names are resolved. The system's resolver does not say how long their addresses are valid; those of
@@ -47,6 +47,7 @@ pub enum Event {
     Routes { routes: BTreeMap<Name, Vec<RouteServer>> },
     Resolved { host: String, found: Result<Vec<IpAddr>, String> },
     RefreshTimer,
+    Names { names: NameLists },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +79,10 @@ pub enum Effect {
     WarnShadowed {
         servers: BTreeSet<Name>,
     },
+    /// Replace the names of the ingress.
+    PublishNames {
+        names: NameLists,
+    },
 }
 
 impl postroad_core::behavior::Event for Event {
@@ -87,12 +92,14 @@ impl postroad_core::behavior::Event for Event {
             Self::Routes { .. } => "routes",
             Self::Resolved { .. } => "resolved",
             Self::RefreshTimer => "refresh-timer",
+            Self::Names { .. } => "names",
         }
     }
 
     fn class(&self) -> DeliveryClass {
         match self {
             Self::Routes { .. } => DeliveryClass::Latest { key: 0 },
+            Self::Names { .. } => DeliveryClass::Latest { key: 1 },
             Self::Started { .. } | Self::Resolved { .. } | Self::RefreshTimer => DeliveryClass::Internal,
         }
     }
@@ -184,6 +191,7 @@ impl Behavior for Responder {
             Event::Routes { routes } => self.follow(&routes, effects),
             Event::Resolved { host, found } => self.resolved(host, found, effects),
             Event::RefreshTimer => self.refresh(effects),
+            Event::Names { names } => effects.push(Effect::PublishNames { names }),
         }
     }
 }

@@ -97,3 +97,29 @@ pub const FRAME_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The recorded states of the health vote that are kept: two hours of history. Unchanged states share their memory.
 pub const FRAMES_MAX: usize = 240;
+
+/// How often an ingress node is probed. Three failures, their report and the vote then take less than 40 s.
+#[doc(hidden)]
+pub const INGRESS_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The probers of an ingress node. Three that fail outweigh one that lies, and a node's cost does not grow with the fleet.
+pub(crate) const INGRESS_PROBERS: usize = 5;
+
+/// The most addresses of one ingress node: two of each family. It bounds what a node can make others probe.
+#[doc(hidden)]
+pub const NODE_ADDRESSES_MAX: usize = 4;
+
+/// The most addresses of one name of the ingress. Providers limit the records of a name, and clients try only a few.
+pub(crate) const NAME_ADDRESSES_MAX: usize = 64;
+
+/// How often an ingress node looks for its own public addresses, which rarely change.
+#[doc(hidden)]
+pub const OWN_ADDRESSES_INTERVAL: Duration = Duration::from_mins(1);
+
+/// How long `health.dns_command` may run. A new leader waits as long before its first run, and needs that time anyway to
+/// find its predecessor dead.
+#[doc(hidden)]
+pub const DNS_COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The pause before a failed `health.dns_command` is repeated with the same addresses. It spares the provider's rate limit.
+pub(crate) const DNS_COMMAND_RETRY: Duration = Duration::from_secs(10);

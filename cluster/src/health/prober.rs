@@ -217,6 +217,7 @@ impl Prober {
             is_late: self.late_at.is_some_and(|at| now.duration_since(at) <= fresh),
             probes: probes.collect_map(),
             host: if self.servers.values().any(|server| server.target.is_own) { self.host } else { None },
+            ..HealthReport::default()
         }
     }
 

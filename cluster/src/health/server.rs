@@ -9,7 +9,10 @@ use postroad_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::limits::{HIDDEN_MAX, HIDDEN_WINDOW};
+use super::{
+    ingress::DnsNodes,
+    limits::{HIDDEN_MAX, HIDDEN_WINDOW},
+};
 pub use crate::deprecated::in_health_server::*;
 use crate::{
     failure_domain::FailureDomain,
@@ -23,6 +26,9 @@ pub struct HealthRecords {
     pub servers: BTreeMap<Name, ServerRecord>,
     /// The last changes of verdicts, oldest first (MH-25).
     pub events: Vec<VerdictEvent>,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub ingress: DnsNodes,
 }
 
 impl Message for HealthRecords {

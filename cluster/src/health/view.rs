@@ -12,6 +12,7 @@ use postroad_core::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    ingress::{self, IngressReport, IngressView},
     limits::PROBE_ERROR_BYTES_MAX,
     route::{RouteServer, routes},
     sample::Sampler,
@@ -35,6 +36,9 @@ pub struct HealthView {
     pub targets: BTreeMap<Name, Target>,
     /// The servers that clients get on each route.
     pub routes: BTreeMap<Name, Vec<RouteServer>>,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub ingress: IngressView,
 }
 
 impl Message for HealthView {
@@ -71,6 +75,9 @@ pub struct HealthReport {
     /// Its host at the last check of a service of its own.
     #[serde(default, with = "Since::<3>")]
     pub host: Option<HostFigures>,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub ingress: IngressReport,
 }
 
 /// How busy a server's host is. It is shown to people, and decides nothing.
@@ -191,8 +198,9 @@ impl ProbeStep {
 }
 
 pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterInfo) -> HealthView {
+    let ingress = ingress::view(&records.ingress, node, cluster);
     if records.servers.is_empty() {
-        return HealthView::default();
+        return HealthView { ingress, ..HealthView::default() };
     }
     let domains = cluster.domains();
     let sampler = Sampler::new(&domains);
@@ -213,6 +221,7 @@ pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterI
         period_seconds: cluster.setting(&HEALTH_PROBE_SECONDS),
         targets: records.servers.iter().filter_map(target).collect_map(),
         routes: routes(records),
+        ingress,
     }
 }
 

@@ -260,7 +260,8 @@ fn the_longest_records_fit_into_one_message() {
     };
     let event = VerdictEvent { at, server: long(1), verdict: None, evidence: "x".repeat(EVIDENCE_BYTES_MAX) };
     let servers: BTreeMap<_, _> = (0..SERVERS_MAX).map(|number| (long(number), record(number))).collect();
-    let bytes = codec::encode(&HealthRecords { servers, events: vec![event; EVENTS_MAX] }).len();
+    let bytes =
+        codec::encode(&HealthRecords { servers, events: vec![event; EVENTS_MAX], ..HealthRecords::default() }).len();
     // The longest state without servers has some 4 MiB.
     assert!(bytes < MESSAGE_BYTES_MAX / 2, "{bytes} bytes");
 }

@@ -92,6 +92,7 @@ impl ApiState {
             servers: servers(&state, None, context.now(), context.wall()),
             events: state.health.events.iter().rev().cloned().collect(),
             past,
+            names: self.node.components().health.ingress_names(),
         }
     }
 

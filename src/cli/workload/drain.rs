@@ -1,14 +1,57 @@
-//! `postroad node drain|resume`: moves a node's replicas to other nodes, and lets it run replicas again.
+//! `postroad node drain|resume`: takes a node out of DNS and moves its replicas to other nodes, and undoes that.
+
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
 use postroad_api::{Failure, Output, endpoint, segment};
 use postroad_client::plan::{data::Aim, goal::Goal, present};
+use postroad_cluster::{printable::some, refusal::Kind};
 use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
 use super::{data::follow::follow, wait::wait};
 use crate::cli::Context;
 
-/// Drains a node, and waits until each of its workloads runs without it.
+/// How long a drain waits for `health.dns_command`: the pause of a new leader, and a run that takes all its time.
+const DNS_WAIT: Duration = Duration::from_secs(35);
+
+const DNS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits until the leader's command has taken a drained node out of DNS, and returns whether it has. Where the operator
+/// has to see to that, it adds a warning.
+fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings: &mut Vec<String>) -> bool {
+    let began = Instant::now();
+    loop {
+        let mut page = match context.call(endpoint::HEALTH_PAGE.request()) {
+            Ok((page, _)) => page,
+            Err(failure) => {
+                warnings.push(format!("could not check whether {node} has left DNS: {}", failure.message));
+                return true;
+            }
+        };
+        page.names.retain(|name| name.left_out.contains_key(node));
+        let Some(first) = page.names.first() else { return true };
+        let ips = some(first.left_out[node].iter().map(ToString::to_string));
+        let names = some(page.names.iter().map(|name| &name.name));
+        if page.names.iter().all(|name| name.is_published == Some(true)) {
+            progress.line(format!("{node} has left the DNS records of {names}"));
+            return true;
+        }
+        if page.judged_by.is_some() && first.is_published.is_none() {
+            warnings.push(format!("if you set DNS records by hand, remove those of {names} that lead to {ips}"));
+            return true;
+        }
+        if began.elapsed() >= DNS_WAIT {
+            warnings.push(format!("health.dns_command has not taken {ips} out of {names} yet: postroad status"));
+            return false;
+        }
+        sleep(DNS_POLL_INTERVAL);
+    }
+}
+
+/// Drains a node, and waits until it has left DNS and each of its workloads runs without it.
 pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
     let (page, _) = context.call(endpoint::NODE_DRAIN.request(node))?;
@@ -16,6 +59,7 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
     let undo = format!("To undo: postroad node resume {node}");
     let mut moved = Vec::new();
     let mut warnings = Vec::new();
+    let has_left_dns = leave_dns(context, node, &progress, &mut warnings);
     for before in &page.workloads {
         let output = match before.data.as_ref().filter(|data| data.owner == node) {
             Some(data) => {
@@ -36,8 +80,10 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
         moved.push(output.data);
         warnings.extend(output.warnings);
     }
-    Ok(Output::new(json!({ "node": node, "moved": moved }), format!("{node} is drained of workloads\n{undo}"))
-        .warn(warnings))
+    let output =
+        Output::new(json!({ "node": node, "moved": moved }), format!("{node} is drained of workloads\n{undo}"));
+    let exit = if has_left_dns { None } else { Some(Kind::TimedOut) };
+    Ok(Output { exit, ..output }.warn(warnings))
 }
 
 /// Lets a node run workloads again.

@@ -17,6 +17,7 @@ use postroad_client::{
 };
 use postroad_cluster::{
     certificate::schedule::Obstacle,
+    health::ingress::is_private,
     printable::{printable, some},
     workload::ingress::{HttpAddress, HttpAddresses},
 };
@@ -24,7 +25,7 @@ use postroad_core::collect::Collect as _;
 use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
-use self::records::{Values, ask_host, is_private, values};
+use self::records::{Values, ask_host, values};
 use crate::cli::{Context, certificate::LETS_ENCRYPT, confirm};
 
 /// Gives the draft's ingress nodes the URLs of the flags.

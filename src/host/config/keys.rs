@@ -273,6 +273,26 @@ pub const KEYS: &[Key] = &[
                   zone names only this node.",
         reason: "resolvers prefer the DNS zone's own NS records to its parent's, and would forget the other nodes",
     },
+    Key {
+        section: "health",
+        name: "dns_command",
+        kind: Kind::Path,
+        default: None,
+        example: "/usr/local/bin/update-dns",
+        summary: "A program that sets the DNS records of a host name of the ingress. It gets POSTROAD_NAME, \
+                  POSTROAD_IPV4 and POSTROAD_IPV6. Only the leader runs it, so set it on every control node.",
+        reason: "some clients wait for minutes on the record of a dead host",
+    },
+    Key {
+        section: "health",
+        name: "dns_addresses",
+        kind: Kind::Text,
+        default: None,
+        example: "192.0.2.7, 2001:db8::7",
+        summary: "The addresses that DNS gives out for this host's ingress, separated by commas. If unset, the node \
+                  looks for its public ones.",
+        reason: "a host behind NAT may not know its public address, and a private one is never guessed",
+    },
     workload::RUN,
     workload::USERS,
     workload::ENGINE,

@@ -7,8 +7,11 @@
 //! | `SERVER.ZONE` | the addresses of a server that some route has, unless a route has the same name |
 //! | `_ROUTE._tcp.ZONE` | SRV: the route's servers with their ports |
 //! | `ZONE` | the addresses of this DNS server |
+//! | `NAME.ZONE`, or `NAME` within the zone | the addresses of a host name of the ingress |
 
 mod actor;
+#[doc(hidden)]
+pub mod host;
 mod queries;
 pub mod zone;
 
@@ -21,7 +24,7 @@ use std::{
 
 use postroad_actors::health::Health;
 use postroad_cluster::{
-    health::{dns::Event, route::RouteServer},
+    health::{dns::Event, ingress::NameLists, route::RouteServer},
     id::Name,
 };
 use postroad_core::collect::Collect;
@@ -115,7 +118,7 @@ impl DnsServer {
         let zone = Zone::new(zone).ok_or_else(|| io::Error::other(format!("{zone} is not a DNS name")))?;
         let sockets = Sockets::bind(listen).await?;
         let routes = Mutex::new(routes);
-        let routes: Source = Arc::new(move || lock(&routes)().into_iter().collect_map());
+        let routes: Source = Arc::new(move || (lock(&routes)().into_iter().collect_map(), NameLists::new()));
         let context = RuntimeContext::new(Arc::new(BootClock::start()?), Arc::new(SystemEntropy), "dns");
         let failed = |reason| tracing::error!(reason, "the DNS responder's supervisor gave up");
         let tree = ActorTree::start(context, "root", |_| Vec::new(), failed).await.map_err(io::Error::other)?;
@@ -124,7 +127,7 @@ impl DnsServer {
         let polling = tokio::spawn(async move {
             loop {
                 sleep(POLL_INTERVAL).await;
-                let _ = responder.send(Event::Routes { routes: routes() });
+                let _ = responder.send(Event::Routes { routes: routes().0 });
             }
         });
         Ok(Self { address: sockets.address, supervisor, alone: Some((tree, polling)), _sockets: sockets })
@@ -133,7 +136,12 @@ impl DnsServer {
     async fn of_node(listen: SocketAddr, zone: Zone, health: Arc<Health>) -> io::Result<Self> {
         let supervisor = health.supervisor().ok_or_else(|| io::Error::other("the node has stopped"))?;
         let sockets = Sockets::bind(listen).await?;
-        actor::start(&supervisor, Arc::clone(&sockets), zone, Arc::new(move || health.all_routes()))?;
+        actor::start(
+            &supervisor,
+            Arc::clone(&sockets),
+            zone,
+            Arc::new(move || (health.all_routes(), health.name_lists())),
+        )?;
         Ok(Self { address: sockets.address, supervisor, alone: None, _sockets: sockets })
     }
 

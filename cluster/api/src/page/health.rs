@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub use self::past::Stretch;
 use crate::{
     format::{bytes, duration},
-    status::health::{HostReport, Moment, ServerHealth},
+    status::health::{HostReport, IngressName, Moment, ServerHealth},
 };
 
 mod past;
@@ -29,6 +29,9 @@ pub struct Mesh {
     pub events: Vec<VerdictEvent>,
     /// What was wrong at earlier moments, oldest first; where it was asked for.
     pub past: Vec<Moment>,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<IngressName>,
 }
 
 /// A host's figures for people, and the badge of stale ones (MH-24).

@@ -1,6 +1,6 @@
 //! The health of servers, and what each checker sees of them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use postroad_cluster::{
     health::{server::Protocol, view::HostFigures},
@@ -136,6 +136,19 @@ impl Sight {
         let Some(usual) = self.usual_ms else { return false };
         took > SLOW_MS_MIN && took > usual.saturating_mul(SLOW_FACTOR)
     }
+}
+
+/// A host name of the ingress in DNS.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IngressName {
+    pub name: String,
+    /// What its records should have. There are none if no node of it knows a public address.
+    pub addresses: Vec<IpAddr>,
+    /// The other addresses of its nodes, by node.
+    pub left_out: BTreeMap<String, Vec<IpAddr>>,
+    /// Whether `health.dns_command` has set these addresses; nothing if the leader has no command, or did not say.
+    pub is_published: Option<bool>,
 }
 
 /// What was wrong at an earlier moment.

@@ -52,7 +52,7 @@ impl Fleet {
             hidden: Vec::new(),
         };
         let servers = (1..=nodes).map(|node| (name(&format!("s{node}")), record(node))).collect();
-        let records = HealthRecords { servers, events: Vec::new() };
+        let records = HealthRecords { servers, ..HealthRecords::default() };
         let mut fleet = Self {
             judge: Judge::default(),
             records,
@@ -144,7 +144,7 @@ impl Fleet {
                 ProbeReport { changed: Version(1), count: *count, failed: *failed, last, is_healthy: None, addresses };
             probes.insert(name(&format!("s{server}")), report);
         }
-        HealthReport { run: 7, is_late: false, probes, host: None }
+        HealthReport { run: 7, probes, ..HealthReport::default() }
     }
 
     fn verdict(&self, server: &str) -> Option<Verdict> {
@@ -392,7 +392,7 @@ fn nobody_speaks_about_servers_that_it_does_not_watch() {
             is_healthy: Some(false),
             addresses: BTreeMap::new(),
         };
-        HealthReport { run: 1, is_late: false, probes: [(name(server), probes)].into(), host: None }
+        HealthReport { run: 1, probes: [(name(server), probes)].into(), ..HealthReport::default() }
     };
     fleet.on(Event::Reported { from: NodeId(9), report: report("s1"), sessions: BTreeSet::new() });
     assert!(fleet.judge.probers.is_empty(), "it is no node");

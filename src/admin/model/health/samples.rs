@@ -54,7 +54,7 @@ pub(crate) fn mesh(lines: &[impl AsRef<str>]) -> Mesh {
     let events = events(&servers);
     let past = past(&servers);
     let judged_by = names.first().map(|name| (*name).to_owned());
-    Mesh { now: NOW, judged_by, rules: Rules::default(), servers, events, past }
+    Mesh { now: NOW, judged_by, rules: Rules::default(), servers, events, past, names: Vec::new() }
 }
 
 /// A fleet with every kind of fault: a dead server, servers of one zone that are blocked in another, a broken pair, a

@@ -9,6 +9,7 @@ use std::{
 };
 
 use postroad_api::types::hosts::Host;
+use postroad_cluster::health::ingress::is_private;
 use postroad_core::collect::Collect as _;
 
 use crate::cli::Context;
@@ -63,11 +64,4 @@ pub(super) fn values(host: &Host, ask_host: impl FnOnce() -> Vec<IpAddr>) -> Val
     }
     let lacks_ipv4 = ips.is_empty() || (needs_ipv4 && own.is_empty());
     Values { ips, lacks_ipv4 }
-}
-
-pub(super) const fn is_private(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || matches!(ip.octets(), [100, 64..=127, ..]),
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
-    }
 }

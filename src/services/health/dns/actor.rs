@@ -11,6 +11,7 @@ use std::{
 use postroad_cluster::{
     health::{
         dns::{Effect, Event, Records, Responder},
+        ingress::NameLists,
         route::RouteServer,
     },
     id::Name,
@@ -39,8 +40,8 @@ pub(super) const ID: &str = "dns";
 /// Look-ups take turns, so the last of a thousand may wait for minutes behind a slow resolver.
 const RESOLVE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Reads the present routes.
-pub(super) type Source = Arc<dyn Fn() -> BTreeMap<Name, Vec<RouteServer>> + Send + Sync>;
+/// Reads the present routes, and the names of the ingress.
+pub(super) type Source = Arc<dyn Fn() -> (BTreeMap<Name, Vec<RouteServer>>, NameLists) + Send + Sync>;
 
 /// The sockets outlast the actor's restarts, so queries wait in the kernel meanwhile.
 #[derive(Debug)]
@@ -105,6 +106,7 @@ impl EffectHandler<Responder> for Handler {
                     zone.unreached = unreached;
                 });
             }
+            Effect::PublishNames { names } => self.change(|zone| zone.ingress = names),
             Effect::Readdress { server, addresses } => self.change(|zone| {
                 zone.servers.entry(server).and_modify(|server| server.addresses = addresses);
             }),
@@ -138,13 +140,15 @@ impl EffectHandler<Responder> for Handler {
     }
 
     fn on_start(&mut self, _me: &Handle<Responder>) -> Option<Event> {
-        Some(Event::Started { routes: (self.routes)() })
+        let (routes, names) = (self.routes)();
+        self.change(|zone| zone.ingress = names);
+        Some(Event::Started { routes })
     }
 }
 
 /// The addresses by which clients reach a socket that listens on `listen`: where that is every address, those from which
 /// this host would reach others.
-fn own_addresses(listen: IpAddr) -> Vec<IpAddr> {
+pub(super) fn own_addresses(listen: IpAddr) -> Vec<IpAddr> {
     if !listen.is_unspecified() {
         return vec![listen];
     }

@@ -66,6 +66,9 @@ pub struct Zone {
     pub servers: BTreeMap<Name, Server>,
     /// Those of them that no prober reaches.
     pub unreached: BTreeSet<Name>,
+    /// The addresses of the host names of the ingress.
+    #[doc(hidden)]
+    pub ingress: BTreeMap<String, BTreeSet<IpAddr>>,
 }
 
 impl Zone {
@@ -74,7 +77,15 @@ impl Zone {
         let mut name = DnsName::from_ascii(name).ok()?;
         name.set_fqdn(true);
         let (routes, servers, unreached) = Default::default();
-        Some(Self { name, own: Vec::new(), name_servers: Vec::new(), routes, servers, unreached })
+        Some(Self {
+            name,
+            own: Vec::new(),
+            name_servers: Vec::new(),
+            routes,
+            servers,
+            unreached,
+            ingress: BTreeMap::new(),
+        })
     }
 
     /// The same with NS records of these names, which commas separate.
@@ -166,10 +177,43 @@ impl Zone {
         let labels: Vec<String> =
             name.iter().take(count).map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        match labels[..] {
+        match self.find_own(&labels) {
+            Err(ResponseCode::NXDomain) => self.find_ingress(&labels.join(".")),
+            found => found,
+        }
+    }
+
+    /// The zone's name as the ingress writes host names.
+    fn host_name(&self) -> String {
+        self.name.to_ascii().trim_end_matches('.').to_ascii_lowercase()
+    }
+
+    /// The records of a host name of the ingress. It lies within the zone, or is an alias of itself before the zone's name.
+    fn find_ingress(&self, relative: &str) -> Result<Vec<RData>, ResponseCode> {
+        let whole = format!("{relative}.{}", self.host_name());
+        let names = [whole.as_str(), relative];
+        let exact = names.iter().find_map(|name| self.ingress.get(*name));
+        let wildcard = |name: &&str| self.ingress.get(&format!("*.{}", name.split_once('.')?.1));
+        if let Some(addresses) = exact.or_else(|| names.iter().find_map(wildcard)) {
+            return Ok(addresses.iter().copied().map(RData::from).collect());
+        }
+        // Resolvers take NXDOMAIN to mean that nothing lies below a name either (RFC 8020).
+        let is_parent =
+            |known: &String| names.iter().any(|name| known.strip_suffix(*name).is_some_and(|rest| rest.ends_with('.')));
+        if self.ingress.keys().any(is_parent) { Ok(Vec::new()) } else { Err(ResponseCode::NXDomain) }
+    }
+
+    /// The records of the zone itself, of a route or of a server.
+    fn find_own(&self, labels: &[&str]) -> Result<Vec<RData>, ResponseCode> {
+        match *labels {
             [] => {
                 let servers = self.name_servers().iter().map(|name| RData::NS(NS(name.clone())));
-                let own = self.own.iter().copied().map(RData::from);
+                // Without other name servers, the zone's name must lead to this one.
+                let own: Vec<IpAddr> = match self.ingress.get(&self.host_name()) {
+                    Some(addresses) if !self.name_servers.is_empty() => addresses.iter().copied().collect(),
+                    _ => self.own.clone(),
+                };
+                let own = own.into_iter().map(RData::from);
                 Ok([self.authority()].into_iter().chain(servers).chain(own).collect())
             }
             // It has names below it.
@@ -223,4 +267,29 @@ fn encode(response: &Message, bytes_max: u16) -> Option<Vec<u8>> {
     encoder.set_max_size(bytes_max);
     response.emit(&mut encoder).ok()?;
     Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_of_the_ingress_is_found_within_the_zone_or_before_its_name() {
+        let ip = IpAddr::from([192, 0, 2, 1]);
+        let mut zone = Zone::new("Fleet.test").unwrap().served_by("ns.test").unwrap();
+        for name in ["shop.example.org", "*.apps.example.org", "wiki.fleet.test", "fleet.test"] {
+            zone.ingress.insert(name.to_owned(), [ip].into());
+        }
+        for (name, expected) in [
+            ("Shop.example.org.fleet.test.", Ok(true)),
+            ("one.apps.example.org.fleet.test.", Ok(true)),
+            ("wiki.fleet.test.", Ok(true)),
+            ("fleet.test.", Ok(true)),
+            ("example.org.fleet.test.", Ok(false)),
+            ("hop.example.org.fleet.test.", Err(ResponseCode::NXDomain)),
+        ] {
+            let found = zone.find(&DnsName::from_ascii(name).unwrap());
+            assert_eq!(found.map(|records| records.contains(&RData::from(ip))), expected, "{name}");
+        }
+    }
 }

@@ -78,7 +78,7 @@ impl Mesh {
         servers.stable_sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
         let judged_by = self.judged_by.clone();
         let rules = self.rules.clone();
-        Self { now: moment.at, judged_by, rules, servers, events, past: Vec::new() }
+        Self { now: moment.at, judged_by, rules, servers, events, past: Vec::new(), names: Vec::new() }
     }
 
     /// The zone of each prober.

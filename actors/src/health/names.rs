@@ -1,0 +1,135 @@
+//! The names of the ingress as people see them, and what is wrong with their records.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use postroad_api::status::health::IngressName;
+use postroad_cluster::{
+    capability::{ClusterInfo as _, IngressNames},
+    health::ingress::{AddressState, listed, publisher::Publisher},
+    id::NodeId,
+    limits::REASON_BYTES_MAX,
+    printable::shortened,
+    state::ClusterState,
+};
+
+use crate::{
+    component::StatusInput,
+    problem::{ProblemCollector, Severity, at_once, lasting, some},
+};
+
+/// A new address, or that of a host that has booted, is recorded and reached sooner than this.
+const FIRST_VERDICT_WITHIN: Duration = Duration::from_secs(30);
+
+/// Every name. `publisher` is that of the leader, if this node leads and has a command.
+pub(super) fn describe(state: &ClusterState, publisher: Option<&Publisher>) -> Vec<IngressName> {
+    let mut names = Vec::new();
+    for (name, serving) in state.ingress_names() {
+        let addresses = listed(&state.health.ingress, &serving);
+        let mut left_out = BTreeMap::new();
+        for id in serving.keys() {
+            let mut own = ips(state, *id);
+            own.retain(|ip| !addresses.contains(ip));
+            if let Some(node) = state.node_name(*id)
+                && !own.is_empty()
+            {
+                left_out.insert(node.to_string(), own);
+            }
+        }
+        let is_published = publisher.map(|publisher| publisher.has_published(&name, &addresses));
+        names.push(IngressName { name, addresses: addresses.into_iter().collect(), left_out, is_published });
+    }
+    names
+}
+
+fn ips(state: &ClusterState, node: NodeId) -> Vec<IpAddr> {
+    let known = state.health.ingress.get(&node);
+    known.into_iter().flat_map(|known| known.addresses.keys()).map(std::net::SocketAddr::ip).collect()
+}
+
+pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
+    let Some(state) = input.agreed.as_deref() else { return };
+    let names = state.ingress_names();
+    let has_command = state.health.ingress.values().any(|node| node.has_command);
+    let is_automatic = has_command && check_commands(state, input, collector);
+    for id in state.nodes.keys().filter(|id| names.values().any(|serving| serving.contains_key(*id))) {
+        let node = input.name(*id);
+        let advice = if is_automatic { None } else { removal_advice(state, &names, *id, &node) };
+        if let Some(advice) = &advice {
+            collector.advise_first("NODE_SILENT", &format!("node {node}"), advice);
+            collector.advise_first("CONTROL_SILENT", &format!("control {node}"), advice);
+        }
+        if !input.reports.contains_key(id) {
+            continue;
+        }
+        if has_command && ips(state, *id).is_empty() {
+            let message = format!("{node} knows no public address of its ingress, so health.dns_command gets none");
+            let hint = format!(
+                "Set http.listen and health.dns_addresses in the postroad.toml of {node}, and run there: postroad node \
+                 reload"
+            );
+            let kind = at_once(Severity::AtRisk, "DNS_INCOMPLETE").after(FIRST_VERDICT_WITHIN);
+            collector.add(kind, format!("ingress {node}"), message, hint);
+        }
+        let unreached = unreached(state, &names, *id);
+        if !unreached.is_empty() {
+            let message = format!("other nodes do not reach the ingress of {node} at {}", some(unreached));
+            let hint = format!("Check its firewall, and health.dns_addresses. {}", advice.unwrap_or_default());
+            let kind = at_once(Severity::Degraded, "SERVER_UNREACHABLE").after(FIRST_VERDICT_WITHIN);
+            collector.add(kind, format!("ingress {node}"), message, hint.trim_end_matches(['.', ' ']));
+        }
+    }
+}
+
+/// Adds the problems of the control nodes' commands, and returns whether the records can be left to them.
+fn check_commands(state: &ClusterState, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) -> bool {
+    // A leader that was just elected has no reports, and must not count on a command.
+    let mut all_work = state.issuers.keys().any(|id| input.reports.contains_key(id));
+    for (id, report) in input.reports.iter().filter(|(id, _)| state.issuers.contains_key(*id)) {
+        let node = input.name(*id);
+        let report = &report.health.ingress;
+        if !report.has_command {
+            all_work = false;
+            let message = format!(
+                "{node} lacks the health.dns_command that other nodes have, so no record changes while it is the leader"
+            );
+            let hint = format!("Give {node} the same key in its postroad.toml, and run there: postroad node reload");
+            collector.add(at_once(Severity::AtRisk, "DNS_INCOMPLETE"), format!("dns {node}"), message, hint);
+        } else if let Some(failure) = &report.failure {
+            all_work = false;
+            let message = format!("health.dns_command fails on {node} for {}", shortened(failure, REASON_BYTES_MAX));
+            let hint = "It is repeated until it succeeds. See which records it should set: postroad health";
+            collector.add(lasting(Severity::Degraded, "DNS_COMMAND_FAILED"), "dns", message, hint);
+        }
+    }
+    all_work
+}
+
+/// Which records lead to a node. A name that has no other node would gain nothing by their removal.
+fn removal_advice(state: &ClusterState, names: &IngressNames, id: NodeId, node: &str) -> Option<String> {
+    let shared = names.iter().filter(|(_, serving)| serving.len() > 1 && serving.contains_key(&id));
+    let shared = some(shared.map(|(name, _)| name));
+    if shared.is_empty() {
+        return None;
+    }
+    let own: Vec<String> = ips(state, id).iter().map(ToString::to_string).collect();
+    let target = if own.is_empty() { node.to_owned() } else { own.join(" or ") };
+    Some(format!("If you set DNS records by hand, remove those of {shared} that lead to {target}."))
+}
+
+/// The node's addresses that probers miss, and that a name has lost for it. If probers reach no ingress at all, a
+/// firewall probably admits only a CDN, and nothing is wrong.
+fn unreached(state: &ClusterState, names: &IngressNames, id: NodeId) -> Vec<String> {
+    let nodes = &state.health.ingress;
+    let mut found = Vec::new();
+    for (address, verdict) in nodes.get(&id).into_iter().flat_map(|node| &node.addresses) {
+        if *verdict != AddressState::Unreached {
+            continue;
+        }
+        let mut own = names.values().filter(|serving| serving.get(&id) == Some(&false));
+        let is_any_reached = nodes.values().flat_map(|node| node.addresses.values()).any(|other| other < verdict);
+        if is_any_reached && own.any(|serving| !listed(nodes, serving).contains(&address.ip())) {
+            found.push(address.to_string());
+        }
+    }
+    found
+}

@@ -1,0 +1,197 @@
+//! The ingress nodes in DNS: their addresses, which nodes probe them, and which of them each name gets.
+//!
+//! The leader's part is in [`publisher`].
+
+use core::net::{IpAddr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_core::collect::Collect;
+use serde::{Deserialize, Serialize};
+
+use super::limits::{INGRESS_PROBERS, NAME_ADDRESSES_MAX};
+use crate::{
+    capability::{Applied, ClusterInfo},
+    id::NodeId,
+    printable::some,
+};
+
+pub mod publisher;
+
+/// The nodes that have a part in DNS.
+pub type DnsNodes = BTreeMap<NodeId, DnsNode>;
+
+/// The addresses of each name. No set is empty.
+pub type NameLists = BTreeMap<String, BTreeSet<IpAddr>>;
+
+/// What the cluster has agreed on of a node. It outlasts the node's reports, because a dead host sends none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DnsNode {
+    /// Where clients reach its ingress. There are none while it serves no name.
+    pub addresses: BTreeMap<SocketAddr, AddressState>,
+    pub has_command: bool,
+    pub has_responder: bool,
+}
+
+/// The verdict on an address, the best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum AddressState {
+    Reached,
+    /// Its node runs, and its probers fail or have not succeeded yet.
+    Unreached,
+    /// Its node does not report either.
+    Dead,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IngressView {
+    /// The addresses that the node probes.
+    pub targets: BTreeSet<SocketAddr>,
+    /// Only a node with a responder gets these.
+    pub names: NameLists,
+}
+
+/// It has no counters or times, so it adds nothing to the deltas of reports while all is well.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IngressReport {
+    /// Where clients reach the node's ingress. There are none while it does not know that.
+    pub addresses: BTreeSet<SocketAddr>,
+    pub has_command: bool,
+    pub has_responder: bool,
+    /// Whether it reaches each address that it probes. An address is left out while its last probes disagree.
+    pub reaches: BTreeMap<SocketAddr, bool>,
+    /// Why its command fails, while it leads.
+    pub failure: Option<String>,
+}
+
+/// Whether clients on the internet cannot reach the address.
+#[must_use]
+pub const fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || matches!(ip.octets(), [100, 64..=127, ..]),
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
+    }
+}
+
+/// Whether the address can stand in a record. Nodes probe no other, whatever a peer reports.
+#[must_use]
+pub const fn is_publishable(ip: IpAddr) -> bool {
+    let is_special = match ip {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.to_ipv4_mapped().is_some(),
+    };
+    !is_special && !ip.is_unspecified() && !ip.is_multicast()
+}
+
+/// The addresses that `prober` probes, each with its node: those of the next few ingress nodes, in a ring by number.
+/// Each family has a ring of its own, because a host without IPv6 would miss every such address.
+fn targets(nodes: &DnsNodes, prober: NodeId) -> Vec<(NodeId, SocketAddr)> {
+    let mut targets = Vec::new();
+    for is_ipv4 in [true, false] {
+        let has_family = |node: &DnsNode| node.addresses.keys().any(|address| address.is_ipv4() == is_ipv4);
+        if !nodes.get(&prober).is_some_and(has_family) {
+            continue;
+        }
+        let ring = nodes.range(prober..).skip(1).chain(nodes.range(..prober));
+        for (id, node) in ring.filter(|(_, node)| has_family(node)).take(INGRESS_PROBERS) {
+            let addresses = node.addresses.keys().filter(|address| address.is_ipv4() == is_ipv4);
+            targets.extend(addresses.map(|address| (*id, *address)));
+        }
+    }
+    targets
+}
+
+/// The addresses that DNS gives out for a name: those of the best class, so that the list is never empty (MH-21).
+/// `serving` has the name's nodes, each with whether it is drained.
+#[must_use]
+pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, bool>) -> BTreeSet<IpAddr> {
+    let mut candidates = Vec::new();
+    for (id, is_drained) in serving {
+        for (address, state) in nodes.get(id).into_iter().flat_map(|node| &node.addresses) {
+            candidates.push((*state, *is_drained, address.ip()));
+        }
+    }
+    // Many clients have no IPv6, so a name must not lose all its A records because only IPv6 is reached.
+    if !candidates.iter().any(|(state, _, ip)| ip.is_ipv4() && *state == AddressState::Reached) {
+        for (state, _, ip) in &mut candidates {
+            if ip.is_ipv4() && *state == AddressState::Unreached {
+                *state = AddressState::Reached;
+            }
+        }
+    }
+    let best = candidates.iter().map(|(state, is_drained, _)| (*state, *is_drained)).min();
+    candidates.retain(|(state, is_drained, _)| Some((*state, *is_drained)) == best);
+    candidates.into_iter().map(|(_, _, ip)| ip).take(NAME_ADDRESSES_MAX).collect_set()
+}
+
+fn lists(nodes: &DnsNodes, names: &BTreeMap<String, BTreeMap<NodeId, bool>>) -> NameLists {
+    let lists = names.iter().map(|(name, serving)| (name.clone(), listed(nodes, serving)));
+    lists.filter(|(_, addresses)| !addresses.is_empty()).collect_map()
+}
+
+pub(super) fn view(nodes: &DnsNodes, node: NodeId, cluster: &dyn ClusterInfo) -> IngressView {
+    let has_responder = nodes.get(&node).is_some_and(|own| own.has_responder);
+    IngressView {
+        targets: targets(nodes, node).into_iter().map(|(_, address)| address).collect_set(),
+        names: if has_responder { lists(nodes, &cluster.ingress_names()) } else { NameLists::new() },
+    }
+}
+
+/// Takes over what the leader has found.
+pub(super) fn replace(nodes: &mut DnsNodes, found: DnsNodes, cluster: &dyn ClusterInfo) -> Applied {
+    if *nodes == found {
+        return Applied::Unchanged;
+    }
+    let mut news = Vec::new();
+    for (id, node) in &found {
+        let Some(name) = cluster.node_name(*id) else { continue };
+        for (address, state) in &node.addresses {
+            let Some(before) = nodes.get(id).and_then(|known| known.addresses.get(address)) else { continue };
+            let is_reached = *state == AddressState::Reached;
+            if is_reached != (*before == AddressState::Reached) {
+                let what = if is_reached { "reached" } else { "not reached" };
+                news.push(format!("the ingress of {name} is {what} at {address}"));
+            }
+        }
+    }
+    *nodes = found;
+    if news.is_empty() { Applied::Changed { audit: None } } else { Applied::Found { audit: some(news) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        AddressState::{Dead, Reached, Unreached},
+        *,
+    };
+
+    fn node(ip: &str, state: AddressState) -> DnsNode {
+        DnsNode { addresses: [(SocketAddr::new(ip.parse().unwrap(), 443), state)].into(), ..DnsNode::default() }
+    }
+
+    #[test]
+    fn a_name_has_its_best_addresses_and_never_none() {
+        let ips = ["192.0.2.1", "192.0.2.2", "2001:db8::3"];
+        for (states, drained, expected) in [
+            ([Reached, Reached, Reached], None, vec![0, 1, 2]),
+            ([Dead, Reached, Unreached], None, vec![1]),
+            ([Reached, Reached, Reached], Some(0), vec![1, 2]),
+            ([Reached, Unreached, Dead], Some(0), vec![0]),
+            ([Unreached, Dead, Reached], None, vec![0, 2]),
+            ([Dead, Dead, Dead], None, vec![0, 1, 2]),
+        ] {
+            let nodes = (0..3).map(|at| (NodeId(at as u64), node(ips[at], states[at]))).collect_map();
+            let serving = (0..3).map(|id| (NodeId(id), drained == Some(id))).collect_map();
+            let expected = expected.into_iter().map(|at: usize| ips[at].parse::<IpAddr>().unwrap()).collect_set();
+            assert_eq!(listed(&nodes, &serving), expected, "{states:?} {drained:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_probes_a_few_addresses_of_its_own_family() {
+        let mut nodes = (0..500).map(|id| (NodeId(id), node("192.0.2.1", Reached))).collect_map();
+        nodes.insert(NodeId(1), node("2001:db8::1", Reached));
+        let probed = |prober| targets(&nodes, NodeId(prober)).iter().map(|(id, _)| id.0).collect::<Vec<_>>();
+        assert_eq!(probed(498), [499, 0, 2, 3, 4]);
+        assert!(probed(1).is_empty());
+    }
+}

@@ -1,0 +1,307 @@
+//! The leader's care of the names of the ingress: it judges their addresses, and runs the operator's command for each.
+//!
+//! Verdicts enter the log, and runs of the command do not. A new leader runs it for every name, which also completes
+//! whatever its predecessor has left undone.
+
+use core::net::{IpAddr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_core::{
+    behavior::{Behavior, DeliveryClass, Turn},
+    collect::Collect,
+    level::Level,
+    time::MonotonicTime,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{AddressState, DnsNode, DnsNodes, IngressReport, NameLists, is_publishable, lists, targets};
+use crate::{
+    capability::ClusterInfo,
+    health::limits::{DNS_COMMAND_RETRY, DNS_COMMAND_TIMEOUT, NODE_ADDRESSES_MAX, UNREACHED_PROBERS_MIN},
+    id::NodeId,
+    limits::REPORT_STALE,
+    vote::Rules,
+};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publisher {
+    has_command: bool,
+    /// The term in which this node leads, and since when it does.
+    term: Option<u64>,
+    since: MonotonicTime,
+    agreed: Agreed,
+    /// The last report of each node in this term, with the time of its arrival.
+    reports: BTreeMap<NodeId, (MonotonicTime, IngressReport)>,
+    is_proposing: bool,
+    /// The name and the addresses with which the command runs now.
+    running: Option<(String, BTreeSet<IpAddr>)>,
+    /// The last run for each name in this term.
+    runs: BTreeMap<String, Run>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Run {
+    addresses: BTreeSet<IpAddr>,
+    ended: MonotonicTime,
+    error: Option<String>,
+}
+
+/// What the publisher needs of the agreed state. It is empty below format level 4, so that nothing is proposed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Agreed {
+    nodes: DnsNodes,
+    /// Every node of the cluster, with whether it serves a name.
+    members: BTreeMap<NodeId, bool>,
+    lists: NameLists,
+}
+
+impl Agreed {
+    #[must_use]
+    pub fn new(nodes: &DnsNodes, cluster: &dyn ClusterInfo) -> Self {
+        if cluster.check_level(Level(4)).is_err() {
+            return Self::default();
+        }
+        let names = cluster.ingress_names();
+        let serving = names.values().flat_map(BTreeMap::keys).copied().collect_set();
+        let members = cluster.domains().into_iter().map(|(id, _)| (id, serving.contains(&id))).collect_map();
+        Self { nodes: nodes.clone(), members, lists: lists(nodes, &names) }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Event {
+    LeadershipChanged { term: Option<u64> },
+    StateChanged { agreed: Agreed },
+    Reported { from: NodeId, report: IngressReport },
+    VoteTimer,
+    ProposalDone,
+    CommandEnded { error: Option<String> },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Effect {
+    Propose {
+        nodes: DnsNodes,
+    },
+    /// Send [`Event::VoteTimer`] after the interval of the vote.
+    VoteLater,
+    /// Run the command, if a majority still follows this node in that term.
+    RunCommand {
+        term: u64,
+        name: String,
+        addresses: BTreeSet<IpAddr>,
+    },
+}
+
+impl postroad_core::behavior::Event for Event {
+    fn kind(&self) -> &'static str {
+        match self {
+            Self::LeadershipChanged { .. } => "leadership-changed",
+            Self::StateChanged { .. } => "state-changed",
+            Self::Reported { .. } => "reported",
+            Self::VoteTimer => "vote-timer",
+            Self::ProposalDone => "proposal-done",
+            Self::CommandEnded { .. } => "command-ended",
+        }
+    }
+
+    fn class(&self) -> DeliveryClass {
+        match self {
+            Self::LeadershipChanged { .. } => DeliveryClass::Latest { key: 0 },
+            Self::StateChanged { .. } => DeliveryClass::Latest { key: u64::MAX },
+            Self::Reported { from, .. } => DeliveryClass::Latest { key: from.0 },
+            Self::VoteTimer | Self::ProposalDone | Self::CommandEnded { .. } => DeliveryClass::Internal,
+        }
+    }
+}
+
+/// What the probers of one address say.
+#[derive(Clone, Copy, Default)]
+struct Votes {
+    /// Those that are not silent, whether or not they have an opinion.
+    probers: usize,
+    reaching: usize,
+    missing: usize,
+}
+
+impl Publisher {
+    #[must_use]
+    pub fn new(has_command: bool) -> Self {
+        Self { has_command, ..Self::default() }
+    }
+
+    /// Whether the last run for the name had these addresses, and has succeeded.
+    #[must_use]
+    pub fn has_published(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> bool {
+        self.runs.get(name).is_some_and(|run| run.addresses == *addresses && run.error.is_none())
+    }
+
+    /// The first name whose last run has failed, with the reason.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.runs.iter().find_map(|(name, run)| Some(format!("{name}: {}", run.error.as_ref()?)))
+    }
+
+    fn lead(&mut self, now: MonotonicTime, term: Option<u64>, effects: &mut Vec<Effect>) {
+        if self.term == term {
+            return;
+        }
+        self.term = term;
+        self.since = now;
+        self.reports.clear();
+        self.runs.clear();
+        if term.is_some() {
+            effects.push(Effect::VoteLater);
+        }
+    }
+
+    /// A node that has not reported in this term gets as long for that as any other.
+    fn is_silent(&self, node: NodeId, now: MonotonicTime) -> bool {
+        let heard = self.reports.get(&node).map_or(self.since, |(at, _)| *at);
+        now.duration_since(heard) >= REPORT_STALE
+    }
+
+    fn count_votes(&self, now: MonotonicTime) -> BTreeMap<(NodeId, SocketAddr), Votes> {
+        let mut all = BTreeMap::<_, Votes>::new();
+        for prober in self.agreed.nodes.keys().filter(|prober| !self.is_silent(**prober, now)) {
+            for (node, address) in targets(&self.agreed.nodes, *prober) {
+                let votes = all.entry((node, address)).or_default();
+                votes.probers += 1;
+                match self.reports.get(prober).and_then(|(_, report)| report.reaches.get(&address)) {
+                    Some(true) => votes.reaching += 1,
+                    Some(false) => votes.missing += 1,
+                    None => {}
+                }
+            }
+        }
+        all
+    }
+
+    fn verdict(&self, node: NodeId, before: AddressState, votes: Votes, now: MonotonicTime) -> AddressState {
+        // A host that has only lost the control nodes still serves its clients.
+        if votes.reaching > 0 && votes.missing <= Rules::default().outweigh * votes.reaching {
+            return AddressState::Reached;
+        }
+        if self.is_silent(node, now) {
+            return AddressState::Dead;
+        }
+        // A change of leader brings nobody back (MH-22).
+        if !self.reports.contains_key(&node) {
+            return before;
+        }
+        // Nobody could confirm that the last host works.
+        if votes.probers == 0 {
+            return AddressState::Reached;
+        }
+        if votes.missing >= UNREACHED_PROBERS_MIN || before == AddressState::Dead {
+            return AddressState::Unreached;
+        }
+        before
+    }
+
+    /// The record of a node by its last report, before the vote.
+    fn described(&self, id: NodeId, serves_name: bool) -> DnsNode {
+        let mut node = self.agreed.nodes.get(&id).cloned().unwrap_or_default();
+        if let Some((_, report)) = self.reports.get(&id) {
+            node.has_command = report.has_command;
+            node.has_responder = report.has_responder;
+            // A node that has just started does not know its addresses yet.
+            if !report.addresses.is_empty() {
+                let known = core::mem::take(&mut node.addresses);
+                let usable = report.addresses.iter().filter(|address| is_publishable(address.ip()));
+                for address in usable.take(NODE_ADDRESSES_MAX) {
+                    node.addresses.insert(*address, known.get(address).copied().unwrap_or(AddressState::Unreached));
+                }
+            }
+        }
+        if !serves_name {
+            node.addresses.clear();
+        }
+        node
+    }
+
+    fn vote(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let votes = self.count_votes(now);
+        let mut nodes = DnsNodes::new();
+        for (id, serves_name) in &self.agreed.members {
+            let mut node = self.described(*id, *serves_name);
+            for (address, state) in &mut node.addresses {
+                // Probers learn of an address from the log, so a new one is not judged yet.
+                if self.agreed.nodes.get(id).is_some_and(|known| known.addresses.contains_key(address)) {
+                    *state = self.verdict(*id, *state, votes.get(&(*id, *address)).copied().unwrap_or_default(), now);
+                }
+            }
+            if node != DnsNode::default() {
+                nodes.insert(*id, node);
+            }
+        }
+        if nodes != self.agreed.nodes && !self.is_proposing {
+            self.is_proposing = true;
+            effects.push(Effect::Propose { nodes });
+        } else {
+            self.run_next(now, effects);
+        }
+    }
+
+    /// Runs the command for the name that is due and has waited longest, so that one that fails holds up no other.
+    fn run_next(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let Some(term) = self.term else { return };
+        // A run of the previous leader may last this long, and must not overwrite a newer list.
+        let may_overlap = now.duration_since(self.since) < DNS_COMMAND_TIMEOUT;
+        if !self.has_command || self.running.is_some() || may_overlap {
+            return;
+        }
+        let is_due = |name: &String, addresses: &BTreeSet<IpAddr>| {
+            let Some(run) = self.runs.get(name) else { return true };
+            run.addresses != *addresses || (run.error.is_some() && now.duration_since(run.ended) >= DNS_COMMAND_RETRY)
+        };
+        let due = self.agreed.lists.iter().filter(|(name, addresses)| is_due(name, addresses));
+        let next = due.min_by_key(|(name, _)| self.runs.get(*name).map(|run| run.ended));
+        if let Some((name, addresses)) = next {
+            self.running = Some((name.clone(), addresses.clone()));
+            effects.push(Effect::RunCommand { term, name: name.clone(), addresses: addresses.clone() });
+        }
+    }
+}
+
+impl Behavior for Publisher {
+    const NAME: &'static str = "dns-publisher";
+    type Event = Event;
+    type Effect = Effect;
+
+    fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
+        match event {
+            Event::LeadershipChanged { term } => self.lead(turn.now, term, effects),
+            Event::StateChanged { agreed } => {
+                self.reports.retain(|node, _| agreed.members.contains_key(node));
+                self.runs.retain(|name, _| agreed.lists.contains_key(name));
+                self.agreed = agreed;
+                self.run_next(turn.now, effects);
+            }
+            Event::Reported { from, report } => {
+                if self.term.is_some() && self.agreed.members.contains_key(&from) {
+                    self.reports.insert(from, (turn.now, report));
+                }
+            }
+            Event::VoteTimer => {
+                if self.term.is_some() {
+                    effects.push(Effect::VoteLater);
+                    self.vote(turn.now, effects);
+                }
+            }
+            Event::ProposalDone => self.is_proposing = false,
+            Event::CommandEnded { error } => {
+                if let Some((name, addresses)) = self.running.take()
+                    && self.term.is_some()
+                    && self.agreed.lists.contains_key(&name)
+                {
+                    self.runs.insert(name, Run { addresses, ended: turn.now, error });
+                }
+                self.run_next(turn.now, effects);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

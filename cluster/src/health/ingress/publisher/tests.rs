@@ -1,0 +1,92 @@
+use super::{
+    AddressState::{Dead, Reached, Unreached},
+    *,
+};
+
+fn address(node: u8) -> SocketAddr {
+    SocketAddr::from(([192, 0, 2, node], 443))
+}
+
+fn step(publisher: &mut Publisher, second: u64, event: Event) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    publisher.on(Turn { now: MonotonicTime(second * 1_000_000_000), ..Turn::default() }, event, &mut effects);
+    effects.retain(|effect| *effect != Effect::VoteLater);
+    effects
+}
+
+#[test]
+fn an_address_is_judged_by_its_probers_and_by_the_reports_of_its_node() {
+    // A letter for each node: `+` reaches node 1, `-` misses it, `.` has no opinion, and `x` has not reported.
+    for (what, letters, second, before, expected) in [
+        ("a dead host", "x--", 15, Reached, Dead),
+        ("before its probers are sure", "x..", 15, Reached, Dead),
+        ("one of two hosts", "x-", 15, Reached, Dead),
+        ("a host that has only lost the leader", "x+-", 15, Reached, Reached),
+        ("one prober cannot keep a dead host", "x+---", 15, Reached, Dead),
+        ("a closed port", ".--", 15, Reached, Unreached),
+        ("one prober cannot take a host out", ".-.", 15, Reached, Reached),
+        ("a new leader takes nobody out", "x..", 5, Reached, Reached),
+        ("and brings nobody back", "xxx", 5, Dead, Dead),
+        ("a host that has booted", "...", 15, Dead, Unreached),
+        ("and answers", ".+.", 15, Unreached, Reached),
+        ("the last host", ".xx", 15, Dead, Reached),
+    ] {
+        let mut agreed = Agreed::default();
+        for number in 1..=letters.len() as u8 {
+            let addresses = [(address(number), before)].into();
+            agreed.nodes.insert(NodeId(number.into()), DnsNode { addresses, ..DnsNode::default() });
+            agreed.members.insert(NodeId(number.into()), true);
+        }
+        let mut publisher = Publisher::new(false);
+        step(&mut publisher, 0, Event::StateChanged { agreed });
+        step(&mut publisher, 0, Event::LeadershipChanged { term: Some(1) });
+        for (number, letter) in (1..).zip(letters.chars()).filter(|(_, letter)| *letter != 'x') {
+            let mut report = IngressReport::default();
+            if letter != '.' {
+                report.reaches.insert(address(1), letter == '+');
+            }
+            step(&mut publisher, second, Event::Reported { from: NodeId(number), report });
+        }
+        let found = match step(&mut publisher, second, Event::VoteTimer).pop() {
+            Some(Effect::Propose { nodes }) => nodes[&NodeId(1)].addresses[&address(1)],
+            _ => before,
+        };
+        assert_eq!(found, expected, "{what}");
+    }
+}
+
+#[test]
+fn the_command_runs_once_at_a_time_with_the_newest_list_until_it_succeeds() {
+    let ips = |nodes: &[u8]| nodes.iter().map(|node| address(*node).ip()).collect_set();
+    let changed = |nodes: &[u8]| {
+        let lists = [("a.test".to_owned(), ips(nodes)), ("b.test".to_owned(), ips(&[9]))].into();
+        Event::StateChanged { agreed: Agreed { lists, ..Agreed::default() } }
+    };
+    let run =
+        |term, name: &str, nodes: &[u8]| Some(Effect::RunCommand { term, name: name.into(), addresses: ips(nodes) });
+    let failed = || Event::CommandEnded { error: Some("refused".to_owned()) };
+    let done = || Event::CommandEnded { error: None };
+    let mut publisher = Publisher::new(true);
+    for (what, second, event, expected) in [
+        ("a follower", 90, changed(&[1, 2, 3]), None),
+        ("is elected", 100, Event::LeadershipChanged { term: Some(1) }, None),
+        ("the previous leader's run may last", 110, Event::VoteTimer, None),
+        ("now it has ended", 115, Event::VoteTimer, run(1, "a.test", &[1, 2, 3])),
+        ("one at a time", 116, changed(&[1, 2]), None),
+        ("a failure holds up no other name", 117, failed(), run(1, "b.test", &[9])),
+        ("the newest list", 118, done(), run(1, "a.test", &[1, 2])),
+        ("it fails again", 119, failed(), None),
+        ("a pause", 125, Event::VoteTimer, None),
+        ("it is repeated", 130, Event::VoteTimer, run(1, "a.test", &[1, 2])),
+        ("and succeeds", 131, done(), None),
+        ("nothing is due", 900, Event::VoteTimer, None),
+        ("a change", 901, changed(&[1]), run(1, "a.test", &[1])),
+        ("another node leads", 902, Event::LeadershipChanged { term: None }, None),
+        ("and repeats it", 903, failed(), None),
+        ("a later term", 950, Event::LeadershipChanged { term: Some(3) }, None),
+        ("begins with every name", 965, Event::VoteTimer, run(3, "a.test", &[1])),
+        ("also an unchanged one", 966, done(), run(3, "b.test", &[9])),
+    ] {
+        assert_eq!(step(&mut publisher, second, event).pop(), expected, "{what}");
+    }
+}

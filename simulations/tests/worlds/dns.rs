@@ -1,0 +1,154 @@
+//! A dead host leaves the records that the operator's command sets, also if it was the leader.
+
+use std::{
+    collections::BTreeSet,
+    future::ready,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex},
+};
+
+use postroad_actors::{
+    control::status::leader_facts,
+    ports::dns::{DnsFuture, DnsHost},
+    problem::{Problem, ProblemAges},
+    status::status,
+};
+use postroad_cluster::{
+    command::{Action, LinkSpec},
+    id::Role,
+    workload::WorkloadAction,
+};
+use postroad_simulations::{
+    network::PathCondition,
+    world::{HostPlan, World},
+};
+
+use crate::support::{listen, run, seconds, until, until_slowly};
+
+#[derive(Debug, Default)]
+struct Provider {
+    records: BTreeSet<IpAddr>,
+    is_down: bool,
+}
+
+#[derive(Debug)]
+struct Host {
+    ip: IpAddr,
+    provider: Option<Arc<Mutex<Provider>>>,
+}
+
+impl DnsHost for Host {
+    fn has_ingress(&self) -> bool {
+        true
+    }
+
+    fn has_command(&self) -> bool {
+        self.provider.is_some()
+    }
+
+    fn has_responder(&self) -> bool {
+        false
+    }
+
+    fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>> {
+        Box::pin(ready(BTreeSet::from([SocketAddr::new(self.ip, 443)])))
+    }
+
+    fn run_command(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> DnsFuture<Result<(), String>> {
+        assert!(name == "shop.test" && !addresses.is_empty());
+        let provider = self.provider.clone().unwrap();
+        let addresses = addresses.clone();
+        Box::pin(async move {
+            let mut provider = provider.lock().unwrap();
+            if provider.is_down {
+                return Err("refused".to_owned());
+            }
+            provider.records = addresses;
+            Ok(())
+        })
+    }
+}
+
+fn serve(world: &World, index: usize) {
+    let listener = listen(world, index, 443);
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+}
+
+/// Three control nodes that serve one name. The first `with_command` of them have the command.
+async fn fleet(provider: &Arc<Mutex<Provider>>, with_command: usize) -> World {
+    let mut world = World::new(67, PathCondition::default(), None);
+    for name in ["ams", "ber", "cph"] {
+        let index = world.add(HostPlan { name, role: Role::Control });
+        let provider = (index < with_command).then(|| Arc::clone(provider));
+        let ip = world.hosts[index].host.ip();
+        world.configure_dns(index, Arc::new(Host { ip, provider }));
+    }
+    let web = world.add(HostPlan { name: "web", role: Role::Node });
+    world.init_cluster(0).await.unwrap();
+    for index in [1, 2, web] {
+        world.join(index).await.unwrap();
+    }
+    for index in [1, 2] {
+        world.promote(index).await.unwrap();
+    }
+    for index in 0..3 {
+        serve(&world, index);
+    }
+    let consumers = world.hosts[..web].iter().map(|host| (host.id.unwrap(), "http://shop.test".to_owned())).collect();
+    let target = world.hosts[web].id.unwrap();
+    let link = LinkSpec { consumers, target, target_address: "127.0.0.1:3000".to_owned(), spread: 1 };
+    world.propose(Action::LinkAdd { name: "shop".parse().unwrap(), link }).await.unwrap();
+    tokio::time::sleep(seconds(40)).await;
+    world
+}
+
+fn problem(world: &World, seen: &ProblemAges, code: &str) -> Option<Problem> {
+    let node = world.hosts[world.leader()?].node.as_ref()?;
+    let problems = status(node.components(), leader_facts(node.control(), seen), &[], seen).problems;
+    problems.into_iter().find(|problem| problem.code == code)
+}
+
+#[test]
+fn a_dead_leader_leaves_dns_and_a_failed_command_is_repeated_by_the_next() {
+    run(|| async {
+        let provider = Arc::new(Mutex::new(Provider::default()));
+        let mut world = fleet(&provider, 3).await;
+        let ips: Vec<IpAddr> = world.hosts.iter().map(|host| host.host.ip()).collect();
+        let lacks_only = |absent: Option<usize>| {
+            let provider = provider.lock().unwrap();
+            (0..3).all(|index| provider.records.contains(&ips[index]) == (absent != Some(index)))
+        };
+        assert!(lacks_only(None), "{provider:?}");
+
+        let dead = world.leader().unwrap();
+        world.crash(dead);
+        until("the dead leader is gone", seconds(45), || lacks_only(Some(dead))).await;
+        world.start(dead).await.unwrap();
+        serve(&world, dead);
+        until("it is back", seconds(60), || lacks_only(None)).await;
+
+        provider.lock().unwrap().is_down = true;
+        let leader = world.leader().unwrap();
+        let drain = WorkloadAction::Drain { node: world.hosts[leader].id.unwrap(), is_drained: true };
+        world.propose(Action::Capability(drain.into())).await.unwrap();
+        let seen = ProblemAges::default();
+        until_slowly("status says so", seconds(30), || problem(&world, &seen, "DNS_COMMAND_FAILED").is_some()).await;
+        world.crash(leader);
+        provider.lock().unwrap().is_down = false;
+        until("the next leader has succeeded", seconds(45), || lacks_only(Some(leader))).await;
+    });
+}
+
+#[test]
+fn without_a_command_the_problem_of_a_dead_host_names_its_record() {
+    run(|| async {
+        let mut world = fleet(&Arc::default(), 1).await;
+        let seen = ProblemAges::default();
+        assert!(problem(&world, &seen, "DNS_INCOMPLETE").unwrap().message.contains("lacks the health.dns_command"));
+        world.crash(0);
+        until_slowly("its loss is noticed", seconds(45), || problem(&world, &seen, "CONTROL_SILENT").is_some()).await;
+        let hint = problem(&world, &seen, "CONTROL_SILENT").unwrap().hint;
+        let record = format!("remove those of shop.test that lead to {}.", world.hosts[0].host.ip());
+        assert!(hint.contains(&record), "{hint}");
+    });
+}

@@ -1,0 +1,154 @@
+//! This host's part in the names of the ingress: its public addresses, and the operator's command.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
+
+use postroad_actors::ports::dns::{DnsFuture, DnsHost};
+use postroad_cluster::health::{
+    ingress::{is_private, is_publishable},
+    limits::NODE_ADDRESSES_MAX,
+};
+use postroad_core::collect::Collect;
+use postroad_host::{
+    config::Config,
+    output::errors::Failure,
+    system::{dial, hook},
+};
+
+use super::actor::own_addresses;
+
+#[derive(Clone, Debug)]
+pub struct SystemDnsHost {
+    command: Option<PathBuf>,
+    has_responder: bool,
+    /// The ingress's own address, with the port that clients dial.
+    listener: Option<SocketAddr>,
+    configured: Vec<IpAddr>,
+    advertised: Option<String>,
+}
+
+impl SystemDnsHost {
+    /// # Errors
+    /// `CONFIG_INVALID` if `health.dns_addresses` cannot be used.
+    pub fn new(config: &Config) -> Result<Self, Failure> {
+        let configured = parse_addresses(config.health.dns_addresses.as_deref().unwrap_or_default())?;
+        let http = &config.http;
+        let secure = http.listen_tls.map(|own| SocketAddr::new(own.ip(), http.redirect_port.unwrap_or(own.port())));
+        Ok(Self {
+            command: config.health.dns_command.clone(),
+            has_responder: config.health.dns_listen.is_some(),
+            listener: secure.or(http.listen),
+            configured,
+            advertised: config.relay.advertised.clone(),
+        })
+    }
+
+    async fn find_ips(&self, listen: IpAddr) -> Vec<IpAddr> {
+        if !self.configured.is_empty() {
+            return self.configured.clone();
+        }
+        let mut candidates = Vec::new();
+        if let Some(advertised) = &self.advertised
+            && listen.is_unspecified()
+        {
+            // While the resolver fails, the cluster keeps the last addresses, which is better than a part of them.
+            let Ok(found) = dial::resolve(advertised).await else { return Vec::new() };
+            candidates.extend(found.iter().map(SocketAddr::ip));
+        }
+        candidates.extend(own_addresses(listen));
+        choose_public(listen, &candidates)
+    }
+}
+
+fn parse_addresses(text: &str) -> Result<Vec<IpAddr>, Failure> {
+    let invalid = |what: String| {
+        Failure::failed("CONFIG_INVALID", format!("health.dns_addresses has {what}"))
+            .hint("Give the addresses at which clients reach this host, as 192.0.2.7, 2001:db8::7")
+    };
+    let mut addresses = Vec::new();
+    for word in text.split([',', ' ']).filter(|word| !word.is_empty()) {
+        match word.parse::<IpAddr>() {
+            Ok(ip) if is_publishable(ip) => addresses.push(ip),
+            _ => return Err(invalid(format!("{word:?}, which cannot stand in an A or AAAA record"))),
+        }
+    }
+    if addresses.len() > NODE_ADDRESSES_MAX {
+        return Err(invalid(format!("more than {NODE_ADDRESSES_MAX} addresses")));
+    }
+    Ok(addresses)
+}
+
+/// The first public address of each family that the ingress takes. A private one is never guessed, since it would replace
+/// the working records of a host behind NAT.
+fn choose_public(listen: IpAddr, candidates: &[IpAddr]) -> Vec<IpAddr> {
+    let public = || candidates.iter().copied().filter(|ip| is_publishable(*ip) && !is_private(*ip));
+    let mut chosen = Vec::from_iter(public().find(IpAddr::is_ipv4));
+    // Behind NAT, an AAAA record alone would replace the A record that most clients need.
+    let is_behind_nat = chosen.is_empty() && candidates.iter().any(|ip| ip.is_ipv4() && !ip.is_loopback());
+    if listen.is_ipv6() && !is_behind_nat {
+        chosen.extend(public().find(IpAddr::is_ipv6));
+    }
+    chosen
+}
+
+impl DnsHost for SystemDnsHost {
+    fn has_ingress(&self) -> bool {
+        self.listener.is_some()
+    }
+
+    fn has_command(&self) -> bool {
+        self.command.is_some()
+    }
+
+    fn has_responder(&self) -> bool {
+        self.has_responder
+    }
+
+    fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>> {
+        let host = self.clone();
+        Box::pin(async move {
+            let Some(listener) = host.listener else { return BTreeSet::new() };
+            let ips = host.find_ips(listener.ip()).await;
+            ips.into_iter().map(|ip| SocketAddr::new(ip, listener.port())).collect_set()
+        })
+    }
+
+    fn run_command(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> DnsFuture<Result<(), String>> {
+        let joined = |is_ipv4: bool| {
+            let family = addresses.iter().filter(|ip| ip.is_ipv4() == is_ipv4);
+            family.map(ToString::to_string).collect::<Vec<_>>().join(" ")
+        };
+        let variables =
+            [("POSTROAD_NAME", name.to_owned()), ("POSTROAD_IPV4", joined(true)), ("POSTROAD_IPV6", joined(false))];
+        let command = self.command.clone();
+        Box::pin(async move {
+            let Some(program) = command else { return Err("health.dns_command is not set".to_owned()) };
+            hook::run(&program, &variables, &[]).await
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_public_addresses_are_guessed() {
+        for (listen, candidates, expected) in [
+            ("0.0.0.0", "192.0.2.1 10.0.0.1", "192.0.2.1"),
+            ("0.0.0.0", "10.0.0.1 2001:db8::1 192.0.2.1", "192.0.2.1"),
+            ("::", "127.0.1.1 192.0.2.1 192.0.2.2 2001:db8::1", "192.0.2.1 2001:db8::1"),
+            ("::", "fd00::1 2001:db8::1", "2001:db8::1"),
+            ("::", "10.0.0.1 2001:db8::1", ""),
+        ] {
+            let chosen = choose_public(listen.parse().unwrap(), &parse_addresses(candidates).unwrap());
+            assert_eq!(chosen, parse_addresses(expected).unwrap(), "{candidates}");
+        }
+        for text in ["example.org", "192.0.2.1:443", "0.0.0.0", "fe80::1", "::1, ::2, ::3, ::4, ::5"] {
+            assert!(parse_addresses(text).is_err(), "{text}");
+        }
+    }
+}
