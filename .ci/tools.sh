@@ -36,6 +36,7 @@ needed=(
     'socat socat'
     'script bsdutils'
     'dig bind9-dnsutils'
+    '/usr/sbin/named bind9'
     'nft nftables'
     'shellcheck shellcheck'
     'pyflakes3 pyflakes3'

@@ -136,6 +136,7 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
         proxy_protocol_from: config.link.proxy_protocol_from.clone(),
         allowed_targets: config.link.allowed_targets.clone(),
         alerts: config.alert.policy,
+        dns: Some(Arc::new(dns::host::SystemDnsHost::new(config)?)),
         release: Release { version: crate::version::version().to_owned(), level: Level::NEWEST },
         ..NodeSettings::new(config.listen.relay, config.listen.outbound)
     };

@@ -3,7 +3,7 @@
 use postroad_cluster::{
     alert::notifier::Notifier,
     control::{connections::ControlConnections, leader::Leader},
-    health::{dns::Responder, judge::Judge, prober::Prober},
+    health::{dns::Responder, ingress::publisher::Publisher, judge::Judge, prober::Prober},
     id::{LinkId, Name, NodeId},
     media::{agent::Agent, balancer::MediaBalancer},
     node::Node,
@@ -91,6 +91,16 @@ pub(crate) fn leader(registry: &ActorRegistry) -> Option<Handle<Leader>> {
 /// The actor that probes servers.
 pub(crate) fn prober(registry: &ActorRegistry) -> Option<Handle<Prober>> {
     registry.find("node/witness")
+}
+
+/// The actor that probes other ingress nodes, on ingress nodes.
+pub(crate) fn ingress_prober(registry: &ActorRegistry) -> Option<Handle<Prober>> {
+    registry.find("node/ingress-prober")
+}
+
+/// The actor that judges ingress nodes and runs the command for DNS, on control nodes.
+pub(crate) fn dns_publisher(registry: &ActorRegistry) -> Option<Handle<Publisher>> {
+    registry.find("node/dns-publisher")
 }
 
 /// The DNS responder, on nodes that have one.

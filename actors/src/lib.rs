@@ -24,6 +24,8 @@
 //! │     └─ database                   decides which database nodes get writes and reads
 //! ├─ judge            control nodes   counts the votes on which servers are reachable
 //! ├─ witness          all             the prober: probes servers
+//! ├─ dns-publisher    control nodes   judges the ingress nodes, and runs the operator's command for DNS
+//! ├─ ingress-prober   with HTTP ports probes other ingress nodes
 //! ├─ notifier         control nodes   sends alerts about problems
 //! ├─ agent            control nodes   judges the health and the loads of media relays
 //! ├─ media            all             decides where the media balancer places namespaces

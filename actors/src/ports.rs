@@ -43,6 +43,8 @@ pub mod command;
 mod containers;
 #[doc(hidden)]
 pub mod data;
+#[doc(hidden)]
+pub mod dns;
 pub mod driver;
 pub mod engine;
 pub mod fence;
@@ -111,6 +113,9 @@ pub struct NodeSettings {
     pub observer: Option<Arc<dyn Observer>>,
     /// Measures what the relay has left. Without it the relay refuses nothing under load.
     pub resources: Option<Arc<dyn resources::ResourceMeter>>,
+    /// The host's part in DNS. Without it the node neither probes ingress nodes nor judges them.
+    #[doc(hidden)]
+    pub dns: Option<Arc<dyn dns::DnsHost>>,
     /// Relays that this node never dials; for tests.
     pub blocked_relays: BTreeSet<String>,
     /// The largest QUIC packet that this node's circuits send, in bytes without our header; for tests.
@@ -155,6 +160,7 @@ impl NodeSettings {
             retention: Retention::default(),
             observer: None,
             resources: None,
+            dns: None,
             blocked_relays: BTreeSet::new(),
             packet_bytes_max: CIRCUIT_PACKET_BYTES,
             lane_after_bytes: LANE_AFTER_BYTES,

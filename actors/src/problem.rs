@@ -121,6 +121,14 @@ impl<'a> ProblemCollector<'a> {
         self.push(kind, subject.into(), message.into(), hint.into(), true);
     }
 
+    /// Puts a sentence before the hint of a problem, if an earlier capability has added that problem.
+    pub(crate) fn advise_first(&mut self, code: &str, subject: &str, advice: &str) {
+        if let Some(problem) = self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)
+        {
+            problem.hint = format!("{advice} {}", problem.hint);
+        }
+    }
+
     /// Adds that a node cannot read parts of its snapshot, for these reasons. They may be a peer's words.
     pub(crate) fn unreadable_parts(&mut self, node: &str, reasons: impl Iterator<Item = String>, local: bool) {
         let reasons = some(reasons.map(|reason| shortened(&reason, REASON_BYTES_MAX)));

@@ -160,7 +160,17 @@ pub trait ClusterInfo {
     fn secure_hosts(&self, _of: Option<NodeId>) -> SecureHosts {
         SecureHosts::new()
     }
+
+    /// The host names in the HTTP addresses of workloads and links.
+    #[doc(hidden)]
+    fn ingress_names(&self) -> IngressNames {
+        IngressNames::new()
+    }
 }
+
+/// The nodes that serve each host name, each with whether it is drained.
+#[doc(hidden)]
+pub type IngressNames = BTreeMap<String, BTreeMap<NodeId, bool>>;
 
 /// The hosts of `https://` addresses, in lower case. `*` stands for every name.
 pub type SecureHosts = BTreeMap<String, SecureHost>;

@@ -4,6 +4,7 @@
 //! - [`certificate`]: what this host shows to clients over TLS
 //! - [`dial`]: connections to servers outside of the cluster
 //! - [`handover`]: a worker's side of its supervisor
+//! - `hook`: programs that the host's configuration names
 //! - [`http`]: what Postroad says about itself in HTTP requests
 //! - `limiter`: how many clients and requests there may be
 //! - [`logging`]: lines for people or JSON on standard error
@@ -21,6 +22,8 @@ pub mod entropy;
 #[doc(hidden)]
 pub mod files;
 pub mod handover;
+#[doc(hidden)]
+pub mod hook;
 pub mod http;
 pub mod limiter;
 pub mod logging;

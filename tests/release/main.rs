@@ -14,6 +14,7 @@ mod commands;
 mod container_network;
 mod containers;
 mod data;
+mod dead_host;
 mod engine;
 mod exec;
 mod fencing;

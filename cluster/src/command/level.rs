@@ -128,6 +128,7 @@ fn of_capability(action: &CapabilityAction) -> Level {
         | CapabilityAction::Media(
             MediaAction::Publish { .. } | MediaAction::Restore { .. } | MediaAction::Confirm(_),
         ) => Level::FIRST,
+        CapabilityAction::Health(HealthAction::Ingress { .. }) => Level(4),
         CapabilityAction::Workload(action) => of_workload(action),
         CapabilityAction::Update(
             UpdateAction::Start { .. }

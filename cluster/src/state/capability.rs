@@ -1,6 +1,9 @@
 //! How the agreed state passes actions and checks on to each capability.
 
-use core::{mem, net::SocketAddr};
+use core::{
+    mem,
+    net::{IpAddr, SocketAddr},
+};
 
 use postroad_core::{collect::StableSort, level::Level};
 
@@ -8,7 +11,7 @@ use super::{Change, ClusterState, hooks::Hooks};
 use crate::{
     address::host_and_port,
     capabilities::{CapabilityAction, capabilities},
-    capability::{Applied, Capability, ClusterInfo, Entry, SecureHosts},
+    capability::{Applied, Capability, ClusterInfo, Entry, IngressNames, SecureHosts},
     failure_domain::FailureDomain,
     id::{Name, NodeId, Role, Version},
     refusal::Refusal,
@@ -155,6 +158,21 @@ impl ClusterInfo for ClusterState {
 
     fn setting(&self, known: &SettingInfo) -> u64 {
         setting::value(&self.settings, known)
+    }
+
+    fn ingress_names(&self) -> IngressNames {
+        let mut names = IngressNames::new();
+        let workloads = self.workloads.workloads.values().map(|record| &record.spec.consumers);
+        let links = self.links.values().map(|record| &record.spec.consumers);
+        for (node, text) in workloads.chain(links).flatten() {
+            let Some(Ok(addresses)) = HttpAddresses::new(text).map(HttpAddresses::parse_each) else { continue };
+            for name in addresses.into_iter().filter_map(|address| address.host) {
+                if name.parse::<IpAddr>().is_err() && self.nodes.contains_key(node) {
+                    names.entry(name).or_default().insert(*node, self.workloads.drained.contains(node));
+                }
+            }
+        }
+        names
     }
 
     fn secure_hosts(&self, of: Option<NodeId>) -> SecureHosts {

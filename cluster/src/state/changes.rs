@@ -7,6 +7,7 @@ use crate::{
     capabilities::CapabilityAction,
     command::{Action, Command, Outcome},
     id::{NodeId, Role, Version},
+    workload::ingress::Ingress,
 };
 
 /// The last entries that may have changed snapshots. Each control node keeps its own, in memory only.
@@ -48,6 +49,8 @@ fn reach(action: &Action) -> Reach {
         | Action::RelayOffline { .. }
         | Action::Capability(CapabilityAction::Alert(_))
         | Action::PolicyLeaseRenew => Reach::Nobody,
+        // Any node may answer DNS queries for the name in an HTTP address.
+        Action::LinkAdd { link, .. } if link.consumers.values().any(|text| Ingress::is_http(text)) => Reach::Everybody,
         Action::LinkAdd { link, .. } => Reach::RelaysAnd(link.consumers.keys().copied().chain([link.target]).collect()),
         _ => Reach::Everybody,
     }

@@ -304,7 +304,7 @@ fn health(golden: &mut Golden) {
     };
     let event = VerdictEvent { at, server: name("fra"), verdict: Some(verdict), evidence };
     let servers = BTreeMap::from([(name("fra"), record)]);
-    golden.check("health.records", &HealthRecords { servers, events: vec![event] });
+    golden.check("health.records", &HealthRecords { servers, events: vec![event], ..HealthRecords::default() });
     let target = Target {
         changed: Version(9),
         address: "fra.example.com:443".to_owned(),
@@ -324,6 +324,7 @@ fn health(golden: &mut Golden) {
         period_seconds: 30,
         targets: BTreeMap::from([(name("fra"), target)]),
         routes: BTreeMap::from([(name("web"), vec![server])]),
+        ..HealthView::default()
     };
     golden.check("health.view", &view);
     let figures = ProbeFigures { took_ms: 12, usual_ms: 10, certificate_ends: Some(at) };
@@ -338,7 +339,7 @@ fn health(golden: &mut Golden) {
     };
     let probes =
         BTreeMap::from([(name("ams"), probes(Ok(figures), None)), (name("fra"), probes(Err(error), Some(false)))]);
-    golden.check("health.report", &HealthReport { run: 7, is_late: true, probes, host: None });
+    golden.check("health.report", &HealthReport { run: 7, is_late: true, probes, ..HealthReport::default() });
 }
 
 fn lease_policy() -> LeasePolicy {

@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use postroad_actors::ports::resources::ResourceMeter;
+use postroad_actors::ports::{dns::DnsHost, resources::ResourceMeter};
 
 use super::{PORT, World};
 
@@ -23,6 +23,12 @@ impl World {
     /// Has a host's relay learn its resources from this meter; in force from its next start on.
     pub fn meter(&mut self, index: usize, meter: Arc<dyn ResourceMeter>) {
         self.hosts[index].settings.resources = Some(meter);
+    }
+
+    /// Gives a host a part in DNS; in force from its next start on.
+    #[doc(hidden)]
+    pub fn configure_dns(&mut self, index: usize, dns: Arc<dyn DnsHost>) {
+        self.hosts[index].settings.dns = Some(dns);
     }
 
     /// Has a host's name stand for its second address, and its relay listen on all of them from its next start on.

@@ -14,6 +14,7 @@ mod containers;
 mod control;
 mod data;
 mod disk;
+mod dns;
 mod drain;
 mod flows;
 mod following;

@@ -45,7 +45,9 @@ pub(in crate::cli) fn check(loaded: &Loaded) -> Result<Vec<String>, Failure> {
             .map(drop),
         dns::check(&config.health).map(drop),
         config.alert.secret_file.as_deref().map_or(Ok(()), alert_secret),
-        config.alert.command.as_deref().map_or(Ok(()), alert_command),
+        config.alert.command.as_deref().map_or(Ok(()), |path| runnable("alert.command", path)),
+        config.health.dns_command.as_deref().map_or(Ok(()), |path| runnable("health.dns_command", path)),
+        dns::host::SystemDnsHost::new(config).map(drop),
         data_directory(loaded, &mut warnings),
         api_socket(config, &mut warnings),
         ports(loaded, &balancer_ports, &mut warnings),
@@ -101,8 +103,8 @@ fn alert_secret(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn alert_command(path: &Path) -> Result<(), Failure> {
-    let unusable = |why: &str| unusable("alert.command", path, why);
+fn runnable(key: &str, path: &Path) -> Result<(), Failure> {
+    let unusable = |why: &str| unusable(key, path, why);
     let is_bare = path.parent() == Some(Path::new(""));
     let searched = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
     let in_path = env::split_paths(&searched).map(|folder| folder.join(path)).find(|found| is_bare && found.is_file());

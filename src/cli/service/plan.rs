@@ -129,7 +129,7 @@ impl Plan {
             let key = setting.key.path();
             let variable = setting.key.environment_variable();
             // A program without a directory is looked for in PATH.
-            let is_path = matches!(setting.key.kind, Kind::Path) && (key != "alert.command" || value.contains('/'));
+            let is_path = matches!(setting.key.kind, Kind::Path) && (!key.ends_with("command") || value.contains('/'));
             let is_relative = is_path && Path::new(&value).is_relative();
             if is_path {
                 let path = absolute(Path::new(&value))?;
