@@ -75,8 +75,7 @@ use self::context::{
 pub use self::context::{Context, Global};
 #[doc(hidden)]
 pub use self::fleet::{apply, export, plan};
-use self::setup::uninstall;
-use self::setup::upgrade;
+use self::setup::{recover, uninstall, upgrade};
 pub use crate::deprecated::in_cli::*;
 
 /// Make your own servers a Raft-replicated cluster of supervised actors
@@ -174,6 +173,7 @@ commands! {
     Completions => completions,
     Man => man,
     Uninstall => uninstall,
+    Recover => recover,
 }
 
 /// Reads the command line, runs the command and prints its result.

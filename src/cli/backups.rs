@@ -1,6 +1,6 @@
 //! `postroad backups`: the nightly backups of the workloads' data and of the cluster's state, which restic keeps.
 
-mod input;
+pub(super) mod input;
 mod text;
 
 use std::{

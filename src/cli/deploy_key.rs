@@ -6,6 +6,7 @@ mod lines;
 mod own_keys;
 mod public_key;
 mod report;
+pub(super) mod shared;
 
 use std::{fmt::Display, path::PathBuf};
 

@@ -88,6 +88,7 @@ pub const COMMANDS: &[(Reach, &str, &str)] = &[
     (Here, "demo", "- media"),
     (Here, "deploy-key", "-"),
     (Here, "man", "-"),
+    (Here, "recover", "-"),
     (Here, "service", "inspect probe"),
     (Here, "setup", "-"),
     (Here, "uninstall", "-"),

@@ -13,6 +13,8 @@ mod ports;
 mod program;
 mod questions;
 mod records;
+#[doc(hidden)]
+pub mod recover;
 mod restic;
 mod shell;
 mod show;
@@ -177,7 +179,19 @@ impl Hosts {
         let addresses = self.addresses.clone();
         let installs_docker = !self.no_docker;
         let installs_restic = !self.no_restic;
-        Ok((Wanted { cluster, program, sites, names, addresses, release_key, installs_docker, installs_restic }, bytes))
+        let replaces = Vec::new();
+        let wanted = Wanted {
+            cluster,
+            program,
+            sites,
+            names,
+            addresses,
+            replaces,
+            release_key,
+            installs_docker,
+            installs_restic,
+        };
+        Ok((wanted, bytes))
     }
 
     /// Looks at the targets, and then at those of `known` that answer.

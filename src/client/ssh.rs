@@ -208,6 +208,22 @@ impl Target {
         self.lost(output.status, &output.stderr).map_or(Ok(output), Err)
     }
 
+    /// Whether the host's sshd answers, under the key that ssh knows for it. This asks no question, and avoids the
+    /// shared connection, which outlives a dead host.
+    #[doc(hidden)]
+    pub fn answers(&self) -> Result<bool, Failure> {
+        if self.is_this_host() {
+            return Ok(true);
+        }
+        let mut command = Command::new("ssh");
+        command.args(["-oControlPath=none", "-oBatchMode=yes"]).args(NOT_A_LOGIN).args(&self.connection()?.options);
+        command.args(self.destination()).arg("true").stdin(Stdio::null());
+        let output = command.output().map_err(|error| self.not_started(&error))?;
+        // A jump host may refuse the login too, and says nothing about this one.
+        let refusal = format!("@{}: Permission denied", self.host_name()?);
+        Ok(output.status.code() != Some(SSH_FAILED) || String::from_utf8_lossy(&output.stderr).contains(&refusal))
+    }
+
     /// The failure of a command that ssh could not run or has lost. Any other status is the command's own.
     pub fn lost(&self, status: ExitStatus, stderr: &[u8]) -> Option<Failure> {
         (!self.is_this_host() && status.code() == Some(SSH_FAILED)).then(|| {

@@ -13,6 +13,7 @@
 #
 #     DIRECTORY/ctl on [USER@]HOST [COMMAND...]    as root on a server, and as alex on the laptop
 #     DIRECTORY/ctl off HOST                       cuts the power
+#     DIRECTORY/ctl silence HOST                   the same, and packets to it vanish as on the internet
 #     DIRECTORY/ctl boot HOST                      boots from the same disk, and waits for sshd and Docker
 #     DIRECTORY/ctl cable HOST up|down
 #     DIRECTORY/ctl dns NAME [HOST...]             sets the A records of a name
@@ -225,6 +226,18 @@ off() {
     remove_group "$group/$1"
 }
 
+# Without an ARP entry that stays, the others would learn within seconds that nobody has its address.
+silence() {
+    local own other
+    own=$(address "$1")
+    for other in laptop "${all_servers[@]}"; do
+        [ "$other" != "$1" ] && [ -s "$here/$other/pid" ] || continue
+        "$here/ctl" on "root@$other" ip neighbour replace "$own" dev eth0 nud permanent \
+            lladdr "02:00:00:00:01:$(printf %02x "${own##*.}")"
+    done
+    off "$1"
+}
+
 cable() {
     known "$1"
     on_switch ip link set "$1" "$2"
@@ -346,7 +359,7 @@ install_server() {
 
 case ${1:-} in
     start) [ $# -ge 3 ] || fail 'usage: datacenter.sh start DIRECTORY PROGRAM [SERVERS]' ;;
-    on | off | boot | cable | dns | address | end | remove | be_switch | be_host) group=$(cat "$here/group") ;;
+    on | off | silence | boot | cable | dns | address | end | remove | be_switch | be_host) group=$(cat "$here/group") ;;
     *) fail "$(sed -n '2,/^set /s/^# \?//p' "$0")" ;;
 esac
 "$@"

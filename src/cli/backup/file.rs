@@ -98,11 +98,27 @@ pub(in crate::cli) fn open(
     passphrase_file: Option<&Path>,
     identity_file: Option<&Path>,
 ) -> Result<(BackupDocument, Backup), Failure> {
-    let shown = if is_standard_stream(path) { "standard input".to_owned() } else { path.display().to_string() };
-    let damaged = |why: &str| {
-        Failure::refused("BACKUP_DAMAGED", format!("{shown} {why}, and nothing was changed"))
-            .hint("Copy the file again, or use an earlier backup")
-    };
+    decrypt(&read(path)?, &shown(path), passphrase_file, identity_file)
+}
+
+/// The same for a backup that has been read, whose key file may hold either a passphrase or an age key.
+pub(in crate::cli) fn open_with_key(
+    bytes: &[u8],
+    shown: &str,
+    key_file: Option<&Path>,
+) -> Result<(BackupDocument, Backup), Failure> {
+    if Decryptor::new_buffered(bytes).is_ok_and(|decryptor| decryptor.is_scrypt()) {
+        decrypt(bytes, shown, key_file, None)
+    } else {
+        decrypt(bytes, shown, None, key_file)
+    }
+}
+
+fn shown(path: &Path) -> String {
+    if is_standard_stream(path) { "standard input".to_owned() } else { path.display().to_string() }
+}
+
+pub(in crate::cli) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     // After a change of user, a process may read the input that it has inherited, but not open it again.
     let read_input = |mut bytes| io::stdin().take(BACKUP_BYTES_MAX as u64).read_to_end(&mut bytes).map(|_| bytes);
     let bytes = if is_standard_stream(path) {
@@ -110,12 +126,27 @@ pub(in crate::cli) fn open(
     } else {
         input::read_bytes(path, BACKUP_BYTES_MAX as u64)
     };
-    let bytes = bytes
-        .map_err(|error| Failure::failed("BACKUP_UNREADABLE", format!("could not read the backup {shown}: {error}")))?;
+    bytes.map_err(|error| {
+        Failure::failed("BACKUP_UNREADABLE", format!("could not read the backup {}: {error}", shown(path)))
+    })
+}
+
+fn damaged(shown: &str, why: &str) -> Failure {
+    Failure::refused("BACKUP_DAMAGED", format!("{shown} {why}, and nothing was changed"))
+        .hint("Copy the file again, or use an earlier backup")
+}
+
+fn decrypt(
+    bytes: &[u8],
+    shown: &str,
+    passphrase_file: Option<&Path>,
+    identity_file: Option<&Path>,
+) -> Result<(BackupDocument, Backup), Failure> {
+    let damaged = |why: &str| damaged(shown, why);
     if let Some((_, what, hint)) = OTHER_FILES.iter().find(|(start, ..)| bytes.trim_ascii_start().starts_with(start)) {
         return Err(Failure::refused("BACKUP_DAMAGED", format!("{shown} is {what}")).hint(*hint));
     }
-    let decryptor = Decryptor::new_buffered(bytes.as_slice()).map_err(|_| damaged("is damaged or not an age file"))?;
+    let decryptor = Decryptor::new_buffered(bytes).map_err(|_| damaged("is damaged or not an age file"))?;
     let identities = identities(decryptor.is_scrypt(), passphrase_file, identity_file)?;
     let mut reader = decryptor.decrypt(identities.iter().map(AsRef::as_ref)).map_err(|error| match error {
         DecryptError::DecryptionFailed | DecryptError::KeyDecryptionFailed | DecryptError::NoMatchingKeys => {
@@ -127,8 +158,13 @@ pub(in crate::cli) fn open(
     })?;
     let mut plain = Vec::new();
     reader.read_to_end(&mut plain).map_err(|_| damaged("is damaged or cut off"))?;
-    let foreign = || damaged("is not a backup of Postroad");
-    let document: BackupDocument = serde_json::from_slice(&plain).map_err(|_| foreign())?;
+    decode(&plain, shown)
+}
+
+/// Reads and checks the document of a backup that is decrypted.
+pub(in crate::cli) fn decode(plain: &[u8], shown: &str) -> Result<(BackupDocument, Backup), Failure> {
+    let foreign = || damaged(shown, "is not a backup of Postroad");
+    let document: BackupDocument = serde_json::from_slice(plain).map_err(|_| foreign())?;
     let content = SecretValue::from_base64(&document.content).ok_or_else(foreign)?;
     match codec::decode::<Backup>(content.expose()) {
         Ok(backup) if postroad_cluster::invariant::check_state(&backup.state).is_ok() => Ok((document, backup)),
@@ -137,7 +173,7 @@ pub(in crate::cli) fn open(
             let message = format!("{shown} has format level {level}, which this release does not read");
             Err(Failure::refused("LEVEL_UNSUPPORTED", message).hint(format!("Install release {release} or later")))
         }
-        _ => Err(damaged("holds no valid state of a cluster")),
+        _ => Err(damaged(shown, "holds no valid state of a cluster")),
     }
 }
 

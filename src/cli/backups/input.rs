@@ -34,24 +34,25 @@ pub(super) fn minute_of_day(text: &str) -> Result<u32, String> {
 
 /// The key in a file, and whether that was made just now.
 pub(super) fn read_or_make_key(path: &Path) -> Result<(String, bool), Failure> {
-    let shown = quoted_path(path);
-    match read_secret(path) {
-        Ok(key) => {
-            BackupSet::check_key(&key).map_err(|why| {
-                let hint = "Give the file that an earlier backups set wrote; or name a new file, which gets a new key";
-                Refusal::new(code::BACKUP_LOCATION_INVALID, format!("{shown} is no key for backups: {why}"), hint)
-            })?;
-            Ok((key, false))
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let key = make_key(path).map_err(|error| {
-                Failure::failed("BACKUP_UNWRITTEN", format!("could not write the key to {shown}: {error}"))
-                    .hint("Name a file in a directory of this machine that you may write")
-            })?;
-            Ok((key, true))
-        }
-        Err(error) => Err(Failure::failed("BACKUP_UNREADABLE", format!("could not read the key {shown}: {error}"))),
+    if path.exists() {
+        return Ok((read_key(path)?, false));
     }
+    let key = make_key(path).map_err(|error| {
+        Failure::failed("BACKUP_UNWRITTEN", format!("could not write the key to {}: {error}", quoted_path(path)))
+            .hint("Name a file in a directory of this machine that you may write")
+    })?;
+    Ok((key, true))
+}
+
+pub(in crate::cli) fn read_key(path: &Path) -> Result<String, Failure> {
+    let shown = quoted_path(path);
+    let key = read_secret(path)
+        .map_err(|error| Failure::failed("BACKUP_UNREADABLE", format!("could not read the key {shown}: {error}")))?;
+    BackupSet::check_key(&key).map_err(|why| {
+        let hint = "Give the file that an earlier backups set wrote; or name a new file, which gets a new key";
+        Refusal::new(code::BACKUP_LOCATION_INVALID, format!("{shown} is no key for backups: {why}"), hint)
+    })?;
+    Ok(key)
 }
 
 /// The key is on the disk when this returns, because nothing else may depend on a key that could still be lost.
@@ -68,7 +69,7 @@ fn make_key(path: &Path) -> io::Result<String> {
     Ok(key)
 }
 
-pub(super) fn read_variables(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+pub(in crate::cli) fn read_variables(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     let shown = quoted_path(path);
     let text = read_text(path, SECRET_BYTES_MAX).map_err(|error| {
         Failure::failed("BACKUP_UNREADABLE", format!("could not read the variables in {shown}: {error}"))

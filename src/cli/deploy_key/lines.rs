@@ -2,6 +2,8 @@
 
 use postroad_cluster::id::Name;
 
+use super::shared::SharedKey;
+
 /// What sshd takes for the end of a field.
 const BLANKS: [char; 2] = [' ', '\t'];
 
@@ -84,6 +86,28 @@ pub(super) fn append(content: &[u8], line: &str) -> Vec<u8> {
     appended.extend_from_slice(line.as_bytes());
     appended.push(b'\n');
     appended
+}
+
+/// The lines that make a deploy key, written anew. One with any other command or option is left out, because it could
+/// let its key do more.
+pub(super) fn deploy_keys(content: &[u8]) -> Vec<SharedKey> {
+    String::from_utf8_lossy(content).lines().filter(|line| !is_comment(line)).filter_map(deploy_key).collect()
+}
+
+fn deploy_key(line: &str) -> Option<SharedKey> {
+    let (options, rest) = split_options(line.trim_start_matches(BLANKS))?;
+    let command = options.iter().find_map(|option| option.strip_prefix("command=\"postroad connect --key "))?;
+    let mut names = command.strip_suffix('"')?.split(" --workload ").map(|name| name.parse::<Name>().ok());
+    let name = names.next()??;
+    let workloads = names.collect::<Option<Vec<_>>>()?;
+    let limits: Vec<&str> = options.iter().copied().filter(|option| !is_deploy_command(option)).collect();
+    let only_limits = limits
+        .iter()
+        .all(|option| *option == "restrict" || option.starts_with("from=\"") || option.starts_with("expiry-time=\""));
+    let mut fields = rest.split_ascii_whitespace();
+    let key = format!("{} {}", fields.next()?, fields.next()?);
+    let line = Grant { name: &name, workloads: &workloads }.line_after(&key, &limits);
+    (only_limits && !workloads.is_empty()).then_some(SharedKey { key, name, workloads, line })
 }
 
 fn is_comment(line: &str) -> bool {
@@ -180,6 +204,20 @@ mod tests {
             assert_eq!(replace(&content(before), KEY, Some(&grant)), content(installed), "{before:?}");
             assert_eq!(replace(&content(installed), KEY, Some(&grant)), content(installed), "{before:?}");
             assert_eq!(replace(&content(before), KEY, None), content(revoked), "{before:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_line_that_can_do_nothing_but_deploy_is_passed_on() {
+        for (text, expected) in [
+            ("restrict,<new> <key> any words", Some("restrict,<new> <key> ci")),
+            ("from=\"a,b\",<new> <key>\r\n", Some("restrict,from=\"a,b\",<new> <key> ci")),
+            ("restrict,port-forwarding,<new> <key>", None),
+            ("restrict,command=\"postroad connect --key ci --workload shop; sh\" <key>", None),
+            ("#restrict,<new> <key>\n<key>", None),
+        ] {
+            let found = deploy_keys(spelled(text).as_bytes()).pop().map(|key| key.line);
+            assert_eq!(found, expected.map(spelled), "{text:?}");
         }
     }
 

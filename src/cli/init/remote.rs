@@ -2,6 +2,7 @@
 //!
 //! The host runs `postroad control found`. It writes a line with its public keys, reads a line with their certificates,
 //! and ends with its result. It stores nothing before it has the certificates, so either side may be cut off at any time.
+//! For a restore, it first reads a line with the backup.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -12,9 +13,16 @@ use std::{
 use clap::Args;
 use postroad_actors::{
     identity::NodeIdentity,
-    setup::{self, Certified, FirstKeys},
+    recovery::backup::{Restoring, restore_certified_by},
+    setup::{self, Certified, FirstKeys, SetupError},
 };
-use postroad_cluster::{command::IssuerRecord, id::Name, refusal::Kind};
+use postroad_api::types::recovery::BackupDocument;
+use postroad_cluster::{
+    command::IssuerRecord,
+    id::Name,
+    limits::BACKUP_BYTES_MAX,
+    refusal::{Kind, Refusal, code},
+};
 use postroad_host::{
     output::{errors::Failure, format::now, result::Output},
     system::{entropy::SystemEntropy, owner},
@@ -26,7 +34,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     boot,
-    cli::{Context, host_port, passphrase},
+    cli::{Context, backup::file, host_port, passphrase},
 };
 
 /// What either side reads at most. Two certificates take a few kilobytes, and a login's banner some more.
@@ -74,14 +82,19 @@ pub(crate) fn arguments(authority: &Authority, name: &Name, advertise: &str) -> 
 }
 
 /// Runs `command`, which starts `postroad` with [`arguments`] on the host, and certifies that host's keys. A host that
-/// belongs to this authority's cluster already is left as it is.
-pub(crate) fn found(mut command: process::Command, authority: &Authority) -> Result<(), Failure> {
+/// belongs to this authority's cluster already is left as it is. With a backup, the arguments need `--off` too.
+pub(crate) fn found(
+    mut command: process::Command,
+    authority: &Authority,
+    backup: Option<&BackupDocument>,
+) -> Result<(), Failure> {
     let cut_off = |what: String| {
         Failure::unreachable(format!("the cluster was not created: {what}")).hint("Run the same command again")
     };
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| cut_off(format!("{}: {error}", command.get_program().display())))?;
-    let result = child.stdin.take().zip(child.stdout.take()).and_then(|(to, from)| certify(from, to, authority));
+    let result =
+        child.stdin.take().zip(child.stdout.take()).and_then(|(to, from)| certify(from, to, authority, backup));
     // Both pipes are closed by now, which ends the host's side.
     let status = child.wait().map_err(|error| cut_off(error.to_string()))?;
     match result {
@@ -94,14 +107,25 @@ pub(crate) fn found(mut command: process::Command, authority: &Authority) -> Res
 }
 
 /// The operator's side. There is no result if the host's output ends early.
-fn certify(from: impl Read, to: impl Write, authority: &Authority) -> Option<Result<(), Failure>> {
+fn certify(
+    from: impl Read,
+    mut to: impl Write,
+    authority: &Authority,
+    backup: Option<&BackupDocument>,
+) -> Option<Result<(), Failure>> {
+    if let Some(backup) = backup {
+        // A host that stops reading says why.
+        let _ = to.write_all(format!("{}\n", json!(backup)).as_bytes());
+    }
     // One set of keys is certified, whatever the host asks for.
     let mut to = Some(to);
     for line in BufReader::new(from.take(BYTES_MAX)).split(b'\n') {
         // A login shell may print its own lines.
         let Ok(said) = serde_json::from_slice::<Value>(&line.ok()?) else { continue };
         if let Ok(keys) = ControlKeys::deserialize(&said["keys"]) {
-            let keys = ControlKeys { node: FirstKeys::NODE, ..keys };
+            // The number of a restored node follows from its host's clock.
+            let node = if backup.is_some() { keys.node } else { FirstKeys::NODE };
+            let keys = ControlKeys { node, ..keys };
             let issuer = match authority.certify(&keys, now(), &SystemEntropy) {
                 Ok(issuer) => issuer,
                 Err(error) => return Some(Err(Failure::refused(error.code(), error.to_string()))),
@@ -134,6 +158,9 @@ pub(crate) struct Found {
     /// The fingerprint of the authority
     #[arg(long, value_name = "HEX")]
     fingerprint: String,
+    /// Begin from the backup on standard input, in which the host of this node is off; repeat for each
+    #[arg(long, value_name = "NODE")]
+    off: Vec<Name>,
 }
 
 impl Found {
@@ -149,6 +176,9 @@ impl Found {
             if NodeIdentity::load(&databases.node).is_ok_and(is_ours) {
                 return Ok(());
             }
+            if !self.off.is_empty() {
+                return self.restore(&opened).await;
+            }
             let keys = FirstKeys::generate(ports, databases).map_err(|error| boot::setup_failure(&error))?;
             let Certificates { authority, issuer } = self.ask(&keys.public())?;
             let certified = Certified { cluster: self.cluster.clone(), authority, issuer };
@@ -157,6 +187,24 @@ impl Found {
         })?;
         let data = json!({ "cluster": self.cluster, "fingerprint": self.fingerprint });
         Ok(Output::new(data, format!("this host is a node of {}", self.cluster)))
+    }
+
+    async fn restore(&self, opened: &boot::OpenedNode) -> Result<(), Failure> {
+        let mut line = Vec::new();
+        // Whatever has arrived of a line that was cut off is no backup.
+        let _ = io::stdin().lock().take(BACKUP_BYTES_MAX as u64).read_until(b'\n', &mut line);
+        let (_, backup) = file::decode(&line, "the input")?;
+        if !backup.state.authorities.iter().any(|known| self.is_authority(known)) {
+            return Err(Failure::usage("the backup is not of this authority's cluster"));
+        }
+        let restoring = Restoring { backup, name: self.name.clone(), off: self.off.iter().cloned().collect() };
+        let certify = |keys: &ControlKeys, _| {
+            let refuse = |failure: Failure| Refusal::new(code::RECOVERY_REFUSED, failure.message, "Run it again");
+            Ok(self.ask(keys).map_err(|failure| SetupError::Refused(refuse(failure)))?.issuer)
+        };
+        let boot::OpenedNode { ports, settings, databases } = opened;
+        let restored = restore_certified_by(ports, settings, databases, restoring, certify).await;
+        restored.map(drop).map_err(|error| boot::setup_failure(&error))
     }
 
     fn is_authority(&self, certificate: &[u8]) -> bool {

@@ -49,6 +49,20 @@ impl Configuration {
         found.map(|(_, (value, _))| cleaned(&value.to_string(), 2_000))
     }
 
+    /// The text with the values that another host has for these keys.
+    pub(super) fn with_keys_of(mut self, other: &Self, keys: &[&keys::Key]) -> String {
+        for key in keys {
+            let Some(mut value) =
+                other.document.get(key.section).and_then(|section| section.get(key.name)?.as_value().cloned())
+            else {
+                continue;
+            };
+            value.decor_mut().clear();
+            self.document.entry(key.section).or_insert_with(toml_edit::table)[key.name] = Item::Value(value);
+        }
+        self.document.to_string()
+    }
+
     /// The text with these values.
     pub(super) fn with(mut self, edits: &[Edit]) -> String {
         // New sections go below a file of comments, such as the package's.

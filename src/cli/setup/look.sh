@@ -92,6 +92,7 @@ has restic && fact restic "$(restic version 2>/dev/null)"
 [ -e /etc/systemd/system/postroad.service ] &&
     fact unit "$(sed -n 's/^ExecStart=//p' /etc/systemd/system/postroad.service | head -n 1)"
 systemctl is-active --quiet postroad 2>/dev/null && fact active
+systemctl list-units --state active --no-legend 'postroad-keeper@*' 2>/dev/null | grep -q . && fact keepers
 systemctl is-enabled --quiet postroad 2>/dev/null && fact enabled
 # During a reload the supervisor may name a release that it is only trying.
 fact node-release "$(systemctl show --value --property StatusText postroad 2>/dev/null |

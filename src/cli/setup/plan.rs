@@ -40,6 +40,10 @@ pub(super) enum Step {
     Join {
         resumes: bool,
     },
+    /// Joins as a node whose host was declared off.
+    TakePlace,
+    /// Begins the cluster from its backup. `recover` takes this step itself.
+    Restore,
     Start,
     Restart,
     Reload,
@@ -86,7 +90,7 @@ impl Host {
     }
 
     pub(super) fn is_new(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, Step::Found | Step::Join { .. }))
+        self.steps.iter().any(|step| matches!(step, Step::Found | Step::Join { .. } | Step::TakePlace | Step::Restore))
     }
 
     pub(super) fn keeps_unknown_address(&self) -> bool {
@@ -271,15 +275,19 @@ fn place(
         return taken(message, format!("Name each host once, or add {rename}"));
     }
     let enrolled = roster.node(&name);
-    if member.is_none() && enrolled.is_some() && !facts.has("token") {
-        let hint = format!("Add {rename}. If this host replaces that node: postroad node re-enroll {name}");
+    let takes_place = wanted.replaces.contains(&name);
+    if member.is_none() && enrolled.is_some() && !facts.has("token") && !takes_place {
+        let cluster = &wanted.cluster;
+        let hint =
+            format!("Add {rename}. If this host replaces that node: postroad recover {cluster} --off {name}={target}");
         return taken(format!("{} has a node {name} already, and {target} is not that node", wanted.cluster), hint);
     }
     let role = enrolled.map_or(if *controls < VOTERS { Role::Control } else { Role::Node }, |node| node.role);
     let mut host = bare(seen, name, role);
     if member.is_none() {
         let founds = plan.roster.is_none() && plan.hosts.is_empty();
-        host.steps.push(if founds { Step::Found } else { Step::Join { resumes: enrolled.is_some() } });
+        let joins = if takes_place { Step::TakePlace } else { Step::Join { resumes: enrolled.is_some() } };
+        host.steps.push(if founds { Step::Found } else { joins });
         *controls += usize::from(enrolled.is_none() && role == Role::Control);
     }
     if role != Role::Node {

@@ -41,7 +41,7 @@ impl Records {
         seen: &[Seen],
     ) -> Result<Self, Failure> {
         let founds = plan.roster.is_none();
-        let needs_authority = founds || plan.has(|step| *step == Step::Vote);
+        let needs_authority = founds || plan.has(|step| matches!(step, Step::Vote | Step::Restore));
         let known = before.as_ref().and_then(|before| before.authority.clone());
         let authority =
             match given.map(|given| path::absolute(given).unwrap_or_else(|_| given.into())).or(known.clone()) {

@@ -69,6 +69,8 @@ fn describe(wanted: &Wanted, host: &Host, step: &Step) -> String {
         }
         Step::Found => format!("create the cluster {} in /var/lib/postroad", wanted.cluster),
         Step::Join { .. } => format!("join {}, with its data in /var/lib/postroad", wanted.cluster),
+        Step::TakePlace => "take the lost host's place, with its name, role, links and workloads".to_owned(),
+        Step::Restore => format!("restore {} in /var/lib/postroad, in the lost host's place", wanted.cluster),
         Step::Start => format!("{units}, and start the node{user}, now and at boot"),
         Step::Restart => format!("{units}, and restart the node{user}: its connections are reset"),
         Step::Reload => "reload the node: its connections stay open".to_owned(),

@@ -5,7 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_api::{endpoint, status::relays::RelayState, types};
+use postroad_api::{
+    endpoint,
+    status::relays::RelayState,
+    types::{self, recovery::ReEnrollToken},
+};
 use postroad_client::{Client, ssh::Target};
 use postroad_cluster::{id::Role, printable::cleaned, refusal::Kind};
 use postroad_host::output::errors::Failure;
@@ -86,12 +90,13 @@ impl Work<'_> {
     }
 
     pub(super) fn complete(&self) -> Result<(), Failure> {
-        let joins = |host: &Host| host.steps.iter().any(|step| matches!(step, Step::Join { .. }));
+        let is_join = |step: &Step| matches!(step, Step::Join { .. } | Step::TakePlace);
+        let joins = |host: &Host| host.steps.iter().any(is_join);
         self.on_all(|host, step| *step == Step::Start && !joins(host))?;
         // One at a time, so that a running cluster keeps its majority.
         self.in_turn(|step| matches!(step, Step::Restart | Step::Reload))?;
         // In the plan's order, so that the same hosts become control nodes after an interruption.
-        self.in_turn(|step| matches!(step, Step::Join { .. }))?;
+        self.in_turn(is_join)?;
         self.on_all(|host, step| *step == Step::Start && joins(host))?;
         self.in_turn(|step| *step == Step::Vote)?;
         say("waiting until all nodes are ready");
@@ -140,12 +145,13 @@ impl Work<'_> {
                 let mut words = remote::arguments(authority()?, name, host.address.as_deref().unwrap_or_default());
                 words.splice(0..0, ["run".to_owned(), program.to_owned()]);
                 let command = shell::quiet_command(target, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
-                remote::found(command, authority()?)?;
+                remote::found(command, authority()?, None)?;
             }
-            Step::Join { resumes } => {
+            Step::Join { .. } | Step::TakePlace => {
                 begin("joining");
-                self.join(host, *resumes)?;
+                self.join(host, step)?;
             }
+            Step::Restore => {}
             Step::Start | Step::Restart => {
                 begin(if *step == Step::Start { "starting the node" } else { "restarting the node" });
                 // The node must run as root to run containers, and on Ubuntu to run any workload.
@@ -166,9 +172,25 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn join(&self, host: &Host, resumes: bool) -> Result<(), Failure> {
+    fn join(&self, host: &Host, step: &Step) -> Result<(), Failure> {
         let roster = patiently(|| roster(self.client))?;
-        if !resumes {
+        if *step != (Step::Join { resumes: true }) {
+            // The record of a host that was declared off has a new number, so no earlier promise binds the new host.
+            let has_record = *step == Step::TakePlace && roster.node(&host.name).is_some();
+            let token = patiently(|| self.create_token(host, has_record))?;
+            shell::run(host.target(), "store the token", &["token", &token.len().to_string()], token.as_bytes())?;
+        }
+        let mut words = vec!["join", &host.program, "--name", host.name.as_str(), "--fingerprint", &roster.fingerprint];
+        let seeds = roster.nodes.iter().filter(|node| node.role == Role::Control && node.is_promoted);
+        words.extend(seeds.filter_map(|node| Some(["--seed", node.address.as_deref()?])).flatten());
+        shell::run(host.target(), "join the cluster", &words, &[]).map(drop)
+    }
+
+    fn create_token(&self, host: &Host, has_record: bool) -> Result<String, Failure> {
+        let request = if has_record {
+            let wanted = ReEnrollToken { force: false, from: Some("any".to_owned()) };
+            endpoint::REENROLL_TOKEN.with(&host.name, &wanted)
+        } else {
             let wanted = types::TokenCreate {
                 role: host.role,
                 valid_seconds: TOKEN_LIFETIME.as_secs(),
@@ -176,13 +198,9 @@ impl Work<'_> {
                 advertise: None,
                 run: false,
             };
-            let (types::Token { token, .. }, _) = patiently(|| self.client.call(endpoint::TOKEN_CREATE.with(&wanted)))?;
-            shell::run(host.target(), "store the token", &["token", &token.len().to_string()], token.as_bytes())?;
-        }
-        let mut words = vec!["join", &host.program, "--name", host.name.as_str(), "--fingerprint", &roster.fingerprint];
-        let seeds = roster.nodes.iter().filter(|node| node.role == Role::Control && node.is_promoted);
-        words.extend(seeds.filter_map(|node| Some(["--seed", node.address.as_deref()?])).flatten());
-        shell::run(host.target(), "join the cluster", &words, &[]).map(drop)
+            endpoint::TOKEN_CREATE.with(&wanted)
+        };
+        Ok(self.client.call(request)?.0.token)
     }
 
     fn check_ready(&self) -> Result<(), Failure> {

@@ -157,6 +157,22 @@ put-back)
     if [ "$main" != 0 ] && ! readlink "/proc/$main/exe" | grep -q /releases/; then quietly "$1" node reload; fi
     rm "$kept$2"
     ;;
+alone)
+    program=$1
+    shift
+    quietly systemctl stop postroad
+    # The node starts again in any case. After a refusal it is as it was.
+    trap 'systemctl start postroad >/dev/null 2>&1 9>&- || true' EXIT
+    quietly "$program" control recover --yes "$@"
+    quietly systemctl start postroad
+    ;;
+backup)
+    # The input has restic's variables, which must not show in a list of processes.
+    while IFS= read -r variable; do export "${variable?}"; done
+    new=$(mktemp)
+    said=$(restic --no-cache --no-lock dump latest /cluster.backup 2>&1 >"$new" 9>&-) || fail "$said"
+    printf '\n@postroad backup %s\n' "$(od -An -v -tx1 <"$new" | tr -d ' \n')"
+    ;;
 run)
     "$@"
     ;;

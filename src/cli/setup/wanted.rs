@@ -18,6 +18,8 @@ pub(super) struct Wanted {
     pub(super) sites: Vec<(String, Name)>,
     pub(super) names: Vec<(String, Name)>,
     pub(super) addresses: Vec<(String, String)>,
+    /// The nodes whose places the named hosts take.
+    pub(super) replaces: Vec<Name>,
     pub(super) release_key: Option<String>,
     pub(super) installs_docker: bool,
     pub(super) installs_restic: bool,

@@ -140,6 +140,19 @@ fn has_just_booted() -> bool {
     uptime.is_ok_and(|uptime| uptime < LOCK_STALE_AFTER)
 }
 
+/// The repository with the login of a REST server, since releases before 0.16.1 know no variables for that.
+#[must_use]
+pub fn repository_with_login(repository: &str, variables: &BTreeMap<String, String>) -> String {
+    if repository.starts_with("rest:")
+        && let Some(user) = variables.get("RESTIC_REST_USERNAME")
+        && let Some((scheme, rest)) = repository.split_once("://")
+    {
+        let password = variables.get("RESTIC_REST_PASSWORD").map_or("", String::as_str);
+        return format!("{scheme}://{}:{}@{rest}", escaped(user), escaped(password));
+    }
+    repository.to_owned()
+}
+
 fn escaped(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
@@ -201,18 +214,6 @@ impl Restic {
         self.release >= RESTORES_HOLES
     }
 
-    /// The repository with the login of a REST server, since releases before 0.16.1 know no variables for that.
-    fn repository_with_login(&self) -> String {
-        if self.repository.starts_with("rest:")
-            && let Some(user) = self.variables.get("RESTIC_REST_USERNAME")
-            && let Some((scheme, rest)) = self.repository.split_once("://")
-        {
-            let password = self.variables.get("RESTIC_REST_PASSWORD").map_or("", String::as_str);
-            return format!("{scheme}://{}:{}@{rest}", escaped(user), escaped(password));
-        }
-        self.repository.clone()
-    }
-
     fn command(&self, call: &Call<'_>) -> Command {
         let own = self.node.join(DIRECTORY);
         let mut command = Command::new("restic");
@@ -226,7 +227,7 @@ impl Restic {
         // With a home of its own, restic finds no credentials of the node's user.
         command.env("PATH", search_path()).env("TZ", "UTC").env("HOME", &own);
         command.env("RESTIC_CACHE_DIR", own.join("cache")).env("TMPDIR", own.join("tmp"));
-        command.env("RESTIC_REPOSITORY", self.repository_with_login());
+        command.env("RESTIC_REPOSITORY", repository_with_login(&self.repository, &self.variables));
         command.env("RESTIC_PASSWORD", OsStr::from_bytes(self.password.expose()));
         command
     }

@@ -30,7 +30,7 @@ pub(super) fn choose(
         return Ok(None);
     }
     // A host that has taken a lost one's place need not have its address, and keeps it only if it does.
-    let may_move = is_replacement(host, configuration);
+    let may_move = is_replacement(host, configuration) || wanted.replaces.contains(&host.name);
     let known = match enrolled_at {
         Some(address) if !may_move || (flag.is_none() && is_own(host, address)) => Some(address.to_owned()),
         _ => None,

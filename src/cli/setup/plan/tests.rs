@@ -20,6 +20,7 @@ fn wanted() -> Wanted {
         sites: Vec::new(),
         names: Vec::new(),
         addresses: Vec::new(),
+        replaces: Vec::new(),
         release_key: None,
         installs_docker: true,
         installs_restic: true,

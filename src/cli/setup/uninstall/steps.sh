@@ -98,7 +98,8 @@ remove)
         fact balancer
     else
         if dpkg -S /usr/bin/postroad >/dev/null 2>&1; then quietly dpkg --remove postroad; fi
-        rm -f /usr/local/bin/postroad /usr/bin/postroad
+        rm -f /usr/local/bin/postroad /usr/bin/postroad /usr/local/lib/postroad/before-*
+        rmdir /usr/local/lib/postroad 2>/dev/null || true
     fi
     quietly systemctl daemon-reload
     rm -rf $marks $leaving

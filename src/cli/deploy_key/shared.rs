@@ -1,0 +1,54 @@
+//! The deploy keys that several hosts have in common, which a new host gets too.
+
+use postroad_client::ssh::Target;
+use postroad_cluster::{id::Name, printable::some};
+use postroad_host::output::errors::Failure;
+
+use super::{files, lines};
+
+/// A line that lets a key deploy, and do nothing else.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::cli) struct SharedKey {
+    /// Its type and its bytes.
+    pub(super) key: String,
+    pub(super) name: Name,
+    pub(super) workloads: Vec<Name>,
+    pub(super) line: String,
+}
+
+impl SharedKey {
+    pub(in crate::cli) fn describe(&self) -> String {
+        format!("{} for {}", self.name, some(&self.workloads))
+    }
+}
+
+/// The deploy keys that each of these logins has.
+pub(in crate::cli) fn find(logins: &[&Target]) -> Result<Vec<SharedKey>, Failure> {
+    let mut shared: Option<Vec<SharedKey>> = None;
+    for login in logins {
+        let own: Vec<SharedKey> =
+            files::read(login)?.iter().flat_map(|file| lines::deploy_keys(&file.content)).collect();
+        match &mut shared {
+            Some(shared) => shared.retain(|key| own.contains(key)),
+            None => shared = Some(own),
+        }
+    }
+    Ok(shared.unwrap_or_default())
+}
+
+/// Adds each key that the login does not have in any form.
+pub(in crate::cli) fn install(login: &Target, keys: &[SharedKey]) -> Result<(), Failure> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let present = files::read(login)?;
+    let Some(first) = present.first() else { return Ok(()) };
+    let mut content = first.content.clone();
+    for shared in keys {
+        let mut findings = present.iter().map(|file| lines::find(&file.content, &shared.key));
+        if !findings.any(|found| found.is_deploy_key || found.is_ordinary_key) {
+            content = lines::append(&content, &shared.line);
+        }
+    }
+    if content == first.content { Ok(()) } else { files::write(login, first, &content) }
+}

@@ -1,0 +1,328 @@
+//! `postroad recover`: goes on after the loss of hosts, from the operator's machine.
+//!
+//! The order brings a site back as early as it can. The cluster first gets a leader and the operator's word that the
+//! hosts are off. Standbys are promoted next, then the new hosts join, and last their data comes from the backups. As
+//! in `setup`, each step follows from what is missing, so an interruption needs no special case.
+
+mod backup;
+mod inheritance;
+mod plan;
+mod workloads;
+
+use std::{path::PathBuf, thread, time::Instant};
+
+use clap::Args;
+use postroad_admin::console::prose::wrap;
+use postroad_api::{
+    endpoint,
+    types::recovery::{ConnectControl, NodesOff},
+};
+use postroad_client::{Client, ssh::Target};
+use postroad_cluster::{
+    id::{Name, Role},
+    limits::{REPORT_INTERVAL, REPORT_STALE},
+    printable::some,
+    refusal::{Kind, code},
+};
+use postroad_host::output::{errors::Failure, result::Output};
+use serde_json::json;
+
+use self::{
+    backup::Source,
+    inheritance::Inheritance,
+    plan::{Fleet, Loss, Off, Way},
+    workloads::{Fate, Round},
+};
+use super::{
+    Hosts, host_program,
+    plan::{Plan, Step},
+    records::Records,
+    shell::{self, AGAIN, each, say},
+    show,
+    steps::{self, Work, patiently},
+    wanted::{self, Seen, Site, Wanted, highest},
+};
+use crate::cli::{Context, confirm_by, contexts::saved::Saved};
+
+/// Go on after the loss of hosts: replace them, do without them, or restore everything
+#[derive(Debug, Args)]
+#[command(after_help = "Example: postroad recover harbour --off fra-1=root@new-server\n\n\
+                        Name each lost host with --off. With a target, that empty server takes its place. Without \
+                        one, the cluster goes on with the hosts that are left. If every control node is lost, add \
+                        --backups and --key-file.\n\n\
+                        The command looks, shows what it will do and lose, and asks. It refuses if a named host \
+                        answers, and ends when the workloads run. After an interruption, run it again.")]
+pub struct Command {
+    /// The cluster's name
+    #[arg(value_name = "CLUSTER")]
+    cluster: Name,
+    /// A node whose host is off for good, with the server that takes its place if there is one; repeat for each
+    #[arg(long, value_name = "NODE[=TARGET]", required = true, value_parser = plan::off)]
+    off: Vec<Off>,
+    #[command(flatten)]
+    source: Source,
+    /// New hosts that share power or an uplink; repeat for each site [default: the sites of the lost hosts]
+    #[arg(long = "site", value_name = "NAME=HOST,HOST", value_parser = wanted::site)]
+    sites: Vec<Site>,
+    /// Where other nodes reach a new control node [default: the address that ssh dials, port 9443]
+    #[arg(long = "advertise", value_name = "HOST=ADDRESS", value_parser = wanted::address)]
+    addresses: Vec<(String, String)>,
+    /// Install this Debian package, tarball or program, or choose from a directory; repeat for each processor
+    /// [default: this program]
+    #[arg(long, value_name = "FILE")]
+    package: Vec<PathBuf>,
+    /// Do not install or start Docker and Compose
+    #[arg(long)]
+    no_docker: bool,
+    /// The file of the cluster's authority, on this machine [default: beside the context]
+    #[arg(long, value_name = "FILE")]
+    authority: Option<PathBuf>,
+    /// Read the authority's passphrase from this file instead of asking for it
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// Ask no questions, and follow the plan
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Command {
+    /// Recovers the cluster, or what an earlier run has left.
+    ///
+    /// # Errors
+    /// When a named host answers, a new one does not fit, the plan is not confirmed, or a step fails.
+    pub fn run(&self, context: &Context) -> Result<Output, Failure> {
+        let cluster = &self.cluster;
+        plan::check_distinct(&self.off)?;
+        let saved = Saved::read(cluster)?;
+        let hosts = self.new_hosts();
+        let (mut wanted, bytes) = hosts.wanted(cluster.clone())?;
+        let seen = self.look(&hosts, &wanted, saved.as_ref())?;
+        let mut controls = running_controls(cluster, &seen);
+        let (fleet, backup) = if let Some(fleet) = ask(&controls)? {
+            (fleet, None)
+        } else {
+            let backup = self.source.open(cluster, &seen, self.yes)?;
+            (Fleet::of_backup(&backup), Some(backup))
+        };
+        let context_names: Vec<&Name> = saved.iter().flat_map(|saved| &saved.hosts).map(|host| &host.node).collect();
+        let loss = Loss::find(cluster, &self.off, &fleet, &seen, &context_names)?;
+        let plan = loss.plan_hosts(&mut wanted, &fleet, &seen)?;
+        let inheritance = Inheritance::find(&plan);
+        let mut records =
+            Records::plan(cluster, Some(cluster.clone()), saved, self.authority.as_deref(), &plan, &seen)?;
+        if let Some(after) = &mut records.after {
+            after.hosts.retain(|host| !loss.vacant.contains(&host.node));
+        }
+
+        let mut lines = vec![String::new(), context.style.heading(format!("The recovery of {cluster}"))];
+        for sentence in loss.describe(&fleet).into_iter().chain(inheritance.describe()) {
+            lines.extend(wrap("  - ", &sentence));
+        }
+        if plan.named().next().is_some() {
+            lines.extend([String::new(), show::plan(&wanted, &plan, &records.describe(), context.style)]);
+        }
+        say(&lines.join("\n"));
+        confirm_by(cluster.as_str(), self.yes, &loss.question())?;
+        let authority = records.open(cluster, &plan, self.passphrase_file.as_deref())?;
+
+        if let Way::Restore { target } = &loss.way {
+            controls = vec![target.clone()];
+        }
+        if let Way::Alone { target, lost } = &loss.way {
+            go_on_alone(&seen, target, lost)?;
+            controls = vec![target.clone()];
+        }
+        let client = Client::over_ssh(controls);
+        let work = Work {
+            plan: &plan,
+            program: &wanted.program,
+            bytes: &bytes,
+            authority: authority.as_ref(),
+            client: &client,
+        };
+        if backup.is_none() {
+            declare_off(&client, &loss)?;
+            records.save()?;
+            workloads::bring_back(&client, &loss, Round::BeforeHosts)?;
+        }
+        let mut warnings = work.prepare()?;
+        if let Some(backup) = &backup {
+            backup::restore(&plan, backup, authority.as_ref(), &loss)?;
+            records.save()?;
+        }
+        warnings.extend(inheritance.hand_over());
+        work.complete()?;
+        warnings.extend(finish_restore(&client, &plan));
+        let fates = workloads::bring_back(&client, &loss, Round::Last)?;
+        Ok(self.report(context, &wanted, &plan, &loss, &fates).warn(warnings).warn(shell::password_notes(&seen)))
+    }
+
+    fn new_hosts(&self) -> Hosts {
+        let mut names = Vec::new();
+        let mut targets = Vec::new();
+        for off in &self.off {
+            if let Some(target) = &off.target {
+                names.push((target.to_string(), off.node.clone()));
+                targets.push(target.clone());
+            }
+        }
+        Hosts {
+            targets,
+            sites: self.sites.clone(),
+            names,
+            addresses: self.addresses.clone(),
+            package: self.package.clone(),
+            release_key: None,
+            no_docker: self.no_docker,
+            no_restic: false,
+            authority: self.authority.clone(),
+            passphrase_file: self.passphrase_file.clone(),
+            yes: self.yes,
+        }
+    }
+
+    /// Looks at the new hosts and the survivors, and meanwhile waits in vain for the hosts that are said to be off.
+    fn look(&self, hosts: &Hosts, wanted: &Wanted, saved: Option<&Saved>) -> Result<Vec<Seen>, Failure> {
+        // A reinstalled server has its old target, and is judged by what it holds.
+        let known = saved.iter().flat_map(|saved| &saved.hosts).filter(|host| !hosts.targets.contains(&host.target));
+        let (lost, others): (Vec<_>, Vec<_>) = known.partition(|host| self.off.iter().any(|off| off.node == host.node));
+        let survivors: Vec<Target> = others.iter().map(|host| host.target.clone()).collect();
+        let (answers, seen) = thread::scope(|scope| {
+            let asking = scope.spawn(|| each(&lost, |host| host.target.answers()));
+            let seen = if hosts.targets.is_empty() {
+                Ok(host_program::look(&survivors, &wanted.program))
+            } else {
+                hosts.look(wanted, survivors)
+            };
+            (asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), seen)
+        });
+        for (host, answers) in lost.iter().zip(answers) {
+            if answers? {
+                let node = &host.node;
+                let target = &host.target;
+                let hint = format!(
+                    "Switch it off. If you have reinstalled it: --off {node}={target}. If another machine has its \
+                     address now: postroad context remove {} {node}",
+                    self.cluster
+                );
+                return Err(plan::refused(format!("{target} answers over ssh, so {node} is not off"), hint));
+            }
+        }
+        seen
+    }
+
+    fn report(&self, context: &Context, wanted: &Wanted, plan: &Plan, loss: &Loss, fates: &[Fate]) -> Output {
+        let cluster = &self.cluster;
+        let is_whole = fates.iter().all(|fate| fate.obstacle.is_none());
+        let outcome = if is_whole { "is recovered" } else { "is recovered, but not all of its workloads run" };
+        let mut parts = vec![format!("{cluster} {outcome}")];
+        let mut warnings = show::notes(plan);
+        if plan.named().next().is_some() {
+            parts.push(show::table(plan, context.style));
+            warnings.push("if you set DNS records by hand, let them lead to the new hosts: postroad health".to_owned());
+        }
+        if !fates.is_empty() {
+            parts.push(fates.iter().map(Fate::describe).collect::<Vec<_>>().join("\n"));
+        }
+        if let Some(first) = loss.vacant.first() {
+            warnings.push(format!(
+                "these nodes have no host: {}. Take them out of your DNS records. To give one a host: postroad recover \
+                 {cluster} --off {first}=TARGET; to give it up: postroad node remove {first} --force",
+                some(&loss.vacant)
+            ));
+        }
+        let data = json!({
+            "cluster": cluster,
+            "nodes": show::nodes(wanted, plan),
+            "without_host": loss.vacant,
+            "workloads": fates,
+        });
+        let exit = if is_whole { None } else { Some(Kind::TimedOut) };
+        Output { exit, ..Output::new(data, parts.join("\n\n")) }.warn(warnings)
+    }
+}
+
+/// The hosts whose control nodes run. Survivors come first, because a new node may not have the log yet.
+fn running_controls(cluster: &Name, seen: &[Seen]) -> Vec<Target> {
+    let mut controls = Vec::new();
+    for is_named in [false, true] {
+        for host in seen.iter().filter(|host| host.is_named == is_named) {
+            let member = host.member_of(cluster);
+            if member.is_some_and(|member| member.is_running && highest(&member.roles) == Role::Control) {
+                controls.push(host.target.clone());
+            }
+        }
+    }
+    controls
+}
+
+/// What the control nodes know. There is nothing if none of them runs, or none has ever had a vote.
+fn ask(controls: &[Target]) -> Result<Option<Fleet>, Failure> {
+    if controls.is_empty() {
+        return Ok(None);
+    }
+    match Fleet::ask(&Client::over_ssh(controls.to_vec())) {
+        Err(failure) if failure.code == code::NOT_CERTIFIED.as_str() => Ok(None),
+        asked => asked.map(Some),
+    }
+}
+
+fn go_on_alone(seen: &[Seen], target: &Target, lost: &[String]) -> Result<(), Failure> {
+    say(&format!("{target}: making it the only control node"));
+    let program = seen.iter().find(|host| host.target == *target).map(|host| host.facts.text("program"));
+    let mut step = vec!["alone", program.as_deref().unwrap_or_default()];
+    step.extend(lost.iter().flat_map(|name| ["--lost", name.as_str()]));
+    shell::run(target, "make it the only control node", &step, &[]).map(drop)
+}
+
+fn declare_off(client: &Client, loss: &Loss) -> Result<(), Failure> {
+    if loss.declared.is_empty() {
+        return Ok(());
+    }
+    say(&format!("declaring off: {}", some(&loss.declared)));
+    let began = Instant::now();
+    patiently(|| {
+        // `control recover` has removed each control node on which nothing depended.
+        let roster = steps::roster(client)?;
+        let members = loss.declared.iter().filter(|name| roster.node(name).is_some());
+        let wanted = NodesOff { nodes: members.map(Name::to_string).collect() };
+        if wanted.nodes.is_empty() {
+            return Ok(Ok(()));
+        }
+        // The leader goes on hearing a host that has just died until its last report is stale.
+        let is_final = |failure: &Failure| {
+            failure.code == code::RECOVERY_REFUSED.as_str() && began.elapsed() > REPORT_STALE + REPORT_INTERVAL
+        };
+        match client.send(endpoint::NODES_OFF.with(&wanted)) {
+            Err(failure) if is_final(&failure) => Ok(Err(failure)),
+            sent => sent.map(|_| Ok(())),
+        }
+    })
+    .map_err(|failure| if failure.hint.is_some() { failure } else { failure.hint(AGAIN) })?
+}
+
+/// Leads surviving nodes to a restored control node, and accepts the report of a restore that no survivor could add to.
+/// Returns what is left to the operator.
+fn finish_restore(client: &Client, plan: &Plan) -> Option<String> {
+    // A cluster that was never restored has no report.
+    let (report, _) = client.call(endpoint::RESTORE_REPORT.request()).ok()?;
+    if report.is_accepted {
+        return None;
+    }
+    if report.returning.is_empty() && report.findings.is_empty() {
+        let failure = client.send(endpoint::RESTORE_ACCEPT.request()).err()?;
+        return Some(format!("the report of the restore is not accepted: {}", failure.message));
+    }
+    let restored = plan.hosts.iter().find(|host| host.steps.contains(&Step::Restore));
+    if let Some(address) = restored.and_then(|host| host.address.clone()) {
+        let wanted = ConnectControl { address };
+        for host in plan.hosts.iter().filter(|host| report.not_connected.contains(&host.name.to_string())) {
+            if let Err(failure) =
+                Client::over_ssh(vec![host.target().clone()]).send(endpoint::CONTROL_CONNECT.with(&wanted))
+            {
+                say(&format!("{}: {}", host.name, failure.message));
+            }
+        }
+    }
+    Some("read what was changed after the backup, and accept that: postroad control restore-report".to_owned())
+}

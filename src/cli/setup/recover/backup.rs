@@ -1,0 +1,123 @@
+//! Gets the cluster's backup, and restores it on a new host. The authority stays on the operator's machine.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use postroad_actors::recovery::backup::Backup;
+use postroad_api::types::recovery::BackupDocument;
+use postroad_cluster::{id::Name, workload::backup::location};
+use postroad_host::{input, output::errors::Failure};
+use postroad_services::workload::repository_with_login;
+use postroad_trust::Authority;
+
+use super::plan::{Loss, refused};
+use crate::cli::{
+    backup::file,
+    backups::input::{read_key, read_variables},
+    confirm,
+    init::remote,
+    setup::{
+        fitness::unfit,
+        plan::{Plan, Step},
+        restic::{self, Restic},
+        shell::{self, say},
+        wanted::Seen,
+    },
+};
+
+#[derive(Debug, Args)]
+pub(super) struct Source {
+    /// If every control node is lost: the location of the nightly backups, or a file of postroad backup
+    #[arg(long, value_name = "LOCATION")]
+    backups: Option<String>,
+    /// The key of the nightly backups; for a file of postroad backup, its passphrase or its age key
+    #[arg(long, value_name = "FILE", requires = "backups")]
+    key_file: Option<PathBuf>,
+    /// A file with the credentials of that location, as for backups set
+    #[arg(long, value_name = "FILE", requires = "backups")]
+    env_file: Option<PathBuf>,
+}
+
+pub(super) struct Opened {
+    pub(super) document: BackupDocument,
+    pub(super) backup: Backup,
+}
+
+impl Source {
+    pub(super) fn open(&self, cluster: &Name, seen: &[Seen], yes: bool) -> Result<Opened, Failure> {
+        let Some(place) = &self.backups else {
+            let message = format!("no control node of {cluster} that has a vote answers");
+            let hint = format!(
+                "If one is left, start its node, and have it in the context: postroad context add {cluster} TARGET. If \
+                 all are lost, add: --backups LOCATION --key-file FILE"
+            );
+            return Err(Failure::unreachable(message).hint(hint));
+        };
+        let path = input::expand_home(Path::new(place)).unwrap_or_else(|_| place.into());
+        let bytes = if path.is_file() { file::read(&path)? } else { self.fetch(place, seen, yes)? };
+        let (document, backup) = file::open_with_key(&bytes, place, self.key_file.as_deref())?;
+        if document.cluster != *cluster {
+            let message = format!("{place} has a backup of {}, not of {cluster}", document.cluster);
+            return Err(refused(message, "Name the backups of this cluster"));
+        }
+        Ok(Opened { document, backup })
+    }
+
+    /// A new host reads the backup, because only the hosts need restic, and only they may have the directory mounted.
+    fn fetch(&self, place: &str, seen: &[Seen], yes: bool) -> Result<Vec<u8>, Failure> {
+        location::check(place)?;
+        let key_file = self.key_file.as_deref().ok_or_else(|| {
+            Failure::usage("the backups open only with their key").hint("Add --key-file with the file of backups set")
+        })?;
+        let mut variables = self.env_file.as_deref().map(read_variables).transpose()?.unwrap_or_else(BTreeMap::new);
+        let repository = repository_with_login(&location::repository(place, None), &variables);
+        variables.insert("RESTIC_REPOSITORY".to_owned(), repository);
+        variables.insert("RESTIC_PASSWORD".to_owned(), read_key(key_file)?);
+        let Some(host) = seen.iter().find(|host| host.is_named) else {
+            return Err(Failure::usage("a restore needs a new server").hint("Add one: --off NODE=TARGET"));
+        };
+        let target = &host.target;
+        match restic::plan(&host.facts, true) {
+            Restic::Present => {}
+            Restic::Install => {
+                confirm(
+                    yes,
+                    &format!("the package restic is installed on {target}, to read the backups for the plan"),
+                )?;
+                shell::run(target, "install restic", &["restic"], &[])?;
+            }
+            Restic::Lacking(_) => {
+                return Err(unfit(
+                    host,
+                    "cannot read backups",
+                    "Install restic 0.12.1 or later there: https://restic.net",
+                ));
+            }
+        }
+        say(&format!("{target}: reading the cluster's backup"));
+        // No name and no value has a line end, so each line is one variable.
+        let mut lines = String::new();
+        for (name, value) in &variables {
+            let _ = writeln!(lines, "{name}={value}");
+        }
+        let what = "read the cluster's backup";
+        let facts = shell::run(target, what, &["backup"], lines.as_bytes())?;
+        facts.bytes("backup").ok_or_else(|| shell::failed(target, what, b"the backup did not arrive"))
+    }
+}
+
+/// Takes the plan's [`Step::Restore`], if an earlier run has not.
+pub(super) fn restore(plan: &Plan, opened: &Opened, authority: Option<&Authority>, loss: &Loss) -> Result<(), Failure> {
+    let Some(host) = plan.hosts.iter().find(|host| host.steps.contains(&Step::Restore)) else { return Ok(()) };
+    let authority = authority.ok_or_else(|| Failure::usage("a restore needs --authority"))?;
+    say(&format!("{}: restoring the cluster", host.name));
+    let founding = remote::arguments(authority, &host.name, host.address.as_deref().unwrap_or_default());
+    let mut step = vec!["run", host.program.as_str()];
+    step.extend(founding.iter().map(String::as_str));
+    step.extend(loss.declared.iter().flat_map(|node| ["--off", node.as_str()]));
+    remote::found(shell::quiet_command(host.target(), &step)?, authority, Some(&opened.document))
+}

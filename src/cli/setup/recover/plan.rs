@@ -1,0 +1,449 @@
+//! What a loss calls for, and what the operator has to know before it is done.
+
+use std::collections::BTreeMap;
+
+use postroad_api::{endpoint, status::workload::WorkloadStatus};
+use postroad_client::{Client, ssh::Target};
+use postroad_cluster::{
+    command::highest_role,
+    id::{Name, NodeId, Role},
+    printable::some,
+    refusal::{Refusal, code},
+};
+use postroad_core::{collect::Collect as _, level::Level, time::WallTime};
+use postroad_host::output::{
+    errors::Failure,
+    format::{now, relative_time},
+};
+use postroad_trust::Fingerprint;
+
+use super::backup::Opened;
+use crate::cli::setup::{
+    fitness::unfit,
+    plan::{self, Plan, Step},
+    steps,
+    wanted::{Enrolled, Roster, Seen, Wanted},
+};
+
+/// One `--off`.
+#[derive(Clone, Debug)]
+pub(super) struct Off {
+    pub(super) node: Name,
+    pub(super) target: Option<Target>,
+}
+
+/// `NODE` or `NODE=TARGET`.
+pub(super) fn off(text: &str) -> Result<Off, String> {
+    let (node, target) = text.split_once('=').map_or((text, None), |(node, target)| (node, Some(target)));
+    let node = node.parse().map_err(|error| format!("{error}; write the node's name, as in fra-1=root@new-server"))?;
+    let target = target.map(str::parse).transpose().map_err(|failure: Failure| failure.message)?;
+    Ok(Off { node, target })
+}
+
+pub(super) fn check_distinct(all: &[Off]) -> Result<(), Failure> {
+    for (position, off) in all.iter().enumerate() {
+        if all[..position].iter().any(|earlier| earlier.node == off.node) {
+            return Err(Failure::usage(format!("--off names {} twice", off.node)).hint("Name each node once"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn refused(message: String, hint: impl Into<String>) -> Failure {
+    Refusal::new(code::RECOVERY_REFUSED, message, hint.into()).into()
+}
+
+/// The cluster, as a control node or a backup knows it.
+#[derive(Default)]
+pub(super) struct Fleet {
+    roster: Roster,
+    numbers: BTreeMap<String, NodeId>,
+    /// The control nodes that vote.
+    voters: Vec<String>,
+    has_leader: bool,
+    level: Level,
+    workloads: Vec<WorkloadStatus>,
+    /// When the backup was taken, if this is from one.
+    taken: Option<WallTime>,
+    /// Whether the workloads' data has backups, as far as a backup of the cluster tells.
+    has_data_backups: bool,
+}
+
+impl Fleet {
+    pub(super) fn ask(client: &Client) -> Result<Self, Failure> {
+        let roster = steps::roster(client)?;
+        let (list, _) = client.call(endpoint::NODE_LIST.request())?;
+        let (control, _) = client.call(endpoint::CONTROL_LIST.request())?;
+        let (page, _) = client.call(endpoint::WORKLOAD_PAGE.request())?;
+        Ok(Self {
+            roster,
+            voters: control.voters().map(|member| member.name.clone()).collect(),
+            has_leader: list.nodes.iter().any(|node| node.alive.is_some()),
+            level: list.level,
+            numbers: list.nodes.into_iter().map(|node| (node.name, node.id)).collect_map(),
+            workloads: page.workloads,
+            ..Self::default()
+        })
+    }
+
+    pub(super) fn of_backup(opened: &Opened) -> Self {
+        let state = &opened.backup.state;
+        let mut fleet = Self { level: state.level, taken: Some(opened.document.time), ..Self::default() };
+        fleet.has_data_backups = state.workloads.backups.settings.is_some();
+        if let Some(authority) = state.authorities.first() {
+            fleet.roster.fingerprint = Fingerprint::of(authority).to_string();
+        }
+        for record in state.nodes.values() {
+            fleet.roster.nodes.push(Enrolled {
+                name: record.name.to_string(),
+                role: highest_role(&record.roles),
+                address: record.advertised.clone(),
+                site: record.domain.power.clone(),
+                is_alive: false,
+                is_promoted: false,
+            });
+        }
+        fleet
+    }
+
+    fn is_control(&self, node: &Name) -> bool {
+        self.roster.node(node).is_some_and(|node| node.role == Role::Control)
+    }
+}
+
+/// How the cluster gets a leader.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    /// Most of its voters are left.
+    Majority,
+    /// The control node on this host goes on without the other voters.
+    Alone { target: Target, lost: Vec<String> },
+    /// This new host begins from the backup.
+    Restore { target: Target },
+}
+
+#[derive(Debug)]
+pub(super) struct Loss {
+    /// Every node that the command names.
+    pub(super) named: Vec<Name>,
+    /// Those that the cluster has yet to give up. An earlier run has replaced the others.
+    pub(super) declared: Vec<Name>,
+    /// Those that get no new host.
+    pub(super) vacant: Vec<Name>,
+    /// The hosts of the context that have not answered, and that the command does not name.
+    silent: Vec<String>,
+    pub(super) way: Way,
+}
+
+impl Loss {
+    /// `in_context` are the nodes that the context has.
+    pub(super) fn find(
+        cluster: &Name,
+        all: &[Off],
+        fleet: &Fleet,
+        seen: &[Seen],
+        in_context: &[&Name],
+    ) -> Result<Self, Failure> {
+        let mut declared = Vec::new();
+        for off in all {
+            let node = &off.node;
+            let host = seen.iter().find(|host| off.target.as_ref() == Some(&host.target));
+            // An earlier run may have removed a control node on which nothing depended, or left it out of a restore.
+            if fleet.roster.node(node).is_none() && !in_context.contains(&node) {
+                let names = some(fleet.roster.nodes.iter().map(|node| &node.name));
+                let message = format!("{cluster} has no node {node}");
+                return Err(Failure::not_found(code::NODE_UNKNOWN, message).hint(format!("It has {names}")));
+            }
+            if !host.map_or(Ok(false), |host| has_taken_place(cluster, host, node, fleet))? {
+                declared.push(node.clone());
+            }
+        }
+        if fleet.level < Level(4) {
+            let message = format!("this command needs format level 4, and {cluster} is at level {}", fleet.level);
+            let hint = "Recover by hand, as the reference of recovery describes, and then upgrade";
+            return Err(Refusal::new(code::LEVEL_TOO_LOW, message, hint).into());
+        }
+        let named: Vec<Name> = all.iter().map(|off| off.node.clone()).collect();
+        let vacant = all.iter().filter(|off| off.target.is_none()).map(|off| off.node.clone()).collect();
+        let unseen =
+            in_context.iter().filter(|node| !named.contains(node) && host_of(cluster, seen, node.as_str()).is_none());
+        let silent = unseen.map(ToString::to_string).collect();
+        let way = if fleet.taken.is_some() {
+            way_from_backup(cluster, all, fleet, seen)?
+        } else {
+            way_with_survivors(cluster, &declared, fleet, seen)?
+        };
+        Ok(Self { named, declared, vacant, silent, way })
+    }
+
+    /// The plan of `setup` for the new hosts, in the cluster as it will be once the lost ones are declared off.
+    pub(super) fn plan_hosts(&self, wanted: &mut Wanted, fleet: &Fleet, seen: &[Seen]) -> Result<Plan, Failure> {
+        wanted.replaces = self.named.iter().filter(|node| !self.vacant.contains(node)).cloned().collect();
+        let is_among = |names: &[Name], node: &Enrolled| names.iter().any(|name| name.as_str() == node.name);
+        let mut roster = fleet.roster.clone();
+        roster.nodes.retain(|node| !is_among(&self.vacant, node));
+        let first = match &self.way {
+            Way::Restore { target } => wanted.names.iter().find(|(host, _)| host == target.as_str()),
+            Way::Majority | Way::Alone { .. } => None,
+        };
+        let first = first.map(|(_, name)| name.clone());
+        for node in roster.nodes.iter_mut().filter(|node| is_among(&self.named, node)) {
+            if first.as_ref().is_some_and(|first| first.as_str() == node.name) {
+                node.is_promoted = true;
+            } else if is_among(&self.declared, node) {
+                node.is_promoted = false;
+            }
+            // A site that is not just the host's own name was the operator's choice. A flag comes later, and wins.
+            if let Some(site) = node.site.clone().filter(|site| site.as_str() != node.name) {
+                wanted.sites.insert(0, (node.name.clone(), site));
+            }
+        }
+        let mut plan = plan::plan(wanted, seen, Some(&roster))?;
+        for host in plan.hosts.iter_mut().filter(|host| Some(&host.name) == first.as_ref()) {
+            for step in host.steps.iter_mut().filter(|step| **step == Step::TakePlace) {
+                *step = Step::Restore;
+            }
+        }
+        if !self.vacant.is_empty() {
+            // They would advise other hosts, and the command says how to replace these.
+            plan.notes.clear();
+        }
+        Ok(plan)
+    }
+
+    pub(super) fn question(&self) -> String {
+        if self.declared.is_empty() {
+            return "the recovery goes on as the plan says".to_owned();
+        }
+        format!("these hosts are off, and can never return with their data: {}", some(&self.declared))
+    }
+
+    /// What is done and lost, and what the lost hosts could still do.
+    pub(super) fn describe(&self, fleet: &Fleet) -> Vec<String> {
+        let mut sentences = Vec::new();
+        let declared = some(&self.declared);
+        if !self.declared.is_empty() {
+            sentences.push(format!("You declare off: {declared}. The cluster no longer waits for what ran there."));
+        }
+        if let Way::Alone { target, .. } = &self.way {
+            sentences.push(format!(
+                "The node on {target} restarts as the only control node. Changes that only the others knew are lost."
+            ));
+        }
+        if let Some(taken) = fleet.taken {
+            let data = if fleet.has_data_backups {
+                "Each workload whose data is lost returns to its latest backup."
+            } else {
+                "Backups of data were off, so each workload whose data is lost stays down."
+            };
+            let age = relative_time(taken, now());
+            sentences.push(format!("The cluster returns to its backup of {age}, and later changes are lost. {data}"));
+        }
+        sentences.extend(fleet.workloads.iter().filter_map(|status| self.describe_workload(status)));
+        if !self.silent.is_empty() {
+            sentences.push(format!(
+                "No answer from {}, which you have not named. The cluster waits for what may run there.",
+                some(&self.silent)
+            ));
+        }
+        if self.declared.is_empty() {
+            return sentences;
+        }
+        let mut danger =
+            "The cluster refuses a declared host that boots again. By itself, such a host can still start \
+                          replicas that need no lease, on its old data, and serve whoever DNS sends there."
+                .to_owned();
+        let controls = self.declared.iter().filter(|node| fleet.is_control(node)).count();
+        if self.way != Way::Majority && controls > 1 {
+            danger.push_str(" Two that boot can form a second cluster, which runs every workload again.");
+        }
+        sentences.push(format!("{danger} So keep them off, or erase their disks."));
+        sentences
+    }
+
+    pub(super) fn is_named(&self, node: &str) -> bool {
+        self.named.iter().any(|name| name.as_str() == node)
+    }
+
+    pub(super) fn is_vacant(&self, node: &str) -> bool {
+        self.vacant.iter().any(|name| name.as_str() == node)
+    }
+
+    /// Whether every node that may run the workload is lost, and none gets a new host.
+    pub(super) fn leaves_no_node(&self, status: &WorkloadStatus) -> bool {
+        !status.candidates.is_empty() && status.candidates.iter().all(|candidate| self.is_vacant(&candidate.node))
+    }
+
+    fn describe_workload(&self, status: &WorkloadStatus) -> Option<String> {
+        let name = &status.name;
+        let host = match &status.data {
+            Some(data) => &data.owner,
+            None if status.has_data => &status.candidates.first()?.node,
+            None => return None,
+        };
+        if !self.declared.iter().any(|node| node.as_str() == host) {
+            return None;
+        }
+        if self.leaves_no_node(status) {
+            return Some(format!("{name} stays down, because its data may be only on {host}, which gets no new host."));
+        }
+        let otherwise = if status.backup.is_some() {
+            "it returns to its latest backup, and loses what was written since"
+        } else {
+            "it stays down, because it has no backups"
+        };
+        let data = status.data.as_ref();
+        let standby = data.and_then(|data| data.standby.as_deref()).filter(|standby| !self.is_named(standby));
+        Some(match (standby, data.and_then(|data| data.copy)) {
+            (Some(standby), Some(copy)) => {
+                format!(
+                    "{name} goes on from its copy on {standby}, and loses what was written in the last {}.",
+                    copy.age()
+                )
+            }
+            (Some(standby), None) => format!(
+                "{name} goes on from its copy on {standby}, and loses what was written since. Without a copy {otherwise}."
+            ),
+            (None, _) => format!("{name} has lost all hosts of its data, so {otherwise}."),
+        })
+    }
+}
+
+/// Whether an earlier run has made this host the node. A host that may still run the lost node's replicas is refused.
+fn has_taken_place(cluster: &Name, host: &Seen, node: &Name, fleet: &Fleet) -> Result<bool, Failure> {
+    let Some(member) = host.member_of(cluster).filter(|member| member.name == *node) else {
+        if host.facts.has("keepers") && host.facts.membership() == Ok(None) {
+            return Err(unfit(host, "still runs replicas of an earlier node", "Reboot it, and run this command again"));
+        }
+        return Ok(false);
+    };
+    if fleet.numbers.get(node.as_str()).is_some_and(|number| *number != member.id) {
+        let hint = "Save the data that you need from it, and reinstall it";
+        return Err(refused(
+            format!("{} is the former host of {node}, which the cluster has revoked", host.target),
+            hint,
+        ));
+    }
+    Ok(true)
+}
+
+fn host_of<'a>(cluster: &Name, seen: &'a [Seen], node: &str) -> Option<&'a Seen> {
+    seen.iter().find(|host| host.member_of(cluster).is_some_and(|member| member.name.as_str() == node))
+}
+
+fn way_with_survivors(cluster: &Name, declared: &[Name], fleet: &Fleet, seen: &[Seen]) -> Result<Way, Failure> {
+    let is_declared = |voter: &&String| declared.iter().any(|node| node.as_str() == *voter);
+    let (lost, left): (Vec<&String>, Vec<&String>) = fleet.voters.iter().partition(is_declared);
+    let runs = |voter: &&String| {
+        host_of(cluster, seen, voter).and_then(|host| host.member_of(cluster)).is_some_and(|member| member.is_running)
+    };
+    let (running, silent): (Vec<&String>, Vec<&String>) = left.iter().copied().partition(runs);
+    let is_majority = |count: usize| count > fleet.voters.len() / 2;
+    if is_majority(running.len()) || is_majority(left.len()) && fleet.has_leader {
+        return Ok(Way::Majority);
+    }
+    if let [only] = left[..]
+        && let Some(host) = host_of(cluster, seen, only)
+    {
+        return Ok(Way::Alone { target: host.target.clone(), lost: lost.into_iter().cloned().collect() });
+    }
+    if !silent.is_empty() {
+        let message = format!("the control nodes that answer are no majority, and these do not: {}", some(silent));
+        return Err(refused(message, "Start them. If one is off for good, name it with --off too"));
+    }
+    let message =
+        format!("the control nodes that are left are no majority, and only one can go on alone: {}", some(left));
+    Err(refused(message, "Reinstall all of them but one, and name each with --off NODE=TARGET too"))
+}
+
+fn way_from_backup(cluster: &Name, all: &[Off], fleet: &Fleet, seen: &[Seen]) -> Result<Way, Failure> {
+    let controls = fleet.roster.nodes.iter().filter(|node| node.role == Role::Control);
+    let unnamed: Vec<&String> =
+        controls.map(|node| &node.name).filter(|name| all.iter().all(|off| off.node.as_str() != *name)).collect();
+    if !unnamed.is_empty() {
+        let message = format!("a restore revokes every control node, and --off does not name {}", some(unnamed));
+        let hint = "If one has a vote, start its node, which loses less. Otherwise switch it off or reinstall it, and \
+                    name it too";
+        return Err(refused(message, hint));
+    }
+    let replaced: Vec<&Off> = all.iter().filter(|off| off.target.is_some() && fleet.is_control(&off.node)).collect();
+    // An earlier run may have restored the backup, and not started the node.
+    let restored = replaced.iter().find(|off| host_of(cluster, seen, off.node.as_str()).is_some());
+    let Some(target) = restored.or(replaced.first()).and_then(|off| off.target.clone()) else {
+        return Err(
+            Failure::usage("a restore needs a new server for a control node").hint("Add one: --off NODE=TARGET")
+        );
+    };
+    Ok(Way::Restore { target })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use data_encoding::HEXLOWER;
+    use serde_json::json;
+
+    use super::*;
+    use crate::cli::setup::facts::Facts;
+
+    pub(in super::super) fn loss(named: &[&str], vacant: &[&str]) -> Loss {
+        let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
+        let silent = Vec::new();
+        Loss { named: names(named), declared: names(named), vacant: names(vacant), silent, way: Way::Majority }
+    }
+
+    /// `a` is the running node a on the host a, `x:b:7` is the node b with the number 7 on x, and `x:` is empty.
+    fn host(word: &str) -> Seen {
+        let parts: Vec<&str> = word.split(':').collect();
+        let name = *parts.get(1).unwrap_or(&parts[0]);
+        let number: u64 = parts.get(2).map_or(1, |number| number.parse().unwrap());
+        let member = json!({
+            "cluster": "harbour", "fingerprint": "ff", "id": number, "name": name, "roles": ["control"], "is_running": true,
+        });
+        let member = if name.is_empty() { json!(null) } else { member };
+        let inspection = HEXLOWER.encode(json!({ "data": { "member": member } }).to_string().as_bytes());
+        let facts = Facts::parse(&format!("@postroad inspection {inspection}"));
+        Seen { target: parts[0].parse().unwrap(), dialled: String::new(), is_named: parts.len() > 1, facts }
+    }
+
+    fn fleet(voters: &str, is_backup: bool) -> Fleet {
+        let mut fleet = Fleet { level: Level(4), taken: is_backup.then_some(WallTime(0)), ..Fleet::default() };
+        for name in voters.split(' ').map(str::to_owned) {
+            let role = Role::Control;
+            let node =
+                Enrolled { name: name.clone(), role, address: None, site: None, is_alive: false, is_promoted: true };
+            fleet.roster.nodes.push(node);
+            fleet.numbers.insert(name.clone(), NodeId(1));
+            fleet.voters.push(name);
+        }
+        fleet
+    }
+
+    #[test]
+    fn only_the_named_hosts_are_given_up_and_the_rest_decides_the_way() {
+        for (voters, is_backup, hosts, named, expected) in [
+            ("a b c", false, "a c x:", "b=x", "majority without b"),
+            ("a b c", false, "a c x:b", "b=x", "majority without "),
+            ("a b c", false, "a c x:b:7", "b=x", "RECOVERY_REFUSED"),
+            ("a b c", false, "a", "b c", "a alone without b, c"),
+            ("a b c", false, "a", "b", "RECOVERY_REFUSED"),
+            ("a b c", false, "a c", "d", "NODE_UNKNOWN"),
+            ("a b c d e", false, "a b", "c d e", "RECOVERY_REFUSED"),
+            ("a b c", true, "x: y:", "a b=x c=y", "x restores without a, b, c"),
+            ("a b c", true, "x: y:c", "a b=x c=y", "y restores without a, b"),
+            ("a b c", true, "x:", "a b=x", "RECOVERY_REFUSED"),
+            ("a b c", true, "x:", "a b c", "USAGE"),
+        ] {
+            let seen: Vec<Seen> = hosts.split(' ').map(host).collect();
+            let all: Vec<Off> = named.split(' ').map(|word| off(word).unwrap()).collect();
+            let found = match Loss::find(&"harbour".parse().unwrap(), &all, &fleet(voters, is_backup), &seen, &[]) {
+                Ok(Loss { way: Way::Majority, declared, .. }) => format!("majority without {}", some(&declared)),
+                Ok(Loss { way: Way::Alone { target, lost }, .. }) => format!("{target} alone without {}", some(lost)),
+                Ok(Loss { way: Way::Restore { target }, declared, .. }) => {
+                    format!("{target} restores without {}", some(&declared))
+                }
+                Err(failure) => failure.code.into_owned(),
+            };
+            assert_eq!(found, expected, "{voters}; {hosts}; {named}");
+        }
+    }
+}
