@@ -70,7 +70,8 @@ pub(super) fn resolve(
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
         if flags.has("build") && !built.is_empty() {
-            tool.build(&files, &built)?;
+            let platform = push::build_platform(&client, draft, flags, before)?;
+            tool.build(&files, &built, platform.as_deref())?;
         }
         if draft.is_preview && !built.is_empty() {
             description.images.retain(|service, _| !built.contains(service));
@@ -81,7 +82,8 @@ pub(super) fn resolve(
     } else if let Some(image) = flags.image()
         && flags.has("build")
     {
-        local::build(image, Path::new(""))?;
+        let platform = push::build_platform(&client, draft, flags, before)?;
+        local::build(image, Path::new(""), platform.as_deref())?;
     }
     let containers = before.and_then(|before| before.spec.containers.as_ref());
     let mut push = Push::prepare(context, draft, flags, project.as_ref(), &built)?;

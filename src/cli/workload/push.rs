@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use postroad_api::{
     Failure, endpoint,
     format::bytes,
-    types::{CommandStart, Description, EngineHost, hosts::ImagePush},
+    types::{CommandStart, Description, EngineHost, Workload, hosts::ImagePush},
 };
 use postroad_client::{
+    Client,
     options::workload::Flags,
     plan::{
         draft::Draft,
@@ -40,6 +41,31 @@ pub(super) fn check(flags: &Flags) -> Result<(), Failure> {
             .hint("Add --compose with the project's file, or --image"));
     }
     local::require_engine()
+}
+
+/// The platform to build for, unless that is the one of this machine's engine.
+pub(super) fn build_platform(
+    client: &Client,
+    draft: &Draft,
+    flags: &Flags,
+    before: Option<&Workload>,
+) -> Result<Option<String>, Failure> {
+    let hosts = Hosts::choose(&jobs::engines(client)?, flags.host(), &draft.spec.on)?;
+    let platforms: Vec<&str> = hosts.usable.iter().map(|host| host.engine.platform.as_str()).collect();
+    let containers = before.and_then(|before| before.spec.containers.as_ref());
+    let pushed = containers.and_then(|containers| containers.images.values().find(|image| image.upstream.is_none()));
+    let present = pushed.map(|image| image.platform.as_str());
+    Ok(choose_platform(&platforms, present, local::platform().as_deref()).map(str::to_owned))
+}
+
+/// A pushed image has one platform. Among hosts that differ, the `present` one keeps the workload where it runs, and
+/// this machine's `own` needs no emulator.
+fn choose_platform<'a>(hosts: &[&'a str], present: Option<&str>, own: Option<&str>) -> Option<&'a str> {
+    // An engine that has not answered yet has no platform.
+    let known = || hosts.iter().copied().filter(|platform| !platform.is_empty());
+    let find = |wanted: Option<&str>| known().find(|platform| Some(*platform) == wanted);
+    let chosen = find(present).or_else(|| find(own)).or_else(|| known().next());
+    chosen.filter(|platform| Some(*platform) != own)
 }
 
 /// Gives a missing image the hint that brings it from this machine. `built` are the services that the project builds.
@@ -163,4 +189,25 @@ impl<'a> Push<'a> {
 fn missing(reference: &str) -> Failure {
     Failure::failed("PUSH_FAILED", printable(&format!("this machine has no image {reference}")))
         .hint("Check its name with docker images; or have it built first, with --build")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_follows_the_hosts_and_is_emulated_only_where_it_must_be() {
+        const OWN: &str = "linux/amd64";
+        const OTHER: &str = "linux/arm64";
+        for (hosts, present, expected) in [
+            ([OWN, OWN], None, None),
+            ([OTHER, OTHER], None, Some(OTHER)),
+            ([OTHER, OTHER], Some(OWN), Some(OTHER)),
+            (["", OTHER], None, Some(OTHER)),
+            ([OTHER, OWN], None, None),
+            ([OWN, OTHER], Some(OTHER), Some(OTHER)),
+        ] {
+            assert_eq!(choose_platform(&hosts, present, Some(OWN)), expected, "{hosts:?} {present:?}");
+        }
+    }
 }

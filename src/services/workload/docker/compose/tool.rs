@@ -83,14 +83,14 @@ impl Tool {
 
     /// Builds the images of these services with this machine's engine.
     #[doc(hidden)]
-    pub fn build(&self, files: &[PathBuf], services: &BTreeSet<String>) -> Result<(), Failure> {
+    pub fn build(&self, files: &[PathBuf], services: &BTreeSet<String>, platform: Option<&str>) -> Result<(), Failure> {
         let program =
             self.find().map_err(|(ToolError::Missing(why) | ToolError::Failed(why) | ToolError::TimedOut(why))| {
                 Failure::failed("BUILD_FAILED", why).hint(INSTALL)
             })?;
         let mut command = std::process::Command::new(program);
         command.args(files.iter().map(|file| option("--file", file))).arg("build").args(services);
-        run_build(command)
+        run_build(command, platform)
     }
 
     /// The plugin comes first, because the `docker-compose` of older distributions is version 1.

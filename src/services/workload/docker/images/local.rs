@@ -27,6 +27,9 @@ use super::{
 };
 use crate::workload::docker::inspect::{items, text};
 
+/// Both `docker build` and the Compose tool build for the platform that this names.
+const PLATFORM_VARIABLE: &str = "DOCKER_DEFAULT_PLATFORM";
+
 /// An image that was taken out of the engine.
 #[derive(Debug)]
 pub struct Exported {
@@ -62,6 +65,11 @@ pub fn require_engine() -> Result<(), Failure> {
     })
 }
 
+/// The platform that this machine's engine builds for by itself, such as `linux/amd64`.
+pub fn platform() -> Option<String> {
+    ask(&["version", "--format", "{{.Server.Os}}/{{.Server.Arch}}"]).ok()
+}
+
 /// Whether the engine has this volume. A machine without an engine has none.
 pub fn has_volume(name: &str) -> bool {
     ask(&["volume", "inspect", "--", name]).is_ok()
@@ -77,24 +85,35 @@ pub fn user_of(path: &str) -> Option<String> {
 ///
 /// # Errors
 /// As [`run_build`].
-pub fn build(reference: &str, directory: &Path) -> Result<(), Failure> {
+pub fn build(reference: &str, directory: &Path, platform: Option<&str>) -> Result<(), Failure> {
     let mut command = docker(&["build", &format!("--tag={reference}")]);
     command.arg(Path::new(".").join(directory));
-    run_build(command)
+    run_build(command, platform)
 }
 
 /// Runs a build for as long as it takes, since its operator watches it. Standard output belongs to the command's result.
+/// `platform` is that of the hosts, if the engine has another.
 ///
 /// # Errors
 /// When it cannot be started, or fails.
-pub(crate) fn run_build(mut command: Command) -> Result<(), Failure> {
+pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<(), Failure> {
+    let mut hint = "No workload has changed. The build's output above says what is wrong".to_owned();
+    if let Some(platform) = platform
+        && env::var_os(PLATFORM_VARIABLE).is_none_or(|chosen| chosen.is_empty())
+    {
+        command.env(PLATFORM_VARIABLE, platform);
+        hint = format!(
+            "{hint}. It was for the hosts' platform {}, for which Docker needs buildx, and QEMU to run commands. \
+             Docker Desktop has both; on Debian or Ubuntu, install docker-buildx and qemu-user-static",
+            cleaned(platform, REASON_CHARS_MAX)
+        );
+    }
     let why = match command.stdin(Stdio::null()).stdout(io::stderr()).status() {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => format!("the build has ended with {status}"),
         Err(error) => format!("could not run {}: {error}", command.get_program().display()),
     };
-    Err(Failure::failed("BUILD_FAILED", why)
-        .hint("No workload has changed. The build's output above says what is wrong"))
+    Err(Failure::failed("BUILD_FAILED", why).hint(hint))
 }
 
 /// The engine's image of this name, if it has one. Of an image for several platforms, one of `platforms` is taken.
@@ -178,5 +197,23 @@ impl Exported {
     /// When the host refuses the image, or the connection breaks.
     pub async fn send(&self, host: impl AsyncRead + AsyncWrite, sent: &mut dyn FnMut(u64)) -> Result<bool, Failure> {
         push::send(&self.archive, host, sent).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_is_told_the_platform_of_the_hosts() {
+        let build = |script: &str| {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]);
+            run_build(command, Some("linux/arm64"))
+        };
+        let chosen = env::var(PLATFORM_VARIABLE).ok().filter(|chosen| !chosen.is_empty());
+        let expected = chosen.as_deref().unwrap_or("linux/arm64");
+        build(&format!("test \"$DOCKER_DEFAULT_PLATFORM\" = {expected}")).unwrap();
+        assert_eq!(build("false").unwrap_err().hint.unwrap().contains("QEMU"), chosen.is_none());
     }
 }
