@@ -1,9 +1,18 @@
-//! Names the release that is built: its version, and its commit where that is known.
+//! Names the release that is built: its version, and its commit where that is known. It also keeps the program from
+//! needing a newer glibc than 2.35, whichever one it is built with.
 
 use std::{env, path::Path, process::Command};
 
 /// For builds from a source archive, which has no repository.
 const COMMIT: &str = "POSTROAD_COMMIT";
+
+/// The functions that glibc has got after 2.35, and that the program would use if the linker found them. It would then
+/// refuse to start with an older glibc. `.ci/packaging/glibc.sh` fails when one is missing here.
+///
+/// The linker looks for `__wrap_NAME` in place of each. The standard library refers to the first three weakly, so it
+/// finds nothing, and does without them as with an older glibc. `src/main.rs` defines the last one.
+const NEWER_FUNCTIONS: [&str; 4] =
+    ["pidfd_getpid", "pidfd_spawnp", "posix_spawn_file_actions_addchdir", "__isoc23_strtol"];
 
 fn main() {
     println!("cargo::rerun-if-env-changed={COMMIT}");
@@ -13,6 +22,11 @@ fn main() {
         None => version,
     };
     println!("cargo::rustc-env=POSTROAD_RELEASE={release}");
+    if env::var("TARGET").is_ok_and(|target| target.contains("-linux-gnu")) {
+        for function in NEWER_FUNCTIONS {
+            println!("cargo::rustc-link-arg-bins=-Wl,--wrap={function}");
+        }
+    }
 }
 
 fn commit_of_checkout() -> Option<String> {
