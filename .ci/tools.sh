@@ -74,6 +74,44 @@ check_rust() {
     fi
 }
 
+# Lets cargo build for another processor, such as aarch64. Its C compiler has to be installed.
+provide_rust_target() {
+    local processor=$1 triple=$1-unknown-linux-gnu version own
+    local variables=CARGO_TARGET_${processor^^}_UNKNOWN_LINUX_GNU
+    export "${variables}_LINKER=$processor-linux-gnu-gcc" "CC_${triple//-/_}=$processor-linux-gnu-gcc"
+    if [ -d "$(rustc --print target-libdir --target "$triple")" ]; then
+        return
+    fi
+    version=$(rustc --version | cut -d ' ' -f 2)
+    own=$HOME/.cache/postroad-rust-$version
+    if [ ! -d "$own/lib/rustlib/$triple" ]; then
+        if command -v rustup >/dev/null && rustup target add "$triple"; then
+            return
+        elif ! command -v micromamba >/dev/null; then
+            echo "no standard library of Rust for $triple here; install it, or micromamba, which then fetches its source" >&2
+            exit 1
+        fi
+        echo "rustup has not added $triple, so its standard library is built from conda-forge's source" >&2
+        build_standard_library "$triple" "$version" "$own"
+    fi
+    export "${variables}_RUSTFLAGS=--sysroot=$own"
+}
+
+# It gets a sysroot of its own. So it is optimized for speed as rustup's is, and Postroad needs no unstable flag.
+build_standard_library() {
+    local triple=$1 version=$2 own=$3
+    if [ ! -d "$own/lib/rustlib/src" ]; then
+        micromamba create --yes --quiet --no-deps --prefix "$own" --channel conda-forge "rust-src=$version"
+    fi
+    RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Z force-unstable-if-unmarked -C debuginfo=0' cargo build --quiet --release --locked \
+        --manifest-path "$own/lib/rustlib/src/rust/library/std/Cargo.toml" \
+        --features backtrace,panic-unwind --target "$triple" --target-dir "$own/build"
+    mkdir -p "$own/build/done/lib"
+    cp "$own/build/$triple"/release/deps/*.rlib "$own/build/done/lib"
+    mv "$own/build/done" "$own/lib/rustlib/$triple"
+    rm -r "$own/build"
+}
+
 # The relays and clients that the tests of media install need Python 3.12, which Debian 12 does not have.
 provide_python() {
     local own=$HOME/.cache/postroad-python python

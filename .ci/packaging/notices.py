@@ -1,9 +1,10 @@
-"""Prints the licences and copyright notices of the crates that are linked into the program."""
+"""Prints the licences and copyright notices of the crates that are linked into the program for a target."""
 
 import json
 import os
 import re
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -19,12 +20,12 @@ def output(*command: str) -> str:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def linked_crates() -> list[Crate]:
+def linked_crates(target: str) -> list[Crate]:
     """`cargo metadata` alone would add what only tests, macros and unused features need."""
-    tree = output("cargo", "tree", "--locked", "--package", "postroad", "--edges", "normal,no-proc-macro", "--prefix", "none")
+    selection = ["--package", "postroad", "--target", target, "--edges", "normal,no-proc-macro"]
+    tree = output("cargo", "tree", "--locked", *selection, "--prefix", "none")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
-    host = output("rustc", "--print", "host-tuple").strip()
-    crates = json.loads(output("cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", host))["packages"]
+    crates = json.loads(output("cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", target))["packages"]
     found = [crate for crate in crates if crate["source"] and (crate["name"], "v" + crate["version"]) in linked]
     return sorted(found, key=lambda crate: (crate["name"], crate["version"]))
 
@@ -46,7 +47,7 @@ def main() -> None:
     print("Where a crate ships none, the standard text of its licence applies, as given for the other crates.\n")
     # Texts that differ only in white space are printed once.
     texts: dict[str, tuple[int, str]] = {}
-    for crate in linked_crates():
+    for crate in linked_crates(sys.argv[1]):
         numbers = {texts.setdefault(" ".join(text.split()), (len(texts) + 1, text))[0] for text in notices(crate)}
         if not numbers and not crate["license"]:
             raise SystemExit(f"the crate {crate['name']} has no licence")

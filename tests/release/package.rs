@@ -89,6 +89,22 @@ fn the_checksums_hold_and_lintian_finds_nothing() {
 }
 
 #[test]
+fn both_packages_are_built_for_both_processors() {
+    let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["readelf"])) else { return };
+    let directory = quoted(&packages.directory);
+    for (architecture, processor, machine) in [("amd64", "x86_64", "X86-64"), ("arm64", "aarch64", "AArch64")] {
+        let place = tempfile::tempdir().unwrap();
+        let script = format!(
+            "tar -xf {directory}/postroad-*-{processor}-linux.tar.gz --strip-components 1
+             dpkg-deb --extract {directory}/postroad_*_{architecture}.deb deb
+             grep {processor} share/postroad/release.json
+             test $(readelf --file-header bin/postroad deb/usr/bin/postroad | grep -c 'Machine:.*{machine}') = 2"
+        );
+        run(place.path(), &script);
+    }
+}
+
+#[test]
 fn no_packaged_program_has_planted_defects() {
     let Some(packages) = Packages::find() else { return };
     let place = tempfile::tempdir().unwrap();

@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# Runs a static arm64 program under QEMU, and so all that it starts. It needs root, mmdebstrap, and Linux 6.7 or later.
+#
+#   .ci/packaging/emulate.sh PROGRAM [ARGUMENT...]
+set -euo pipefail
+
+# That of Debian 13, since the QEMU of Debian 12 lacks calls that a node needs.
+emulator=$HOME/.cache/postroad-qemu-aarch64
+if [ ! -x "$emulator" ]; then
+    work=$(mktemp --directory /var/tmp/postroad-qemu.XXXXXX)
+    trap 'rm -rf "$work"' EXIT
+    # The mirror is this machine's, and so are the settings for reaching it.
+    # shellcheck disable=SC2016 # apt fills the variable in.
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | awk 'NR == 1')
+    apt-config dump Acquire >"$work/apt.conf"
+    mmdebstrap --quiet --variant=extract --aptopt="$work/apt.conf" --include=qemu-user trixie "$work/system" \
+        "${mirror:?apt knows no mirror of Debian here; run apt-get update}"
+    install -D "$work/system/usr/bin/qemu-aarch64" "$emulator"
+fi
+
+# The kernel knows such a program by the number of its processor at byte 18. The rule holds only in this user
+# namespace, so the machine stays as it is.
+rule=":arm64:M:18:\\xb7\\x00::$emulator:F"
+# shellcheck disable=SC2016 # The inner shell expands these.
+unshare --map-root-user --mount bash -ec 'mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+    printf %s "$1" >/proc/sys/fs/binfmt_misc/register
+    exec "${@:2}"' emulate "$rule" "$@"
