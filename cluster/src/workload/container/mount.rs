@@ -2,6 +2,7 @@
 //! their mounts from them alone. So the cluster can keep a workload with its data, and no update of a definition can
 //! point a mount at other data unnoticed.
 
+use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
 
 use super::{ContainerSpec, is_engine_name};
@@ -81,6 +82,10 @@ pub struct Mount {
     pub subpath: String,
     /// As the engine names it; empty for the default.
     pub propagation: String,
+    /// `z` or `Z`, if the files of a bind mount get a label for `SELinux`; otherwise empty.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub selinux: String,
 }
 
 /// What else a replica takes from its host.
@@ -152,6 +157,7 @@ impl Mount {
             && is_path(&self.target)
             && if has_path { is_path(&self.source) } else { is_name(&self.source) }
             && PROPAGATIONS.contains(&self.propagation.as_str())
+            && ["", "z", "Z"].contains(&self.selinux.as_str())
     }
 
     pub(super) fn texts(&self) -> [&str; 6] {

@@ -194,6 +194,12 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
     for key in ["PortBindings", "PublishAllPorts"] {
         host.remove(key);
     }
+    // With `Z` the files would get this container's own label, and the replica could no longer open them.
+    for bind in host.get_mut("Binds").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some((paths, options)) = text(bind).rsplit_once(':') {
+            *bind = json!(format!("{paths}:{}", options.replace('Z', "z")));
+        }
+    }
     // A dump of a database must not fill the engine's disk, or reach a log server.
     host.insert("LogConfig".to_owned(), json!({ "Type": "none" }));
     host.extend(ties.host.clone());
@@ -349,7 +355,10 @@ mod tests {
 
     #[test]
     fn the_copy_has_the_mounts_and_the_fence_of_its_template_and_no_port_or_name() {
-        let host = json!({ "Mounts": [{ "Source": "uploads" }], "CgroupParent": "/postroad/a", "PortBindings": {} });
+        let host = json!({
+            "Mounts": [{ "Source": "uploads" }], "CgroupParent": "/postroad/a", "PortBindings": {},
+            "Binds": ["/Z:/Z:rw,Z"],
+        });
         let config = json!({ "Hostname": "db", "Entrypoint": ["/init"], "Env": ["A=1", "POSTROAD_EPOCH=5"] });
         let request_for = CommandRequest { words: vec!["sh".to_owned()], has_input: true, ..CommandRequest::default() };
         let (name, epoch, gate, neighbors) = (Epoch(5), Epoch(99), Gate::default(), Vec::new());
@@ -357,7 +366,7 @@ mod tests {
         let body = request(&json!({ "Config": config, "HostConfig": host }), &Ties::default(), Some("net"), &wanted);
         let expected = json!({
             "Mounts": [{ "Source": "uploads" }], "CgroupParent": "/postroad/a", "LogConfig": { "Type": "none" },
-            "NetworkMode": "net",
+            "NetworkMode": "net", "Binds": ["/Z:/Z:rw,z"],
         });
         assert_eq!((&body["HostConfig"], body.get("Hostname")), (&expected, None));
         assert_eq!((&body["Entrypoint"], &body["Cmd"]), (&json!(["/init"]), &json!(["sh"])));

@@ -66,6 +66,7 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     let request = request::container(cloned, setup, text(&image["Config"]["User"]))?;
     let host = &request["HostConfig"];
     let asked = items(&host["Mounts"]).iter().map(|mount| text(&mount["Target"]));
+    let asked = asked.chain(items(&host["Binds"]).iter().filter_map(|bind| text(bind).split(':').nth(1)));
     let asked: Vec<&str> = asked.chain(members(&host["Tmpfs"]).map(|(path, _)| path.as_str())).collect();
     mounts::check_image(client, setup, ONLY_SERVICE, &asked).await?;
     mounts::prepare(client, setup, ONLY_SERVICE, &cloned.mounted_files).await?;

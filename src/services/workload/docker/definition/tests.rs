@@ -318,6 +318,7 @@ fn a_clone_gets_its_mounts_from_the_record_and_none_from_its_definition() {
     let mounts = json!([
         { "Type": "bind", "Source": "/srv/a/", "Destination": "/a", "RW": false, "Propagation": "rslave" },
         { "Type": "volume", "Name": "ab".repeat(32), "Destination": "/data", "RW": true, "Mode": "z,nocopy" },
+        { "Type": "bind", "Source": "/srv/b", "Destination": "/b", "RW": false, "Mode": "ro,Z" },
     ]);
     let changes = [
         ("/container/Mounts", mounts),
@@ -335,7 +336,9 @@ fn a_clone_gets_its_mounts_from_the_record_and_none_from_its_definition() {
         { "Type": "bind", "Source": "/srv/a", "Target": "/a", "ReadOnly": true, "BindOptions": { "Propagation": "rslave" } },
         { "Type": "volume", "Source": "ab".repeat(32), "Target": "/data", "VolumeOptions": { "NoCopy": true } },
     ]);
-    assert_eq!(request::container(&cloned, &replica.setup(), "").unwrap()["HostConfig"]["Mounts"], expected);
+    let body = request::container(&cloned, &replica.setup(), "").unwrap();
+    assert_eq!(body["HostConfig"]["Mounts"], expected);
+    assert_eq!(body["HostConfig"]["Binds"], json!(["/srv/b:/b:ro,Z"]));
 }
 
 #[test]

@@ -72,7 +72,8 @@ fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
         let path = cleaned_path(source);
         let relative = model[RELATIVE][service][target].as_str();
         let may_create = volume["bind"].is_object() && volume["bind"]["create_host_path"] != false;
-        let mount = mount(MountOrigin::Bind, relative.unwrap_or(&path), &path);
+        let selinux = text(&volume["bind"]["selinux"]).to_owned();
+        let mount = Mount { selinux, ..mount(MountOrigin::Bind, relative.unwrap_or(&path), &path) };
         return WantedMount { mount, state: state(relative.is_some()), creation: may_create.then(|| json!({})) };
     }
     if source.is_empty() {
@@ -107,6 +108,8 @@ pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
         let asked = asked.find(|asked| cleaned_path(text(&asked["Target"])) == target);
         let options = asked.map_or(&Value::Null, |asked| &asked["VolumeOptions"]);
         let is_own = |propagation: &&str| origin == MountOrigin::Bind && *propagation != "rprivate";
+        // The engine labels every volume by itself.
+        let is_label = |mode: &&str| origin == MountOrigin::Bind && ["z", "Z"].contains(mode);
         Some(Mount {
             service: service.to_owned(),
             target,
@@ -117,6 +120,7 @@ pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
             is_uncopied: options["NoCopy"] == true || text(&about["Mode"]).split(',').any(|mode| mode == "nocopy"),
             subpath: text(&options["Subpath"]).to_owned(),
             propagation: about["Propagation"].as_str().filter(is_own).unwrap_or_default().to_owned(),
+            selinux: text(&about["Mode"]).split(',').find(is_label).unwrap_or_default().to_owned(),
             ..Mount::default()
         })
     };

@@ -1,5 +1,5 @@
 //! The mounts of a replica's containers. Each is asked for by name and none may be created, so the engine makes neither
-//! an anonymous volume nor a missing source.
+//! an anonymous volume nor a missing source. Only a mount that the engine labels relies on [`prepare`] for that.
 
 use std::{
     collections::BTreeMap,
@@ -15,6 +15,7 @@ use postroad_cluster::workload::container::{
     ONLY_SERVICE,
     mount::{Mount, MountKind, MountOrigin},
 };
+use rustix::fs::{XattrFlags, lsetxattr};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
@@ -35,6 +36,12 @@ const CONFIG: &str = "config";
 
 /// What the name of a scratch volume has after that of its replica.
 const SCRATCH: &str = "-scratch-";
+
+/// A file that exists while `SELinux` is on.
+const SELINUX_SWITCH: &str = "/sys/fs/selinux/enforce";
+
+/// The label that an engine gives files for `z`.
+const SHARED_LABEL: &[u8] = b"system_u:object_r:container_file_t:s0";
 
 /// What a container is given for a mount.
 enum Source {
@@ -73,6 +80,12 @@ fn subpath(mount: &Mount) -> &str {
     if mount.is_lasting() { &mount.subpath } else { "" }
 }
 
+/// Whether the engine labels a path for `SELinux`. It does so only for an entry of `Binds`, whose source it also creates.
+/// That would open a gate that was closed, so the node labels the files of a `config` mount itself.
+fn is_labelled_by_engine(mount: &Mount) -> bool {
+    mount.is_lasting() && !mount.selinux.is_empty()
+}
+
 fn without_unset(mut options: Value) -> Value {
     if let Some(options) = options.as_object_mut() {
         options.retain(|_, value| is_set(value));
@@ -91,7 +104,11 @@ pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object
             }
             Source::Path(path) => {
                 let mut options = without_unset(json!({ "propagation": mount.propagation }));
-                options["create_host_path"] = json!(false);
+                // The Compose tool uses `Binds` only for a path that may be created.
+                options["create_host_path"] = json!(is_labelled_by_engine(mount));
+                if is_labelled_by_engine(mount) {
+                    options["selinux"] = json!(mount.selinux);
+                }
                 json!({ "type": "bind", "source": path, "bind": options })
             }
         };
@@ -116,6 +133,14 @@ pub(crate) fn add_to_container(setup: &Setup<'_>, host: &mut Object) {
             Source::Volume(volume) => {
                 let options = without_unset(json!({ "NoCopy": mount.is_uncopied, "Subpath": subpath(mount) }));
                 json!({ "Type": "volume", "Source": volume, "VolumeOptions": options })
+            }
+            Source::Path(path) if is_labelled_by_engine(mount) => {
+                let mut options = vec![if mount.is_read_only { "ro" } else { "rw" }, mount.selinux.as_str()];
+                if !mount.propagation.is_empty() {
+                    options.push(mount.propagation.as_str());
+                }
+                list_at(host, "Binds").push(json!(format!("{path}:{}:{}", mount.target, options.join(","))));
+                continue;
             }
             Source::Path(path) => {
                 let options = without_unset(json!({ "Propagation": mount.propagation }));
@@ -156,17 +181,47 @@ pub(crate) async fn prepare(
                         mount.place()
                     )));
                 }
+                if is_labelled_by_engine(mount) {
+                    require_source(mount).await?;
+                }
             }
-            (MountKind::Config, _, Some(gate)) => {
+            (MountKind::Config, Source::Path(path), Some(gate)) => {
                 let failed = |why: String| {
                     EngineError::refused(format!("could not provide the files of {}: {why}", mount.place()))
                 };
                 let packed = files.get(&mount.source).ok_or_else(|| failed("the definition lacks them".to_owned()))?;
                 if setup.epoch != TRIAL {
                     fill(gate, &mount.source, packed).map_err(|error| failed(error.to_string()))?;
+                    if !mount.selinux.is_empty() && Path::new(SELINUX_SWITCH).exists() {
+                        label(Path::new(&path)).map_err(|error| failed(format!("SELinux takes no label: {error}")))?;
+                    }
                 }
             }
             _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a missing path, in whose place the engine would make an empty directory.
+async fn require_source(mount: &Mount) -> Result<(), EngineError> {
+    let path = mount.source.clone();
+    if let Ok(Ok(false)) = spawn_blocking(move || Path::new(&path).try_exists()).await {
+        return Err(EngineError::refused(format!(
+            "{} does not exist on this host, and {} needs it. Restore or create it",
+            mount.source,
+            mount.place()
+        )));
+    }
+    Ok(())
+}
+
+/// Lets containers read a tree. No link is followed.
+fn label(path: &Path) -> io::Result<()> {
+    lsetxattr(path, "security.selinux", SHARED_LABEL, XattrFlags::empty())?;
+    if path.symlink_metadata()?.is_dir() {
+        for entry in path.read_dir()? {
+            label(&entry?.path())?;
         }
     }
     Ok(())

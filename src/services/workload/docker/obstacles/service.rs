@@ -134,14 +134,6 @@ fn judge_volume(found: &mut Description, place: &str, volume: &Value) {
         let message = format!("the mount at {path} has {what}, which Postroad does not support");
         found.refuse(COMPOSE_UNSUPPORTED, message, format!("Change it in {place}"));
     }
-    if is_set(&bind["selinux"]) {
-        // The sentence names no mount, so that a project with dozens of them gets it once.
-        found.warn(
-            SETTING_DROPPED,
-            "replicas do not relabel files for SELinux, as z or Z at a mount asks",
-            "On a host with SELinux, label them once: chcon -R -t container_file_t PATH",
-        );
-    }
 }
 
 /// The Compose tool reads a seccomp profile when it creates a container, and then has no project directory.

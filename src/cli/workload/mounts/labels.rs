@@ -1,0 +1,71 @@
+//! Decides which `z` and `Z` of a definition's bind mounts a workload records.
+
+use postroad_api::{
+    Failure, endpoint,
+    types::{
+        Task,
+        storage::{Mounted, StorageTask},
+    },
+};
+use postroad_client::{
+    Client,
+    plan::{
+        draft::Draft,
+        jobs::{self, Hosts},
+    },
+};
+use postroad_cluster::workload::container::mount::Mount;
+use postroad_core::level::Level;
+
+/// Takes out the labels that the cluster cannot store, and those that would replace a service to no purpose. `before`
+/// are the mounts that the workload has. Earlier releases have recorded no label, whatever the files said.
+pub(super) fn settle(
+    client: &Client,
+    draft: &mut Draft,
+    mounted: &mut Mounted,
+    before: &[Mount],
+) -> Result<(), Failure> {
+    let find_earlier =
+        |mount: &Mount| before.iter().find(|other| other.service == mount.service && other.target == mount.target);
+    let mut added: Vec<&mut Mount> = Vec::new();
+    for wanted in &mut mounted.mounts {
+        let had_label = find_earlier(&wanted.mount).is_some_and(|earlier| !earlier.selinux.is_empty());
+        if !wanted.mount.selinux.is_empty() && !had_label {
+            added.push(&mut wanted.mount);
+        }
+    }
+    if added.is_empty() {
+        return Ok(());
+    }
+    let has_selinux = has_selinux(client, &draft.spec.on);
+    if !has_selinux {
+        for mount in &mut added {
+            if find_earlier(mount).is_some() {
+                mount.selinux.clear();
+            }
+        }
+    }
+    // A deploy key may not ask for the level, so this is not asked while nothing changes.
+    if added.iter().all(|mount| mount.selinux.is_empty()) {
+        return Ok(());
+    }
+    let (nodes, _) = client.call(endpoint::NODE_LIST.request())?;
+    if nodes.level < Level(4) {
+        for mount in added {
+            mount.selinux.clear();
+        }
+        if has_selinux {
+            let warning = "below format level 4, replicas do not relabel files for SELinux, as z or Z at a mount asks. \
+                           Label them once: chcon -R -t container_file_t PATH";
+            draft.warnings.push(warning.to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// Whether one of these nodes says that it has `SELinux`. An empty `on` means every node.
+fn has_selinux(client: &Client, on: &[String]) -> bool {
+    let Ok(mut hosts) = jobs::engines(client).and_then(|page| Hosts::choose(&page, None, on)) else { return false };
+    let answers = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux));
+    answers.is_ok_and(|answers| answers.iter().any(|(_, has_selinux)| *has_selinux))
+}
