@@ -130,7 +130,7 @@ pub(super) fn plan(wanted: &Wanted, plan: &Plan, here: &[String], style: Style) 
         )
     }));
     notes.extend(with("selinux").map(|hosts| {
-        format!("{hosts}: SELinux may deny containers their bind mounts, since Postroad labels no files for it")
+        format!("{hosts}: no test has run with SELinux. It may deny containers a bind mount without z or Z")
     }));
     list("Good to know:".to_owned(), &notes);
     parts.join("\n\n") + "\n"

@@ -2,6 +2,7 @@
 //! images declare, and the sources that are made before the workload names them.
 
 mod afar;
+mod labels;
 pub(super) mod ports;
 mod refill;
 
@@ -49,7 +50,7 @@ use postroad_services::workload::docker::{
 };
 use serde::de::DeserializeOwned;
 
-use super::place::{Choice, SELINUX, inherited_owner, is_afar, may_have_selinux};
+use super::place::{Choice, inherited_owner, is_afar};
 use crate::cli::{Context, confirm};
 
 /// The bytes of an archive in one request. In Base64 they stay below what the API takes.
@@ -170,9 +171,7 @@ pub(super) fn settle(
     if let Some(warning) = &port_warning {
         draft.warnings.insert(0, warning.clone());
     }
-    if draft.warnings.iter().any(|warning| warning.contains(SELINUX)) && !may_have_selinux(&client, &draft.spec.on) {
-        draft.warnings.retain(|warning| !warning.contains(SELINUX));
-    }
+    labels::settle(&client, draft, &mut mounted, &earlier.mounts)?;
     if let Some(failure) = too_old.take_if(|_| !mounted.mounts.is_empty() || !spec.host_uses.is_empty()) {
         return Err(failure);
     }

@@ -39,7 +39,7 @@ pub(super) fn is_afar(client: &Client) -> bool {
     client.target().is_some_and(|target| !target.is_this_host())
 }
 
-/// The words by which a warning about `SELinux` is known.
+/// The words by which a warning about `SELinux` is known, which hosts of release 0.3.0 give at an adoption.
 pub(super) const SELINUX: &str = "for SELinux";
 
 /// Whether one of these nodes has `SELinux`, or does not say. An empty `on` means every node.

@@ -195,6 +195,8 @@ fn complete(mounted: &Mounted, image_volumes: &BTreeMap<String, Vec<String>>) ->
             for mut given in all.iter().filter(|wanted| wanted.mount.service == *giver).cloned().collect::<Vec<_>>() {
                 given.mount.service.clone_from(service);
                 given.mount.is_read_only |= is_read_only;
+                // A second `Z` would take the files away from the giver.
+                given.mount.selinux.clear();
                 add(&mut all, given);
             }
         }

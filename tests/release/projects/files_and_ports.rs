@@ -95,6 +95,8 @@ fn a_mail_server_loses_only_the_port_of_the_ingress_and_hears_that_first() {
     assert!(added.json["warnings"][0].as_str().unwrap().contains("does not publish port 80"), "{}", added.text);
     assert!(!added.text.contains("SELinux"), "{}", added.text);
     added.done();
+    let binds = bed.engine(0).inspect("shop-web-1")["HostConfig"]["Binds"].to_string();
+    assert!(binds.contains(":/mail:rw,z") && binds.contains(":/keys:rw,Z"), "{binds}");
     let bindings = bed.engine(0).inspect("shop-web-1")["HostConfig"]["PortBindings"].clone();
     assert_eq!(bindings.as_object().unwrap().keys().collect::<Vec<_>>(), ["25/tcp", "993/tcp"]);
     assert_eq!(workload(&bed, &format!("set shop {files}")).done()["status"]["revision"], 1, "its own ports are free");

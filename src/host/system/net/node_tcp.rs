@@ -20,7 +20,8 @@ pub(super) async fn connect(source: Option<IpAddr>, address: SocketAddr) -> io::
     limit_segments(&socket, address)?;
     if let Some(source) = source {
         // Otherwise one address could have no more connections than ports, whatever the number of relays.
-        setsockopt(&socket, IpBindAddressNoPort, &true)?;
+        // Only an emulator such as QEMU refuses the option, and a connection works without it.
+        let _ = setsockopt(&socket, IpBindAddressNoPort, &true);
         socket.bind(&SocketAddr::new(source, 0).into())?;
     }
     connect_socket(socket, address).await

@@ -134,7 +134,8 @@ pub(super) async fn connect_from(source: Option<IpAddr>, address: SocketAddr) ->
     let socket = new_socket(address)?;
     if let Some(source) = source {
         // Without this, the source address could have no more connections than ports, whatever the number of peers.
-        setsockopt(&socket, IpBindAddressNoPort, &true)?;
+        // Only an emulator such as QEMU refuses the option, and a connection works without it.
+        let _ = setsockopt(&socket, IpBindAddressNoPort, &true);
         socket.bind(&SocketAddr::new(source, 0).into())?;
     }
     let stream = establish(socket, address).await?;
