@@ -156,7 +156,7 @@ impl StatusInput<'_> {
         self.agreed.is_some() && self.present.is_some()
     }
 
-    /// Whether the node is the record of a lost control node, which no host has taken yet.
+    /// Whether the node is the record of a lost host, whose place no other has taken yet.
     pub(crate) fn awaits_host(&self, node: NodeId) -> bool {
         self.agreed.as_ref().is_some_and(|state| state.awaits_host(node))
     }

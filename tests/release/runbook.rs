@@ -1,4 +1,5 @@
-//! Runs every command of docs/recovery.md, in its order, on a real fleet.
+//! Runs the commands of docs/recovery.md and of the recovery by hand, in their order, on a real fleet. Those that need
+//! ssh are indented there, and have tests of their own.
 
 mod hints;
 
@@ -39,7 +40,9 @@ struct Runbook {
 
 impl Runbook {
     fn new() -> Self {
-        let blocks = include_str!("../../docs/recovery.md").split("```sh").skip(1);
+        let (before, after) = include_str!("../../docs/recovery.md").split_once("## Remove a stolen host").unwrap();
+        let parts = [before, include_str!("../../docs/reference/recovery-by-hand.md"), after];
+        let blocks = parts.into_iter().flat_map(|part| part.split("```sh").skip(1));
         let lines = blocks.flat_map(|block| block.split("```").next().unwrap().lines());
         Self { hosts: Hosts::new(6), left: lines.map(str::trim).filter(|line| !line.is_empty()).collect() }
     }

@@ -2,6 +2,7 @@
 
 mod deploy_key;
 mod interrupted;
+mod recover;
 mod refused;
 mod tutorial;
 mod uninstall;

@@ -18,7 +18,7 @@ use super::{engines::engine::compose_tool, paths, programs, skip::skip};
 
 pub const LAPTOP: &str = "laptop";
 
-const SERVERS: [&str; 6] = ["ams-1", "fra-1", "par-1", "lon-1", "waw-1", "mad-1"];
+const SERVERS: [&str; 7] = ["ams-1", "fra-1", "par-1", "lon-1", "waw-1", "mad-1", "osl-1"];
 
 /// The bound of a command and of a wait. A rollout alone takes a minute, and four hosts share a busy machine.
 const PATIENCE: Duration = Duration::from_mins(5);

@@ -7,7 +7,10 @@ use postroad_cluster::{
     limits::{CLOCK_AHEAD_MAX, CLOCK_OFF_MIN, RAFT_PROMOTE_LAG_MAX, SNAPSHOT_LAG_MAX},
     workload::{lease::VoterId, limits::VOTERS_MIN, record::WorkloadRecord},
 };
-use postroad_core::collect::{Collect, StableSort};
+use postroad_core::{
+    collect::{Collect, StableSort},
+    level::Level,
+};
 
 use super::status::{ControlConnection, ControlView, Member, NodeSummary, Status};
 use crate::{
@@ -86,8 +89,9 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         };
         if !lost.is_empty() {
             hint = format!(
-                "{hint}. If no majority can ever return, stop the control nodes that are left, and run on {}: \
+                "{hint}. If no majority can ever return: {}stop the control nodes that are left, and run on {}: \
                  postroad control recover --lost {}",
+                recover_or(input, &lost.join(" --off ")),
                 input.name(input.me),
                 lost.join(" --lost ")
             );
@@ -100,7 +104,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
     }
     let joined = || control.members.iter().filter(|member| !input.awaits_host(member.id));
     for member in joined() {
-        self::member(collector, member);
+        self::member(collector, member, input);
         promotion(collector, member, joined().count());
     }
     let voters = control.voters().count();
@@ -119,7 +123,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
 /// The next step with the hosts that the fleet has, in the order in which `setup` would take it.
 fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String {
     if let Some(lost) = control.members.iter().find(|member| input.awaits_host(member.id)) {
-        return format!("Put a host in the place of a lost one: postroad node re-enroll {}", lost.name);
+        return format!("Put a host in the place of a lost one: {}", replacement(input, &lost.name));
     }
     let missing = VOTERS_SAFE.saturating_sub(control.members.len());
     if missing == 0
@@ -139,7 +143,22 @@ fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String
     format!("Add more: {add}; or make {0} one: postroad node role {0} control{advertise} --authority FILE", node.name)
 }
 
-fn member(collector: &mut ProblemCollector<'_>, member: &Member) {
+/// The command that recovers from the operator's machine, which comes before the steps by hand. `off` is what follows its
+/// first `--off`. There is none below the format level that it needs.
+fn recover_or(input: &StatusInput<'_>, off: &str) -> String {
+    let state = input.agreed.as_ref().filter(|state| state.level >= Level(4));
+    match state.and_then(|state| state.cluster.as_ref()) {
+        Some(cluster) => format!("postroad recover {cluster} --off {off}; or by hand, "),
+        None => String::new(),
+    }
+}
+
+/// The commands that give a node a new host.
+fn replacement(input: &StatusInput<'_>, node: &str) -> String {
+    format!("{}postroad node re-enroll {node}", recover_or(input, &format!("{node}=root@HOST")))
+}
+
+fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusInput<'_>) {
     let subject = format!("control {}", member.name);
     let name = &member.name;
     if member.live == Some(false) && member.learns {
@@ -150,8 +169,9 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member) {
         );
         let message = format!("control node {name} {silence}");
         let hint = format!(
-            "Check whether it runs: postroad status, on {name}; if it has lost its disk: postroad node re-enroll \
-             {name}; if it is gone for good: postroad control remove {name}"
+            "Check whether it runs: postroad status, on {name}; to replace its host or disk: {}; to do \
+             without it: postroad control remove {name}",
+            replacement(input, name)
         );
         collector.add(at_once(severity, "CONTROL_SILENT"), subject.clone(), message, hint);
     } else if member.lag_entries.is_some_and(|lag| lag > RAFT_PROMOTE_LAG_MAX) {
@@ -204,10 +224,10 @@ fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &S
     let silent = status.nodes.iter().filter(|node| input.is_silent(node.id) && !known.contains(&node.id));
     for NodeSummary { id, name, .. } in silent {
         if input.awaits_host(*id) {
-            let message = format!("the control node {name} was lost, and what depends on it waits for a new host");
+            let message = format!("the host of {name} was lost, and what depends on it waits for a new host");
             let hint = format!(
-                "Put a host in its place: postroad node re-enroll {name}; or give that up: postroad node remove {name} \
-                 --force"
+                "Put a host in its place: {}; or give that up: postroad node remove {name} --force",
+                replacement(input, name.as_str())
             );
             collector.add(at_once(Severity::Degraded, "NODE_SILENT"), format!("node {name}"), message, hint);
             continue;
@@ -217,8 +237,8 @@ fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &S
         // Without a leader, no node can be enrolled or removed.
         let hint = if has_leader {
             format!(
-                "{check}; if it has lost its disk: postroad node re-enroll {name}; if it is gone for good: postroad \
-                 node remove {name}"
+                "{check}; to replace its host or disk: {}; to do without it: postroad node remove {name}",
+                replacement(input, name.as_str())
             )
         } else {
             check
@@ -234,11 +254,17 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let relays = state.relays();
     let running = relays.iter().filter(|(relay, view)| !view.draining && !input.is_silent(**relay)).count();
     let hint = match relays.iter().find(|(relay, _)| input.awaits_host(**relay)) {
-        Some((_, lost)) => format!("Put a host in the place of a lost one: postroad node re-enroll {}", lost.name),
+        Some((_, lost)) => format!("Put a host in the place of a lost one: {}", replacement(input, lost.name.as_str())),
         None if relays.len() < VOTERS_MIN => {
             "Add hosts, whose first three are relays: postroad node add root@HOST".to_owned()
         }
         None => "Start or resume the other relays: postroad relay list".to_owned(),
+    };
+    let with_host = relays.keys().filter(|relay| !input.awaits_host(**relay)).count();
+    let outlook = if with_host < VOTERS_MIN && state.level >= Level(4) {
+        "it goes on without a lease in about a minute, if one of its nodes reports".to_owned()
+    } else {
+        format!("it gets new ones about a minute after {VOTERS_MIN} relays run, and there are {running} now")
     };
     let is_left = |voter: &&VoterId| state.nodes.contains_key(&voter.relay());
     let is_lost =
@@ -246,10 +272,7 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let strict = state.workloads.workloads.iter().filter(|(_, record)| record.has_lease() && record.is_wanted());
     for (name, record) in strict {
         if running < VOTERS_MIN && is_lost(record) {
-            let message = format!(
-                "workload {name} cannot run, since most of its voters were lost: it gets new ones about a minute after \
-                 {VOTERS_MIN} relays run, and there are {running} now"
-            );
+            let message = format!("workload {name} cannot run, since most of its voters were lost: {outlook}");
             collector.add(
                 at_once(Severity::Failing, "WORKLOAD_VOTERS_LOST"),
                 format!("workload {name}"),

@@ -1,7 +1,7 @@
 //! The deploy keys that several hosts have in common, which a new host gets too.
 
 use postroad_client::ssh::Target;
-use postroad_cluster::{id::Name, printable::some};
+use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
 
 use super::{files, lines};
@@ -18,7 +18,8 @@ pub(in crate::cli) struct SharedKey {
 
 impl SharedKey {
     pub(in crate::cli) fn describe(&self) -> String {
-        format!("{} for {}", self.name, some(&self.workloads))
+        let workloads: Vec<&str> = self.workloads.iter().map(Name::as_str).collect();
+        format!("{} for {}", self.name, workloads.join(", "))
     }
 }
 

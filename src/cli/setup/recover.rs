@@ -21,7 +21,6 @@ use postroad_client::{Client, ssh::Target};
 use postroad_cluster::{
     id::{Name, Role},
     limits::{REPORT_INTERVAL, REPORT_STALE},
-    printable::some,
     refusal::{Kind, code},
 };
 use postroad_host::output::{errors::Failure, result::Output};
@@ -30,7 +29,7 @@ use serde_json::json;
 use self::{
     backup::Source,
     inheritance::Inheritance,
-    plan::{Fleet, Loss, Off, Way},
+    plan::{Fleet, Loss, Off, Way, list},
     workloads::{Fate, Round},
 };
 use super::{
@@ -228,7 +227,7 @@ impl Command {
             warnings.push(format!(
                 "these nodes have no host: {}. Take them out of your DNS records. To give one a host: postroad recover \
                  {cluster} --off {first}=TARGET; to give it up: postroad node remove {first} --force",
-                some(&loss.vacant)
+                list(&loss.vacant)
             ));
         }
         let data = json!({
@@ -279,7 +278,7 @@ fn declare_off(client: &Client, loss: &Loss) -> Result<(), Failure> {
     if loss.declared.is_empty() {
         return Ok(());
     }
-    say(&format!("declaring off: {}", some(&loss.declared)));
+    say(&format!("declaring off: {}", list(&loss.declared)));
     let began = Instant::now();
     patiently(|| {
         // `control recover` has removed each control node on which nothing depended.

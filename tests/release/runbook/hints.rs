@@ -99,8 +99,9 @@ fn the_hints_lead_from_a_reinstalled_host_and_from_a_lost_majority_to_a_running_
     let next = text(&hosts, 0, &format!("{recover} --yes"));
     assert!(next.contains(" node re-enroll ams-2"), "{next}");
     hosts.start(0);
+    assert_eq!(advice(&hint(&hosts, "WORKLOAD_VOTERS_LOST"), "node re-enroll"), "node re-enroll ams-2");
     for _ in 0..2 {
-        let line = advice(&hint(&hosts, "WORKLOAD_VOTERS_LOST"), "node re-enroll");
+        let line = advice(&hint(&hosts, "NODE_SILENT"), "node re-enroll");
         let host = NAMES.iter().position(|name| line.ends_with(name)).unwrap();
         reenrol(&mut hosts, host, &line);
         hosts.until(0, "status", |status| !status["problems"].to_string().contains(&line));

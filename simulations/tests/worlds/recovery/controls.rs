@@ -115,6 +115,7 @@ fn without_a_majority_status_counts_no_lost_relay_and_its_hints_lead_to_a_runnin
         let alone = settled_status(&world, CPH).await;
         assert_eq!((alone.relays.ready, alone.can_lose.relays), (1, 0));
         assert!(hint(&alone, "CONTROL_NO_LEADER").contains("postroad control recover --lost ams --lost ber"));
+        assert!(hint(&alone, "CONTROL_NO_LEADER").contains(" --off ams --off ber;"));
 
         world.crash(CPH);
         world.go_on_alone(CPH, &["ams", "ber"]).await.unwrap();

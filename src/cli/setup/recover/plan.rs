@@ -49,6 +49,11 @@ pub(super) fn check_distinct(all: &[Off]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Every name, since the operator vouches for each.
+pub(super) fn list(names: &[Name]) -> String {
+    names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
+}
+
 pub(super) fn refused(message: String, hint: impl Into<String>) -> Failure {
     Refusal::new(code::RECOVERY_REFUSED, message, hint.into()).into()
 }
@@ -215,13 +220,13 @@ impl Loss {
         if self.declared.is_empty() {
             return "the recovery goes on as the plan says".to_owned();
         }
-        format!("these hosts are off, and can never return with their data: {}", some(&self.declared))
+        format!("these hosts are off, and can never return with their data: {}", list(&self.declared))
     }
 
     /// What is done and lost, and what the lost hosts could still do.
     pub(super) fn describe(&self, fleet: &Fleet) -> Vec<String> {
         let mut sentences = Vec::new();
-        let declared = some(&self.declared);
+        let declared = list(&self.declared);
         if !self.declared.is_empty() {
             sentences.push(format!("You declare off: {declared}. The cluster no longer waits for what ran there."));
         }
@@ -436,10 +441,10 @@ pub(super) mod tests {
             let seen: Vec<Seen> = hosts.split(' ').map(host).collect();
             let all: Vec<Off> = named.split(' ').map(|word| off(word).unwrap()).collect();
             let found = match Loss::find(&"harbour".parse().unwrap(), &all, &fleet(voters, is_backup), &seen, &[]) {
-                Ok(Loss { way: Way::Majority, declared, .. }) => format!("majority without {}", some(&declared)),
+                Ok(Loss { way: Way::Majority, declared, .. }) => format!("majority without {}", list(&declared)),
                 Ok(Loss { way: Way::Alone { target, lost }, .. }) => format!("{target} alone without {}", some(lost)),
                 Ok(Loss { way: Way::Restore { target }, declared, .. }) => {
-                    format!("{target} restores without {}", some(&declared))
+                    format!("{target} restores without {}", list(&declared))
                 }
                 Err(failure) => failure.code.into_owned(),
             };

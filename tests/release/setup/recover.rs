@@ -1,0 +1,249 @@
+//! `recover` brings back a site whose PostgreSQL has 100 MB. Each loss happens twice: the first recovery prints how long
+//! it took, and the second is cut off in each of its steps. A lost host is silent, as on the internet.
+
+use std::{thread, time::Instant};
+
+use postroad_test_support::{
+    datacenter::{
+        Datacenter, LAPTOP,
+        shop::{SETUP, UNATTENDED, until_served},
+    },
+    programs,
+};
+
+/// The page is the number of rows. The programs are this machine's, so that no image of a gigabyte has to be made.
+const PROJECT: &str = r#"cd shop
+cat >Dockerfile <<'END'
+FROM busybox
+RUN ln -s usr/lib usr/lib64 / && echo postgres:x:999:999::/:/bin/sh >>/etc/passwd && mkdir /data && chown 999 /data
+COPY db /db
+COPY index.cgi /www/cgi-bin/
+ENV PATH=/bin:/usr/lib/postgresql/15/bin PGHOST=db PGUSER=postgres
+CMD ["httpd", "-f", "-h", "/www"]
+END
+cat >db <<'END'
+#!/bin/sh -e
+[ -e /data/pg/PG_VERSION ] || { initdb --wal-segsize=1 -D /data/pg; echo 'host all all all trust' >>/data/pg/pg_hba.conf; }
+exec postgres -D /data/pg -h '*' -k /tmp -c wal_level=minimal -c max_wal_senders=0 -c max_wal_size=16MB
+END
+printf '#!/bin/sh\nprintf "Content-Type: text/plain\\n\\n"; psql -Atc "select max(number) from orders"\n' >index.cgi
+chmod +x db index.cgi
+cat >compose.yaml <<'END'
+services:
+  web: { build: ., image: shop/web, stop_signal: SIGKILL, volumes: ["/usr:/usr:ro"], depends_on: [db] }
+  db: { image: shop/web, command: /db, user: postgres, stop_signal: SIGINT, volumes: ["/usr:/usr:ro", "db:/data"] }
+volumes: { db: }
+END
+postroad workload add shop --compose compose.yaml --service web --port 80 --url https://shop.example.org --build --yes \
+    --mount /usr=host"#;
+
+const ROWS: &str = "600000";
+
+/// A bucket on the laptop, which outlasts every server.
+const BUCKET: &str = r#"mkdir /srv/s3; cd /srv/s3; install /home/alex/weed .
+echo '{"identities":[{"name":"a","credentials":[{"accessKey":"a","secretKey":"b"}],"actions":["Admin"]}]}' >s3.json
+systemd-run --quiet /srv/s3/weed server -dir=/srv/s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
+    -master.volumeSizeLimitMB=256 -volume.max=16 -volume.minFreeSpace=0 -s3 -s3.ip.bind="$(hostname -I | cut -d ' ' -f 1)" \
+    -s3.config=/srv/s3/s3.json -s3.port.iceberg=0"#;
+
+/// What the lines contain with which the steps begin.
+const STEPS: [&str; 14] = [
+    "making it the only control node",
+    "declaring off",
+    ": promoting ",
+    "installing the program",
+    "writing the configuration",
+    "restoring the cluster",
+    "giving it what the other hosts have",
+    ": joining",
+    "starting the node",
+    "giving it a vote",
+    "waiting until all nodes are ready",
+    "waiting until the workloads run",
+    " for its data",
+    ": restoring its backup",
+];
+
+/// Adds the site with these flags, and fills its database.
+fn add_shop(datacenter: &Datacenter, flags: &str) {
+    datacenter.run(LAPTOP, &format!("{PROJECT} {flags}"));
+    let fill = format!(
+        "create table orders as select number, sha512(number::text::bytea) a, sha512((-number)::text::bytea) b from \
+         generate_series(1, {ROWS}) number"
+    );
+    let psql = "postroad workload exec shop --service db -- psql -Atc";
+    datacenter.until(LAPTOP, &format!("{psql} 'select 1'"), |answer| answer == "1");
+    datacenter.run(LAPTOP, &format!("{psql} '{fill}'"));
+    until_served(datacenter, None, ROWS);
+}
+
+/// Waits until the lease is confirmed, and the standby has a copy that is newer than this call.
+fn await_copy(datacenter: &Datacenter) {
+    let began = Instant::now();
+    datacenter.until_json(LAPTOP, "workload show shop", |shown| {
+        let status = &shown["status"];
+        let age = status["data"]["copy"]["age_seconds"].as_u64();
+        status["voters"][0].is_object()
+            && status["reason"].is_null()
+            && age.is_some_and(|age| age < began.elapsed().as_secs())
+    });
+}
+
+/// Turns backups on, and returns the flags by which `recover` finds them.
+fn back_up(datacenter: &Datacenter) -> Option<String> {
+    datacenter.copy_to_laptop(&programs::find(&["weed", "restic"])?.remove(0), "weed");
+    datacenter.run("root@laptop", BUCKET);
+    let bucket = format!("http://{}:8333/backups", datacenter.control(&["address", LAPTOP]));
+    let signed = "--aws-sigv4 aws:amz:us-east-1:s3 --header x-amz-content-sha256:UNSIGNED-PAYLOAD --user a:b";
+    datacenter.until(LAPTOP, &format!("curl --fail --max-time 10 --request PUT {signed} {bucket}"), |_| true);
+    datacenter.run(LAPTOP, "printf 'AWS_ACCESS_KEY_ID=a\\nAWS_SECRET_ACCESS_KEY=b\\n' >bucket.env");
+    let place = format!("s3:{bucket} --env-file bucket.env --key-file backup.key");
+    datacenter.run(LAPTOP, &format!("postroad backups set {place}"));
+    Some(format!("--backups {place}"))
+}
+
+fn lose(datacenter: &Datacenter, servers: &[&str]) {
+    for server in servers {
+        datacenter.control(&["silence", server]);
+    }
+}
+
+/// Recovers in one run, and prints when the site has answered through this server.
+#[track_caller]
+fn recover(datacenter: &Datacenter, flags: &str, server: &str) {
+    let began = Instant::now();
+    thread::scope(|scope| {
+        let visitor = scope.spawn(|| {
+            until_served(datacenter, Some(server), ROWS);
+            began.elapsed()
+        });
+        let said = datacenter.run(LAPTOP, &format!("postroad recover harbour {flags} {UNATTENDED} 2>&1"));
+        let ended = began.elapsed();
+        let answered = visitor.join().unwrap();
+        println!(
+            "{said}\n{flags}: the site has answered after {answered:.0?}, and the command has ended after {ended:.0?}"
+        );
+    });
+}
+
+/// Runs the command again and again, and cuts it off at each step that has not been cut off before.
+#[track_caller]
+fn recover_with_interruptions(datacenter: &Datacenter, flags: &str, server: &str, steps: usize) {
+    let mut left = STEPS.to_vec();
+    loop {
+        let mut terminal = datacenter.terminal(&format!("postroad recover harbour {flags} {UNATTENDED}"));
+        let reached = terminal.watch(|screen| left.iter().position(|step| screen.contains(step)));
+        if let Some(position) = reached {
+            terminal.press("\x03");
+            left.remove(position);
+        }
+        let ended = terminal.finish();
+        println!("== exit {:?}\n{}", ended.exit, ended.output);
+        if reached.is_none() {
+            assert_eq!(ended.exit, Some(0), "{}", datacenter.logs());
+            break;
+        }
+    }
+    assert!(STEPS.len() - left.len() >= steps, "it was never cut off at {left:?}");
+    until_served(datacenter, Some(server), ROWS);
+}
+
+#[test]
+fn a_lost_owner_is_replaced_with_its_settings_and_deploy_keys() {
+    let Some(datacenter) = Datacenter::start(5) else { return };
+    let alert = "mkdir /etc/postroad; printf '[alert]\\nbegins_after_seconds = 77\\n' >/etc/postroad/postroad.toml";
+    for server in &datacenter.servers()[..3] {
+        datacenter.run(server, alert);
+    }
+    datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
+    add_shop(&datacenter, "--on ams-1 --on fra-1 --copy-every 10");
+    datacenter
+        .run(LAPTOP, "ssh-keygen -q -t ed25519 -N '' -f ci; postroad deploy-key ci.pub --workload shop --install");
+    await_copy(&datacenter);
+
+    // Neither a host that answers is given up, nor one that only its ssh does not reach.
+    let command = format!("postroad recover harbour --off ams-1=root@lon-1 {UNATTENDED}");
+    let refused = datacenter.attempt(LAPTOP, &command);
+    assert!(refused.exit == Some(3) && refused.said().contains("answers over ssh"), "{}", refused.said());
+    datacenter.run("ams-1", "systemctl stop ssh");
+    let refused = datacenter.attempt(LAPTOP, &command);
+    assert!(refused.exit == Some(3) && refused.said().contains("answers the leader"), "{}", refused.said());
+    until_served(&datacenter, Some("ams-1"), ROWS);
+
+    lose(&datacenter, &["ams-1"]);
+    recover(&datacenter, "--off ams-1=root@lon-1", "par-1");
+    until_served(&datacenter, Some("lon-1"), ROWS);
+    await_copy(&datacenter);
+
+    lose(&datacenter, &["fra-1"]);
+    recover_with_interruptions(&datacenter, "--off fra-1=admin@waw-1", "waw-1", 9);
+    datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
+    for (server, home) in [("lon-1", "/root"), ("waw-1", "/home/admin")] {
+        assert!(datacenter.run(server, "cat /etc/postroad/postroad.toml").contains("begins_after_seconds = 77"));
+        let keys = datacenter.run(server, &format!("cat {home}/.ssh/authorized_keys"));
+        assert_eq!(keys.matches("postroad connect --key ci --workload shop").count(), 1, "{keys}");
+    }
+}
+
+#[test]
+fn the_last_of_three_hosts_goes_on_and_a_declared_host_is_refused() {
+    let Some(datacenter) = Datacenter::start(5) else { return };
+    datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
+    add_shop(&datacenter, "--on fra-1 --on ams-1 --copy-every 10");
+    await_copy(&datacenter);
+
+    lose(&datacenter, &["fra-1", "par-1"]);
+    recover(&datacenter, "--off fra-1 --off par-1", "ams-1");
+    datacenter.control(&["boot", "fra-1"]);
+    datacenter.until("fra-1", "postroad status || true", |status| status.contains("CONTROL_DISOWNED"));
+    assert_eq!(datacenter.run("fra-1", "docker ps --quiet --filter label=com.docker.compose.service=db"), "");
+    datacenter.control(&["off", "fra-1"]);
+    datacenter.run(LAPTOP, "postroad workload set shop --copy-every 5");
+
+    recover(&datacenter, "--off fra-1=root@lon-1 --off par-1=root@waw-1", "lon-1");
+    await_copy(&datacenter);
+    lose(&datacenter, &["lon-1", "waw-1"]);
+    recover_with_interruptions(&datacenter, "--off fra-1 --off par-1", "ams-1", 3);
+}
+
+#[test]
+fn everything_is_restored_onto_empty_servers() {
+    let Some(datacenter) = Datacenter::start(7) else { return };
+    datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}\necho hush | postroad secret set token"));
+    add_shop(&datacenter, "--on ams-1 --on fra-1 --secret-file token");
+    let Some(backups) = back_up(&datacenter) else { return };
+    // The restored cluster has to find the image in the backups.
+    datacenter.run(LAPTOP, "docker image rm shop/web");
+
+    lose(&datacenter, &["ams-1", "fra-1", "par-1"]);
+    recover(
+        &datacenter,
+        &format!("--off ams-1=root@lon-1 --off fra-1=root@waw-1 --off par-1=root@mad-1 {backups}"),
+        "mad-1",
+    );
+    datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
+    await_copy(&datacenter);
+
+    // The one new server takes the place of the standby, and not of the owner.
+    lose(&datacenter, &["lon-1", "waw-1", "mad-1"]);
+    let flags = format!("--off ams-1 --off fra-1=root@osl-1 --off par-1 {backups}");
+    recover_with_interruptions(&datacenter, &flags, "osl-1", 8);
+    let secret = "postroad workload exec shop --service web -- cat /run/postroad/secrets/token";
+    assert_eq!(datacenter.run(LAPTOP, secret), "hush");
+    assert_eq!(datacenter.run("osl-1", "grep -rls 'BEGIN POSTROAD AUTHORITY' /etc /root /tmp /var/tmp || true"), "");
+}
+
+#[test]
+fn a_single_host_is_restored_and_never_starts_on_an_empty_disk() {
+    let Some(datacenter) = Datacenter::start(2) else { return };
+    datacenter.control(&["dns", "shop.example.org", "ams-1"]);
+    datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 {UNATTENDED}"));
+    add_shop(&datacenter, "");
+    let Some(backups) = back_up(&datacenter) else { return };
+
+    lose(&datacenter, &["ams-1"]);
+    recover(&datacenter, &format!("--off ams-1=root@fra-1 {backups}"), "fra-1");
+    // A restore keeps the files that it replaces, so there would be a database if one had been made.
+    let listed = datacenter.until_json(LAPTOP, "workload restore shop", |_| true);
+    assert!(listed["moments"].as_array().unwrap().iter().all(|moment| moment["kind"] == "backup"), "{listed}");
+}
