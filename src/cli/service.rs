@@ -45,8 +45,8 @@ enum Verb {
     #[command(after_help = "Example: postroad service install --print\n\n\
                             First create or join a cluster: postroad init, postroad join. The unit fits the \
                             configuration that this command reads. Run the command again after you change a path, \
-                            workload.run, workload.engine or alert.command. On a host with the package, it writes a \
-                            unit only if the package's unit does not fit.")]
+                            workload.run, workload.engine, alert.command or health.dns_command. On a host with the \
+                            package, it writes a unit only if the package's unit does not fit.")]
     Install {
         #[command(flatten)]
         place: Place,

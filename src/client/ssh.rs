@@ -23,6 +23,9 @@ const THIS_HOST: &str = "localhost";
 /// The exit status of ssh's own errors.
 const SSH_FAILED: i32 = 255;
 
+/// What ssh says when a host has another key than the one that it knows.
+const KEY_CHANGED: &str = "REMOTE HOST IDENTIFICATION HAS CHANGED";
+
 /// How long a short command may take with its login. ssh may ask for a passphrase, for which sshd waits no longer.
 const CONSULT_TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -216,19 +219,22 @@ impl Target {
             return Ok(true);
         }
         let mut command = Command::new("ssh");
-        command.args(["-oControlPath=none", "-oBatchMode=yes"]).args(NOT_A_LOGIN).args(&self.connection()?.options);
+        command.args(["-oControlPath=none", "-oBatchMode=yes", "-oLogLevel=ERROR"]);
+        command.args(NOT_A_LOGIN).args(&self.connection()?.options);
         command.args(self.destination()).arg("true").stdin(Stdio::null());
         let output = command.output().map_err(|error| self.not_started(&error))?;
-        // A jump host may refuse the login too, and says nothing about this one.
-        let refusal = format!("@{}: Permission denied", self.host_name()?);
-        Ok(output.status.code() != Some(SSH_FAILED) || String::from_utf8_lossy(&output.stderr).contains(&refusal))
+        let said = String::from_utf8_lossy(&output.stderr);
+        Ok(output.status.code() != Some(SSH_FAILED) || has_reached(&self.host_name()?, &said))
     }
 
     /// The failure of a command that ssh could not run or has lost. Any other status is the command's own.
     pub fn lost(&self, status: ExitStatus, stderr: &[u8]) -> Option<Failure> {
         (!self.is_this_host() && status.code() == Some(SSH_FAILED)).then(|| {
-            Failure::unreachable(format!("could not reach {self}: {}", last_words(stderr)))
-                .hint(format!("Check that this works: ssh {} true", shell_word(self.as_str())))
+            let mut hint = format!("Check that this works: ssh {} true", shell_word(self.as_str()));
+            if String::from_utf8_lossy(stderr).contains(KEY_CHANGED) {
+                hint.push_str(". If the server was reinstalled, that prints the command which forgets its old key");
+            }
+            Failure::unreachable(format!("could not reach {self}: {}", last_words(stderr))).hint(hint)
         })
     }
 
@@ -262,6 +268,19 @@ fn quoted(word: &str) -> String {
     quoted + "'"
 }
 
+/// Whether a login that has failed with these words may have reached the host's own sshd.
+fn has_reached(host: &str, said: &str) -> bool {
+    // Another machine has the address.
+    if said.contains(KEY_CHANGED) {
+        return false;
+    }
+    // A jump host may refuse the login too, and says nothing about this one.
+    let refusal = format!("@{host}: Permission denied");
+    [&refusal, "Too many authentication failures", "Host key verification failed"]
+        .iter()
+        .any(|sign| said.contains(sign))
+}
+
 /// The end of what a program has written to standard error, where the reason is, as a clause.
 pub fn last_words(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
@@ -276,6 +295,21 @@ pub fn last_words(stderr: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_login_shows_that_the_host_is_on_unless_nothing_or_another_machine_has_answered() {
+        let changed = "@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.";
+        for (said, expected) in [
+            ("root@fra-1: Permission denied (publickey).", true),
+            ("Received disconnect from 192.0.2.1 port 22:2: Too many authentication failures", true),
+            ("Host key verification failed.", true),
+            (changed, false),
+            ("root@jump: Permission denied (publickey).", false),
+            ("ssh: connect to host fra-1 port 22: Connection timed out", false),
+        ] {
+            assert_eq!(has_reached("fra-1", said), expected, "{said}");
+        }
+    }
 
     #[test]
     fn the_advice_for_a_lost_host_quotes_its_address() {

@@ -65,7 +65,7 @@ impl Installed {
         Path::new(self.flag("--config").as_deref().unwrap_or(CONFIG)) == file.unwrap_or(Path::new(CONFIG))
             && has_data
             && (has_keepers || !config.workload.run)
-            && !(has_sandbox && config.alert.command.is_some())
+            && !(has_sandbox && super::unit::command_key(config).is_some())
     }
 
     fn command(&self) -> Vec<String> {

@@ -163,7 +163,7 @@ impl Plan {
             let user = &self.unit.user;
             self.warnings.push(format!("workload.engine is set, but {user} cannot run containers: add --user root"));
         }
-        self.unit.runs_alert_command = loaded.config.alert.command.is_some();
+        self.unit.command_key = super::unit::command_key(&loaded.config);
         loaded.config.balancers.values().try_for_each(|file| self.follow_balancer(&absolute(file)?))
     }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use postroad_cluster::refusal::Kind;
+use postroad_host::config::Config;
 use postroad_services::workload::{activation::SOCKET_VARIABLE, secret_files::RUNTIME_DIRECTORY};
 
 use super::syntax;
@@ -78,7 +79,15 @@ pub(super) struct Unit {
     pub(super) writes: BTreeSet<PathBuf>,
     pub(super) runs_workloads: bool,
     pub(super) runs_containers: bool,
-    pub(super) runs_alert_command: bool,
+    pub(super) command_key: Option<&'static str>,
+}
+
+/// A key of the configuration that names a program of the operator's.
+pub(super) fn command_key(config: &Config) -> Option<&'static str> {
+    if config.alert.command.is_some() {
+        return Some("alert.command");
+    }
+    config.health.dns_command.as_ref().map(|_| "health.dns_command")
 }
 
 impl Unit {
@@ -204,8 +213,8 @@ WantedBy=multi-user.target
     fn rights(&self) -> Vec<String> {
         let capabilities = if self.is_node() { "CAP_NET_ADMIN CAP_NET_BIND_SERVICE" } else { "CAP_NET_BIND_SERVICE" };
         let user = format!("User={}\nAmbientCapabilities={capabilities}", self.user);
-        if self.runs_workloads || self.runs_alert_command {
-            let what = if self.runs_workloads { "workloads" } else { "alert.command" };
+        let programs = if self.runs_workloads { Some("workloads") } else { self.command_key };
+        if let Some(what) = programs {
             return vec![format!("# There is no sandbox, because the needs of {what} are unknown."), user];
         }
         // Without this, root could not read a key that is closed to all but another owner.

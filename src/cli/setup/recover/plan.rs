@@ -137,6 +137,8 @@ pub(super) struct Loss {
     pub(super) vacant: Vec<Name>,
     /// The hosts of the context that have not answered, and that the command does not name.
     silent: Vec<String>,
+    /// The declared hosts that ssh could not ask, because the context lacks them.
+    unasked: Vec<Name>,
     pub(super) way: Way,
 }
 
@@ -178,7 +180,8 @@ impl Loss {
         } else {
             way_with_survivors(cluster, &declared, fleet, seen)?
         };
-        Ok(Self { named, declared, vacant, silent, way })
+        let unasked = declared.iter().filter(|node| !in_context.contains(node)).cloned().collect();
+        Ok(Self { named, declared, vacant, silent, unasked, way })
     }
 
     /// The plan of `setup` for the new hosts, in the cluster as it will be once the lost ones are declared off.
@@ -229,6 +232,9 @@ impl Loss {
         let declared = list(&self.declared);
         if !self.declared.is_empty() {
             sentences.push(format!("You declare off: {declared}. The cluster no longer waits for what ran there."));
+        }
+        if !self.unasked.is_empty() {
+            sentences.push(format!("Your context lacks {}, so ssh has not looked for them.", list(&self.unasked)));
         }
         if let Way::Alone { target, .. } = &self.way {
             sentences.push(format!(
@@ -392,8 +398,14 @@ pub(super) mod tests {
 
     pub(in super::super) fn loss(named: &[&str], vacant: &[&str]) -> Loss {
         let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
-        let silent = Vec::new();
-        Loss { named: names(named), declared: names(named), vacant: names(vacant), silent, way: Way::Majority }
+        Loss {
+            named: names(named),
+            declared: names(named),
+            vacant: names(vacant),
+            silent: Vec::new(),
+            unasked: Vec::new(),
+            way: Way::Majority,
+        }
     }
 
     /// `a` is the running node a on the host a, `x:b:7` is the node b with the number 7 on x, and `x:` is empty.

@@ -179,23 +179,23 @@ struct Progress {
     since: Instant,
     /// Since when the next order is refused.
     refused_since: Option<Instant>,
-    /// Set once nothing more is done for it.
-    end: Option<Option<String>>,
+    /// Set once nothing more is done for it, with the obstacle if there is one.
+    end: Option<Result<(), String>>,
 }
 
 impl Progress {
     fn advance(&mut self, client: &Client, status: &WorkloadStatus, need: Need, round: Round) {
         let is_for_later = !matches!(need, Need::OwnerChange | Need::Order(Order::Promote(_)));
         match need {
-            _ if round == Round::BeforeHosts && is_for_later => self.end = Some(None),
-            Need::Nothing => self.end = Some(None),
-            Need::Operator(obstacle) => self.end = Some(Some(obstacle)),
+            _ if round == Round::BeforeHosts && is_for_later => self.end = Some(Ok(())),
+            Need::Nothing => self.end = Some(Ok(())),
+            Need::Operator(obstacle) => self.end = Some(Err(obstacle)),
             Need::EndOfRestore => self.since = Instant::now(),
             Need::Order(order) => self.give(client, status, order),
             Need::Time | Need::OwnerChange => {}
         }
         if self.end.is_none() && self.since.elapsed() > PATIENCE {
-            self.end = Some(Some(status.reason.clone().unwrap_or_else(|| format!("it is {}", status.state.as_str()))));
+            self.end = Some(Err(status.reason.clone().unwrap_or_else(|| format!("it is {}", status.state.as_str()))));
         }
     }
 
@@ -203,7 +203,7 @@ impl Progress {
     fn give(&mut self, client: &Client, status: &WorkloadStatus, order: Order) {
         if let Some((_, entry)) = self.given.iter().find(|(given, _)| *given == order) {
             if let Some(failure) = failure_since(status, *entry) {
-                self.end = Some(Some(failure));
+                self.end = Some(Err(failure));
             }
             return;
         }
@@ -215,7 +215,7 @@ impl Progress {
             }
             Err(failure) if self.refused_since.get_or_insert_with(Instant::now).elapsed() > ORDER_PATIENCE => {
                 let hint = failure.hint.map(|hint| format!(". {hint}")).unwrap_or_default();
-                self.end = Some(Some(format!("{}{hint}", failure.message)));
+                self.end = Some(Err(format!("{}{hint}", failure.message)));
             }
             Err(_) => {}
         }
@@ -280,9 +280,9 @@ pub(super) fn bring_back(client: &Client, loss: &Loss, round: Round) -> Result<V
             if progress.end.is_none() {
                 progress.advance(client, status, need(status, loss, began.elapsed() > REPORT_STALE), round);
             }
-            if let Some(obstacle) = progress.end.clone() {
+            if let Some(end) = progress.end.clone() {
                 let runs_on = status.serving().map(|replica| replica.node.clone()).collect();
-                fates.push(Fate { name: status.name.clone(), runs_on, obstacle });
+                fates.push(Fate { name: status.name.clone(), runs_on, obstacle: end.err() });
             }
         }
         if fates.len() == page.workloads.len() {

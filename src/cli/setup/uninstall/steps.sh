@@ -97,7 +97,9 @@ remove)
     if ls /etc/systemd/system/postroad-database-balancer*.service >/dev/null 2>&1; then
         fact balancer
     else
-        if dpkg -S /usr/bin/postroad >/dev/null 2>&1; then quietly dpkg --remove postroad; fi
+        if dpkg -S /usr/bin/postroad >/dev/null 2>&1; then
+            quietly env DEBIAN_FRONTEND=noninteractive apt-get remove --yes -o DPkg::Lock::Timeout=300 postroad
+        fi
         rm -f /usr/local/bin/postroad /usr/bin/postroad /usr/local/lib/postroad/before-*
         rmdir /usr/local/lib/postroad 2>/dev/null || true
     fi
