@@ -36,7 +36,8 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
 ];
 
 /// A text that the code goes on with: `postroad join` with its seeds.
-const CONTINUED: &[(&str, &str)] = &[("src/admin/api/tokens.rs", "join")];
+const CONTINUED: &[(&str, &str)] =
+    &[("src/admin/api/tokens.rs", "join"), ("src/cli/deploy_key/lines.rs", "connect --key")];
 
 /// The texts of Rust code, without what belongs to tests, as a reader sees them: continued lines are one.
 fn texts(source: &source::Source) -> Vec<(usize, String)> {

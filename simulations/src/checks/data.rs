@@ -23,7 +23,7 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::NodeId,
+    id::{Name, NodeId},
     workload::data::{DataRole, Generation, Origin, Ownership},
 };
 use postroad_copier::{Finished, Record};
@@ -44,6 +44,8 @@ const AGE_SLACK: Duration = Duration::from_secs(2);
 pub struct DataCheck {
     /// Each owner that any node has known of, by the term in which it became one.
     owners: BTreeMap<u64, (NodeId, Origin)>,
+    /// The name of each node that was ever a member.
+    names: BTreeMap<NodeId, Name>,
     /// The owners up to this term have had their first start, and may lose nothing more.
     started_in: Option<u64>,
     starts: usize,
@@ -156,11 +158,19 @@ impl DataCheck {
 
     /// A node may know more than the control nodes that run.
     fn follow_owners(&mut self, world: &World) {
+        for member in world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.as_ref()) {
+            for (node, record) in &member.state().nodes {
+                self.names.entry(*node).or_insert_with(|| record.name.clone());
+            }
+        }
         let snapshots = world.hosts.iter().filter_map(|host| host.node.as_ref()?.context().snapshot());
         let views = snapshots.filter_map(|it| Some(it.content.workloads.data.get(&owners::name())?.ownership.clone()));
         for Ownership { owner, since, origin, .. } in views.chain(owners::ownership(world)) {
-            let (first, _) = *self.owners.entry(since).or_insert((owner, origin));
-            if first != owner {
+            let (first, _) = self.owners.entry(since).or_insert((owner, origin));
+            // The successor of a lost host has its name and its term, under a higher number.
+            if self.names.get(first).is_some_and(|name| self.names.get(&owner) == Some(name)) {
+                *first = owner.max(*first);
+            } else if *first != owner {
                 self.found.push(("data-owner", format!("both {first} and {owner} became the owner in term {since}")));
             }
         }

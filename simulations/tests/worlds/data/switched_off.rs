@@ -19,7 +19,7 @@ use postroad_simulations::{
     data::Harm,
     network::PathCondition,
     owners::{self, name},
-    world::{HostPlan, World},
+    world::{HostPlan, World, host},
 };
 use tokio::time::{Instant, sleep};
 
@@ -81,6 +81,8 @@ impl Shop {
         let invitation = self.world.reenrolment(node, None).await.unwrap();
         self.world.hosts[lost].disk.replace();
         self.harm(lost, Harm::DiskReplaced);
+        // The new server has no files of a former owner, so it may get copies.
+        self.world.data.allow_discard(host(lost));
         self.world.reenrol(lost, invitation).await.unwrap();
         self.world.start(lost).await.unwrap();
         if self.world.hosts[lost].role == Role::Control {
@@ -130,9 +132,10 @@ fn without_a_declaration_the_survivor_waits_for_the_longest_promise() {
     });
 }
 
-/// The owner hears its voters until their last moment, and nobody has declared it off.
+/// The owner hears its voters until their last moment, and nobody has declared it off. It may know of voters that only
+/// the lost control nodes had agreed on, so no wait proves its stop.
 #[test]
-fn a_host_that_is_only_cut_off_keeps_its_whole_lease() {
+fn a_host_that_is_only_cut_off_is_awaited_until_it_returns_or_is_declared_off() {
     for seed in 5_610..5_614 {
         run(move || async move {
             let mut shop = Shop::as_set_up(seed, 4, &[LON, AMS]).await;
@@ -143,9 +146,16 @@ fn a_host_that_is_only_cut_off_keeps_its_whole_lease() {
             shop.declare_off(&[FRA, PAR]).await;
             shop.order(DataOrder::Promote(shop.id(AMS))).await;
             assert!(shop.runs_on(LON), "{}", shop.describe());
-            shop.until("it runs on the standby", 90, |shop| shop.runs_on(AMS)).await;
-            cut(&shop.world, LON, &[AMS], false);
-            shop.steps_down(LON).await;
+            shop.stays("the standby waits", 70, |shop| !shop.runs_on(AMS)).await;
+            let returns = seed % 2 == 0;
+            if returns {
+                cut(&shop.world, LON, &[AMS], false);
+            } else {
+                shop.declare_off(&[LON]).await;
+            }
+            // An owner that returns in time keeps its data, which is newer than the copy.
+            let owner = if returns { LON } else { AMS };
+            shop.until("it runs again", 90, |shop| shop.runs_on(owner)).await;
         });
     }
 }

@@ -1,3 +1,5 @@
+//! What the publisher agrees on, and when it runs the command.
+
 use super::{
     AddressState::{Dead, Reached, Unreached},
     *,
