@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, Read, Write as _},
+    io::{self, BufReader, Read, Write as _},
     os::unix::fs::FileExt as _,
 };
 
@@ -41,7 +41,16 @@ pub(super) struct Archive {
 impl Archive {
     /// Without a spool, it only learns digests and sizes. Nothing if the archive lacks a part of the image.
     pub(super) fn read(tar: impl Read, spool: Option<File>) -> io::Result<Option<Self>> {
-        let mut contents = Contents { spool, ..Contents::default() };
+        Self::read_into(tar, Contents { spool, ..Contents::default() })
+    }
+
+    /// Learns the manifest alone, and takes the engine's word for the digests of the layers. Hashing them beside the
+    /// engine's export leaves a small host no processor for its workloads. Whoever receives a layer still checks it.
+    pub(super) fn survey(tar: impl Read) -> io::Result<Option<Self>> {
+        Self::read_into(tar, Contents { trusts_engine: true, ..Contents::default() })
+    }
+
+    fn read_into(tar: impl Read, mut contents: Contents) -> io::Result<Option<Self>> {
         for entry in tar::Archive::new(tar).entries()? {
             let entry = entry?;
             if entry.header().entry_type().is_file() {
@@ -70,6 +79,9 @@ struct Contents {
     json_bytes: usize,
     spool: Option<File>,
     spooled: u64,
+    trusts_engine: bool,
+    /// The sizes of the files that were not hashed, by their paths.
+    unhashed: BTreeMap<String, u64>,
 }
 
 impl Contents {
@@ -80,6 +92,11 @@ impl Contents {
         let mut content: Box<dyn Read + '_> =
             if magic.starts_with(GZIP_MAGIC) { Box::new(MultiGzDecoder::new(stored)) } else { Box::new(stored) };
         let mut json = matches!(magic.trim_ascii_start().first(), None | Some(b'{' | b'[')).then(Vec::new);
+        if self.trusts_engine && json.is_none() && magic != ZSTD_MAGIC {
+            let size = io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, content), &mut io::sink())?;
+            self.unhashed.insert(path, size);
+            return Ok(());
+        }
         let start = self.spooled;
         let mut hash = Sha256::new();
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -127,12 +144,19 @@ impl Contents {
         let images = self.parsed("manifest.json")?;
         let config_path = images[0]["Config"].as_str()?;
         let config = self.parsed(config_path)?;
-        let layer = |(index, digest): (usize, &Value)| {
-            let digest = Digest::parse(digest.as_str()?)?;
-            let packed = || self.paths.get(images[0]["Layers"][index].as_str()?).filter(|blob| blob.is_zstd);
-            self.files.get(&digest).map(|(blob, _)| blob).or_else(packed).copied()
-        };
         let digests = config["rootfs"]["diff_ids"].as_array().map_or(&[][..], Vec::as_slice);
+        let path = |index: usize| images[0]["Layers"][index].as_str();
+        let layer = |(index, named): (usize, &Value)| {
+            let digest = Digest::parse(named.as_str()?)?;
+            let packed = || self.paths.get(path(index)?).filter(|blob| blob.is_zstd);
+            if let Some(blob) = self.files.get(&digest).map(|(blob, _)| blob).or_else(packed) {
+                return Some(*blob);
+            }
+            // A layer that occurs twice is stored once.
+            let mut places = (0..digests.len()).filter(|place| digests[*place] == *named);
+            let size = *places.find_map(|place| self.unhashed.get(path(place)?))?;
+            Some(Blob { digest, size, is_zstd: false })
+        };
         let layers = digests.iter().enumerate().map(layer).collect::<Option<_>>()?;
         let index = self.parsed("index.json").unwrap_or_default();
         Some(Archive {
@@ -182,6 +206,7 @@ pub(super) mod tests {
             assert_eq!(archive.manifest, Manifest { config: blob(&config), layers: vec![blob(&layer); 2] });
             assert_eq!(archive.chunk(Digest::of(&layer), CHUNK_BYTES as u64).unwrap(), [7; 5]);
             assert_eq!(archive.chunk(Digest::of(&config), 0).unwrap(), config);
+            assert_eq!(Archive::survey(&saved(&config, &[&stored])[..]).unwrap().unwrap().manifest, archive.manifest);
         }
     }
 
@@ -190,14 +215,18 @@ pub(super) mod tests {
         let packed = [ZSTD_MAGIC, b"frame"].concat();
         let archive = Archive::read(&saved(&config(&[b"layer"]), &[&packed])[..], None).unwrap().unwrap();
         assert_eq!(archive.manifest.layers, [Blob { is_zstd: true, ..blob(&packed) }]);
+        let surveyed = Archive::survey(&saved(&config(&[b"layer"]), &[&packed])[..]).unwrap().unwrap();
+        assert_eq!(surveyed.manifest, archive.manifest);
     }
 
     #[test]
     fn an_archive_that_lacks_a_layer_or_is_cut_off_has_no_image() {
         assert!(Archive::read(&saved(&config(&[b"first", b"second"]), &[b"first"])[..], None).unwrap().is_none());
+        assert!(Archive::survey(&saved(&config(&[b"first", b"second"]), &[b"first"])[..]).unwrap().is_none());
         let whole = saved(&config(&[b"layer"]), &[b"layer"]);
         for length in [0, 100, 515, 1024, 2048] {
             assert!(!matches!(Archive::read(&whole[..length], None), Ok(Some(_))), "{length}");
+            assert!(!matches!(Archive::survey(&whole[..length]), Ok(Some(_))), "{length}");
         }
     }
 }

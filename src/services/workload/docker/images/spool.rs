@@ -51,7 +51,7 @@ impl Spools {
 
     /// Reads an image for its manifest alone, which takes no room on the disk.
     pub(super) async fn survey(&self, id: &str) -> Result<Arc<Archive>, EngineError> {
-        self.read(id, None).await
+        self.read_with(id, Archive::survey).await
     }
 
     /// The engine's images that have any of these layers. Those that have the most come first.
@@ -75,7 +75,8 @@ impl Spools {
         if let Some(archive) = open.get(id).and_then(Weak::upgrade) {
             return Ok(archive);
         }
-        let archive = self.read(id, Some(self.directory.clone())).await?;
+        let directory = self.directory.clone();
+        let archive = self.read_with(id, move |chunks| Archive::read(chunks, Some(unnamed_file(directory)?))).await?;
         open.insert(id.to_owned(), Arc::downgrade(&archive));
         let lingering = archive.clone();
         tokio::spawn(async move {
@@ -109,10 +110,6 @@ impl Spools {
             Ok(None) => Err(EngineError::refused("the file has only a part of the image")),
             Err(error) => Err(EngineError::unavailable(format!("the image cannot be read: {error}"))),
         }
-    }
-
-    async fn read(&self, id: &str, directory: Option<PathBuf>) -> Result<Arc<Archive>, EngineError> {
-        self.read_with(id, move |chunks| Archive::read(chunks, directory.map(unnamed_file).transpose()?)).await
     }
 
     /// Hands the engine's archive of an image to `read`, on a thread that may block.
