@@ -199,7 +199,9 @@ impl Capability for Workload {
             }
             WorkloadAction::Data { name, order } => rules::data::order::apply(records, entry, &name, order, cluster),
             WorkloadAction::Backup(action) => rules::backup::apply(records, entry, action, cluster),
-            WorkloadAction::Restore { name, action } => rules::restore::apply(records, entry, &name, action, cluster),
+            WorkloadAction::Restore { name, action } => {
+                rules::data::order::restore(records, entry, &name, action, cluster)
+            }
         }?;
         if applied != Applied::Unchanged {
             rules::data::settle(records, entry);

@@ -293,6 +293,8 @@ be_host() {
     # Docker's own overlays cannot lie on one.
     mount --bind "$disk/docker" "$root/var/lib/docker"
     mount --bind "$disk/containerd" "$root/var/lib/containerd"
+    # A test may have put the node's data directory there too, since no copies are made of an overlay.
+    if [ -d "$disk/docker/postroad" ]; then mount --bind "$disk/docker/postroad" "$root/var/lib/postroad"; fi
     mount_kernel "$root"
     mkdir -m 1777 "$root/run/lock"
     chmod 1777 "$root/dev/shm"

@@ -117,7 +117,7 @@ pub(crate) fn vacant(disk: &Disk, known: &Identities) -> Result<Vec<usize>, Erro
         }
         if !is_vacant(disk, &Key::top(root))? {
             return Err(Error::Occupied(format!(
-                "{name} has files that are no copy of this workload's data. Move them away"
+                "on the standby, {name} has files that are no copy of this workload's data. Move them away there"
             )));
         }
         vacant.push(root);

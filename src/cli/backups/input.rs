@@ -49,7 +49,7 @@ pub(in crate::cli) fn read_key(path: &Path) -> Result<String, Failure> {
     let key = read_secret(path)
         .map_err(|error| Failure::failed("BACKUP_UNREADABLE", format!("could not read the key {shown}: {error}")))?;
     BackupSet::check_key(&key).map_err(|why| {
-        let hint = "Give the file that an earlier backups set wrote; or name a new file, which gets a new key";
+        let hint = "Give the file that backups set has written. Only for new backups, give that command a new name";
         Refusal::new(code::BACKUP_LOCATION_INVALID, format!("{shown} is no key for backups: {why}"), hint)
     })?;
     Ok(key)

@@ -268,7 +268,8 @@ fn place(
     let name = name.ok_or_else(|| unfit(seen, "has a host name that no node can have", &format!("Add {rename}")))?;
     let taken = |message: String, hint: String| Err(Failure::refused("HOST_NAME_TAKEN", message).hint(hint));
     if chosen.is_some_and(|chosen| chosen != name) {
-        return Err(unfit(seen, &format!("is the node {name} already, and a node keeps its name"), "Leave out --name"));
+        let hint = if wanted.replaces.is_empty() { "Leave out --name" } else { "Name an empty server" };
+        return Err(unfit(seen, &format!("is the node {name} already, and a node keeps its name"), hint));
     }
     if let Some(other) = plan.hosts.iter().find(|host| host.name == name) {
         let message = format!("{} and {target} would both be the node {name}", other.target());
@@ -300,6 +301,8 @@ fn place(
 /// Collects the keys that a host lacks.
 struct Edits<'a> {
     configuration: &'a Configuration,
+    /// The name of the node that a new host was before. Another host may have that name, and its domains, by now.
+    former_name: Option<String>,
     list: Vec<Edit>,
 }
 
@@ -313,7 +316,9 @@ impl Edits<'_> {
 
     /// Leaves the operator's value alone, and returns the one that will hold.
     fn fill(&mut self, key: &'static str, value: &str) -> String {
-        let value = self.configuration.get(key).unwrap_or_else(|| value.to_owned());
+        let is_inherited = |value: &String| key.starts_with("domain.") && self.former_name.as_ref() == Some(value);
+        let own = self.configuration.get(key).filter(|value| !is_inherited(value));
+        let value = own.unwrap_or_else(|| value.to_owned());
         self.set(key, value.clone());
         value
     }
@@ -326,7 +331,8 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
     let is_new = host.is_new();
     let is_running = seen.member_of(&wanted.cluster).is_some_and(|member| member.is_running);
     let mut steps = Vec::new();
-    let mut edits = Edits { configuration, list: Vec::new() };
+    let former_name = configuration.get("node.name").filter(|_| is_new);
+    let mut edits = Edits { configuration, former_name, list: Vec::new() };
     // A member keeps its program: an update changes it in turn, and takes it back if it fails.
     let has_program = wanted.program.all().any(|program| facts.text("digest").starts_with(&program.digest));
     if is_new && !has_program {

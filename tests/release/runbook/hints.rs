@@ -99,7 +99,7 @@ fn the_hints_lead_from_a_reinstalled_host_and_from_a_lost_majority_to_a_running_
     let next = text(&hosts, 0, &format!("{recover} --yes"));
     assert!(next.contains(" node re-enroll ams-2"), "{next}");
     hosts.start(0);
-    assert_eq!(advice(&hint(&hosts, "WORKLOAD_VOTERS_LOST"), "node re-enroll"), "node re-enroll ams-2");
+    assert!(advice(&hint(&hosts, "WORKLOAD_VOTERS_LOST"), "recover").contains(" --off ams-"));
     for _ in 0..2 {
         let line = advice(&hint(&hosts, "NODE_SILENT"), "node re-enroll");
         let host = NAMES.iter().position(|name| line.ends_with(name)).unwrap();

@@ -11,7 +11,7 @@ use postroad_test_support::{
     programs,
 };
 
-/// The page is the number of rows. The programs are this machine's, so that no image of a gigabyte has to be made.
+/// The page is the number of rows. Both services build one image. The programs are this machine's, so that no image of a gigabyte has to be made.
 const PROJECT: &str = r#"cd shop
 cat >Dockerfile <<'END'
 FROM busybox
@@ -31,7 +31,7 @@ chmod +x db index.cgi
 cat >compose.yaml <<'END'
 services:
   web: { build: ., image: shop/web, stop_signal: SIGKILL, volumes: ["/usr:/usr:ro"], depends_on: [db] }
-  db: { image: shop/web, command: /db, user: postgres, stop_signal: SIGINT, volumes: ["/usr:/usr:ro", "db:/data"] }
+  db: { build: ., image: shop/db, command: /db, user: postgres, stop_signal: SIGINT, volumes: ["/usr:/usr:ro", "db:/data"] }
 volumes: { db: }
 END
 postroad workload add shop --compose compose.yaml --service web --port 80 --url https://shop.example.org --build --yes \
@@ -187,7 +187,7 @@ fn a_lost_owner_is_replaced_with_its_settings_and_deploy_keys() {
 
 #[test]
 fn the_last_of_three_hosts_goes_on_and_a_declared_host_is_refused() {
-    let Some(datacenter) = Datacenter::start(5) else { return };
+    let Some(datacenter) = Datacenter::start(4) else { return };
     datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
     add_shop(&datacenter, "--on fra-1 --on ams-1 --copy-every 10");
     await_copy(&datacenter);
@@ -195,14 +195,16 @@ fn the_last_of_three_hosts_goes_on_and_a_declared_host_is_refused() {
     lose(&datacenter, &["fra-1", "par-1"]);
     recover(&datacenter, "--off fra-1 --off par-1", "ams-1");
     datacenter.control(&["boot", "fra-1"]);
-    datacenter.until("fra-1", "postroad status || true", |status| status.contains("CONTROL_DISOWNED"));
+    datacenter.until("fra-1", "postroad status --json || true", |status| status.contains("CONTROL_DISOWNED"));
     assert_eq!(datacenter.run("fra-1", "docker ps --quiet --filter label=com.docker.compose.service=db"), "");
-    datacenter.control(&["off", "fra-1"]);
     datacenter.run(LAPTOP, "postroad workload set shop --copy-every 5");
 
-    recover(&datacenter, "--off fra-1=root@lon-1 --off par-1=root@waw-1", "lon-1");
+    // The declared host returns in another one's place, with its old configuration.
+    datacenter.run("fra-1", "systemctl stop postroad; mv /var/lib/postroad /var/lib/postroad.old");
+    recover(&datacenter, "--off fra-1=root@lon-1", "lon-1");
+    recover(&datacenter, "--off par-1=root@fra-1", "fra-1");
     await_copy(&datacenter);
-    lose(&datacenter, &["lon-1", "waw-1"]);
+    lose(&datacenter, &["lon-1", "fra-1"]);
     recover_with_interruptions(&datacenter, "--off fra-1 --off par-1", "ams-1", 3);
 }
 
@@ -213,7 +215,7 @@ fn everything_is_restored_onto_empty_servers() {
     add_shop(&datacenter, "--on ams-1 --on fra-1 --secret-file token");
     let Some(backups) = back_up(&datacenter) else { return };
     // The restored cluster has to find the image in the backups.
-    datacenter.run(LAPTOP, "docker image rm shop/web");
+    datacenter.run(LAPTOP, "docker image rm shop/web shop/db");
 
     lose(&datacenter, &["ams-1", "fra-1", "par-1"]);
     recover(

@@ -20,11 +20,18 @@ echo hush | postroad secret set token
 postroad workload add shop --compose compose.yaml --service web --port 80 --build --on ams-1 --on fra-1 \
     --secret-file token --yes"#;
 
+/// A server's root is an overlay, of which no copies are made. Docker's directory is on a real disk.
+const DATA_DISK: &str = "mkdir -m 700 /var/lib/docker/postroad /var/lib/postroad
+mount --bind /var/lib/docker/postroad /var/lib/postroad";
+
 const STEPS: [&str; 4] = ["shop: stopping", ": stopping the node", ": starting under Compose", ": removing Postroad"];
 
 #[test]
 fn a_project_goes_on_under_compose_on_its_owner_alone() {
     let Some(datacenter) = Datacenter::start(3) else { return };
+    for server in datacenter.servers() {
+        datacenter.run(server, DATA_DISK);
+    }
     datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 admin@fra-1 root@par-1 {UNATTENDED}"));
     datacenter.run(LAPTOP, PROJECT);
     datacenter.until_json(LAPTOP, "workload show shop", |shown| {

@@ -4,11 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::time::WallTime;
 
-use super::{
-    backup::backups_off,
-    data::switched_off::choose_host,
-    refusals::{check_at_rest, name_of, unknown},
-};
+use super::refusals::{check_at_rest, name_of};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId},
@@ -18,38 +14,10 @@ use crate::{
         backup::is_snapshot_id,
         data::{DataRoot, Origin},
         limits::{DATA_REASON_BYTES_MAX, RELEASED_MAX, SETTING_PATH_BYTES_MAX},
-        record::{WorkloadRecord, WorkloadRecords},
-        restore::{
-            Restore, RestoreAction, RestoreOrder, RestoreOutcome, RestoreResult, RestoreSource, RestoreStep, Restored,
-        },
+        record::WorkloadRecord,
+        restore::{Restore, RestoreOrder, RestoreOutcome, RestoreResult, RestoreSource, RestoreStep, Restored},
     },
 };
-
-pub(crate) fn apply(
-    records: &mut WorkloadRecords,
-    entry: Entry,
-    name: &Name,
-    action: RestoreAction,
-    cluster: &dyn ClusterInfo,
-) -> Result<Applied, Refusal> {
-    let has_backups = records.backups.settings.is_some();
-    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
-    match action {
-        RestoreAction::Begin(order) => {
-            if matches!(order.source, RestoreSource::Backup { .. }) && !has_backups {
-                return Err(backups_off());
-            }
-            begin(known, entry, name, order, cluster)
-        }
-        RestoreAction::Cancel if known.restores.current.is_none() => Ok(Applied::Unchanged),
-        RestoreAction::Cancel => {
-            end(known, entry, Err("it was cancelled".to_owned()));
-            Ok(Applied::audited(format!("the restore of workload {name} is cancelled")))
-        }
-        RestoreAction::Release(copies) => release(known, name, copies),
-        RestoreAction::ChooseHost(node) => choose_host(known, entry, name, node, cluster),
-    }
-}
 
 pub(super) fn in_progress(name: &Name) -> Refusal {
     Refusal::new(
@@ -61,7 +29,7 @@ pub(super) fn in_progress(name: &Name) -> Refusal {
     )
 }
 
-fn begin(
+pub(super) fn begin(
     known: &mut WorkloadRecord,
     entry: Entry,
     name: &Name,
@@ -156,7 +124,11 @@ fn check_order(name: &Name, known: &WorkloadRecord, order: &RestoreOrder) -> Res
     Ok(())
 }
 
-fn release(known: &mut WorkloadRecord, name: &Name, copies: BTreeSet<(NodeId, WallTime)>) -> Result<Applied, Refusal> {
+pub(super) fn release(
+    known: &mut WorkloadRecord,
+    name: &Name,
+    copies: BTreeSet<(NodeId, WallTime)>,
+) -> Result<Applied, Refusal> {
     if known.restores.current.is_some() {
         return Err(in_progress(name));
     }

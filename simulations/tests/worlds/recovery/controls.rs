@@ -102,6 +102,9 @@ fn lost_control_nodes_that_start_again_are_refused_and_told_why() {
             assert!(hint(&settled_status(&world, index).await, "CONTROL_DISOWNED").contains("control recover"));
         }
         assert!(hint(&settled_status(&world, CPH).await, "CONTROL_REMOVED_RUNS").contains("Switch"));
+        world.crash(BER);
+        sleep(seconds(20)).await;
+        assert!(hint(&settled_status(&world, AMS).await, "CONTROL_NO_LEADER").starts_with("If cph is right to refuse"));
     });
 }
 

@@ -19,6 +19,7 @@ use crate::cli::{
     backup::file,
     backups::input::{read_key, read_variables},
     confirm,
+    contexts::saved::Saved,
     init::remote,
     setup::{
         fitness::unfit,
@@ -50,6 +51,13 @@ pub(super) struct Opened {
 impl Source {
     pub(super) fn open(&self, cluster: &Name, seen: &[Seen], yes: bool) -> Result<Opened, Failure> {
         let Some(place) = &self.backups else {
+            if seen.iter().all(|host| host.is_named) && Saved::read(cluster)?.is_none() {
+                let hint = format!(
+                    "Check the name: postroad context list. If a host is left: postroad context add {cluster} TARGET. If \
+                     all are lost, add: --backups LOCATION --key-file FILE"
+                );
+                return Err(Failure::unreachable(format!("this machine has no context {cluster}")).hint(hint));
+            }
             let message = format!("no control node of {cluster} that has a vote answers");
             let hint = format!(
                 "If one is left, start its node, and have it in the context: postroad context add {cluster} TARGET. If \

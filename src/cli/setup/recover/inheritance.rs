@@ -5,7 +5,6 @@
 use std::net::SocketAddr;
 
 use postroad_client::ssh::Target;
-use postroad_cluster::printable::some;
 use postroad_host::{
     config::keys::{KEYS, Key, Kind},
     output::errors::Failure,
@@ -94,6 +93,12 @@ impl<'a> Inheritance<'a> {
             };
             let settings = keys.iter().map(show).collect::<Vec<_>>().join(", ");
             sentences.push(format!("{} gets the settings that the other hosts share: {settings}.", host.name));
+            if keys.iter().any(|key| key.kind == Kind::Path) {
+                sentences.push(format!(
+                    "No file is copied, so a key that names one is left out unless {} has that file. Put it there first.",
+                    host.target()
+                ));
+            }
         }
         if !self.deploy_keys.is_empty() {
             let keys = self.deploy_keys.iter().map(SharedKey::describe).collect::<Vec<_>>().join("; ");
@@ -128,10 +133,13 @@ impl Heir<'_> {
         if files.is_empty() || self.write(&others).is_err() {
             return Some(format!("{name} lacks the settings of the other hosts: {}", failure.message));
         }
+        let model = self.model.as_ref()?;
+        let settings: Vec<String> =
+            files.iter().filter_map(|key| Some(format!("{} = {}", key.path(), model.get(&key.path())?))).collect();
         Some(format!(
-            "{name} lacks {}. Copy those files from another host, set the keys in {PATH}, and run there: postroad node \
-             reload",
-            some(files.iter().map(|key| key.path()))
+            "{name} lacks {}. Copy each file from another host, with those that it uses. Then set the keys in {PATH}, and \
+             run there: postroad node reload",
+            settings.join(", ")
         ))
     }
 

@@ -329,7 +329,7 @@ fn has_taken_place(cluster: &Name, host: &Seen, node: &Name, fleet: &Fleet) -> R
         return Ok(false);
     };
     if fleet.numbers.get(node.as_str()).is_some_and(|number| *number != member.id) {
-        let hint = "Save the data that you need from it, and reinstall it";
+        let hint = "Reinstall it; or stop its node, and move its data directory and the data of its workloads away";
         return Err(refused(
             format!("{} is the former host of {node}, which the cluster has revoked", host.target),
             hint,

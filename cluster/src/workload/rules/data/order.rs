@@ -1,14 +1,16 @@
-//! An operator's orders for a workload's data: to move it, to promote a node, to cancel either, or to discard a node's
-//! data.
+//! An operator's orders for a workload's data: to move it, to promote a node, to cancel either, to restore it, or to
+//! discard a node's data.
 
 use std::collections::BTreeSet;
 
 use super::{
     super::{
+        backup::backups_off,
         refusals::{check_at_rest, drained as drained_refusal, name_of, not_listed, unknown},
         restore,
     },
     begin_change, describe, end_change, in_progress, is_move, set_receivers,
+    switched_off::choose_host,
 };
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
@@ -17,8 +19,35 @@ use crate::{
     workload::{
         data::{ChangeCause, DataOrder, Ownership},
         record::{WorkloadRecord, WorkloadRecords},
+        restore::{RestoreAction, RestoreSource},
     },
 };
+
+pub(crate) fn restore(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    action: RestoreAction,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    let has_backups = records.backups.settings.is_some();
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    match action {
+        RestoreAction::Begin(order) => {
+            if matches!(order.source, RestoreSource::Backup { .. }) && !has_backups {
+                return Err(backups_off());
+            }
+            restore::begin(known, entry, name, order, cluster)
+        }
+        RestoreAction::Cancel if known.restores.current.is_none() => Ok(Applied::Unchanged),
+        RestoreAction::Cancel => {
+            restore::end(known, entry, Err("it was cancelled".to_owned()));
+            Ok(Applied::audited(format!("the restore of workload {name} is cancelled")))
+        }
+        RestoreAction::Release(copies) => restore::release(known, name, copies),
+        RestoreAction::ChooseHost(node) => choose_host(known, entry, name, node, cluster),
+    }
+}
 
 pub(crate) fn apply(
     records: &mut WorkloadRecords,

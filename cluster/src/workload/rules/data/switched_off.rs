@@ -10,7 +10,10 @@ use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId, Role},
     refusal::{Refusal, code},
-    workload::{data::Origin, record::WorkloadRecord},
+    workload::{
+        data::{ChangeCause, ChangeOutcome, ChangeStep, Origin, OwnerChange},
+        record::WorkloadRecord,
+    },
 };
 
 /// Notes that these nodes have none of the files that their predecessors had.
@@ -84,6 +87,15 @@ pub(crate) fn choose_host(
     ownership.since = entry.version.0;
     ownership.revision = entry.version.0;
     ownership.origin = Origin::Own;
+    // A host that has been a standby owns its restored files only if a change of owner has chosen it.
+    let change = OwnerChange {
+        id: entry.version,
+        began: entry.at,
+        to: node,
+        cause: ChangeCause::Promotion,
+        step: ChangeStep::Fencing,
+    };
+    ownership.outcome = Some(ChangeOutcome { change, ended: entry.at, failure: None });
     ownership.is_recorded = true;
     known.lease.revision = entry.version.0;
     Ok(Applied::audited(format!("{chosen} is to get the data of workload {name} from a backup")))

@@ -144,7 +144,12 @@ impl SystemData {
         let containers = data.program.containers.as_ref()?;
         let mut warning = None;
         for image in containers.images.values() {
-            if image.upstream.is_some() || manifest.images.iter().any(|known| known.digest == image.digest) {
+            if image.upstream.is_some() || manifest.images.contains(image) {
+                continue;
+            }
+            // Services that build the same image share its file, and the engine needs it under each of their names.
+            if manifest.images.iter().any(|known| known.digest == image.digest) {
+                manifest.images.push(image.clone());
                 continue;
             }
             match self.export_image(image, scratch).await {
