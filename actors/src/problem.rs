@@ -121,6 +121,11 @@ impl<'a> ProblemCollector<'a> {
         self.push(kind, subject.into(), message.into(), hint.into(), true);
     }
 
+    /// Whether an earlier capability has added a problem with this code.
+    pub(crate) fn has(&self, code: &str) -> bool {
+        self.found.iter().any(|problem| problem.code == code)
+    }
+
     /// Puts a sentence before the hint of a problem, if an earlier capability has added that problem.
     pub(crate) fn advise_first(&mut self, code: &str, subject: &str, advice: &str) {
         if let Some(problem) = self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)

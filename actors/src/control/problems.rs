@@ -87,7 +87,11 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
                 "Make sure that more than half of them run and reach each other, then: postroad control list".to_owned()
             }
         };
-        if !lost.is_empty() {
+        // A node that the others have given up must not be led to found a second cluster.
+        if collector.has("CONTROL_DISOWNED") {
+            "Another control node refuses this one as removed. If that is right, switch this node off"
+                .clone_into(&mut hint);
+        } else if !lost.is_empty() {
             hint = format!(
                 "{hint}. If no majority can ever return: {}stop the control nodes that are left, and run on {}: \
                  postroad control recover --lost {}",

@@ -57,8 +57,6 @@ pub(super) fn revoked_control(session: &Session, input: &StatusInput<'_>, collec
              and does is no longer the cluster's. To find out, on {name}: postroad status"
         );
         collector.add_own(lasting(Severity::Degraded, "CONTROL_DISOWNED"), subject, message, hint);
-        let advice = format!("If {name} is right to refuse this node, switch it off, and take none of these steps:");
-        collector.advise_first("CONTROL_NO_LEADER", "control", &advice);
     }
 }
 

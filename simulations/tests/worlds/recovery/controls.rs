@@ -104,7 +104,7 @@ fn lost_control_nodes_that_start_again_are_refused_and_told_why() {
         assert!(hint(&settled_status(&world, CPH).await, "CONTROL_REMOVED_RUNS").contains("Switch"));
         world.crash(BER);
         sleep(seconds(20)).await;
-        assert!(hint(&settled_status(&world, AMS).await, "CONTROL_NO_LEADER").starts_with("If cph is right to refuse"));
+        assert!(hint(&settled_status(&world, AMS).await, "CONTROL_NO_LEADER").ends_with("switch this node off"));
     });
 }
 
