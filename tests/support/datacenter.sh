@@ -231,7 +231,7 @@ silence() {
     local own other
     own=$(address "$1")
     for other in laptop "${all_servers[@]}"; do
-        [ "$other" != "$1" ] && [ -s "$here/$other/pid" ] || continue
+        if [ "$other" = "$1" ] || [ ! -s "$here/$other/pid" ]; then continue; fi
         "$here/ctl" on "root@$other" ip neighbour replace "$own" dev eth0 nud permanent \
             lladdr "02:00:00:00:01:$(printf %02x "${own##*.}")"
     done
