@@ -90,7 +90,10 @@ fn the_checksums_hold_and_lintian_finds_nothing() {
 
 #[test]
 fn both_packages_are_built_for_both_processors() {
-    let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["readelf"])) else { return };
+    let Some(packages) = Packages::find() else { return };
+    if programs::find(&["readelf"]).is_none() {
+        return;
+    }
     let directory = quoted(&packages.directory);
     for (architecture, processor, machine) in [("amd64", "x86_64", "X86-64"), ("arm64", "aarch64", "AArch64")] {
         let place = tempfile::tempdir().unwrap();
@@ -120,7 +123,10 @@ fn no_packaged_program_has_planted_defects() {
 
 #[test]
 fn the_tarball_has_a_static_program_that_runs_the_demonstration() {
-    let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["readelf"])) else { return };
+    let Some(packages) = Packages::find() else { return };
+    if programs::find(&["readelf"]).is_none() {
+        return;
+    }
     let (place, tarball) = (tempfile::tempdir().unwrap(), quoted(&packages.tarball));
     let run = |script: &str| run(place.path(), script);
     assert_eq!(run(&format!("tar -tv --numeric-owner -f {tarball} | awk '{{ print $2 }}' | sort -u")), "0/0");

@@ -331,7 +331,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
     let is_new = host.is_new();
     let is_running = seen.member_of(&wanted.cluster).is_some_and(|member| member.is_running);
     let mut steps = Vec::new();
-    let former_name = configuration.get("node.name").filter(|_| is_new);
+    let former_name = if is_new { configuration.get("node.name") } else { None };
     let mut edits = Edits { configuration, former_name, list: Vec::new() };
     // A member keeps its program: an update changes it in turn, and takes it back if it fails.
     let has_program = wanted.program.all().any(|program| facts.text("digest").starts_with(&program.digest));

@@ -144,7 +144,10 @@ impl Heir<'_> {
     }
 
     fn write(&self, keys: &[&Key]) -> Result<(), Failure> {
-        let Some(model) = self.model.as_ref().filter(|_| !keys.is_empty()) else { return Ok(()) };
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let Some(model) = &self.model else { return Ok(()) };
         let target = self.host.target();
         let what = "write the configuration";
         let text = steps::read_configuration(target, what)?.with_keys_of(model, keys);

@@ -132,7 +132,7 @@ fn need_of_owned_data(status: &WorkloadStatus, data: &DataStatus, loss: &Loss, c
     if let Some(standby) = data.promotable() {
         return Some(Need::Order(Order::Promote(standby.to_owned())));
     }
-    if let Some(standby) = data.standby.as_ref().filter(|_| !has_lost_standby) {
+    if !has_lost_standby && let Some(standby) = &data.standby {
         if !could_all_report {
             return Some(Need::OwnerChange);
         }
