@@ -4,7 +4,7 @@
 
 mod address;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use postroad_client::ssh::Target;
 use postroad_cluster::{
@@ -58,6 +58,8 @@ pub(super) struct Host {
     /// Where other nodes reach it. A plain node needs none, and that of a stopped member may be unknown.
     pub(super) address: Option<String>,
     pub(super) site: Option<String>,
+    /// Its `domain.host`.
+    pub(super) machine: Option<Name>,
     pub(super) program: String,
     pub(super) has_workloads: bool,
     pub(super) has_engine: bool,
@@ -172,6 +174,7 @@ fn stopped_roster(wanted: &Wanted, seen: &[Seen]) -> Result<Option<Roster>, Fail
         role: highest(&member.roles),
         address: None,
         site: None,
+        machine: None,
         is_alive: false,
         // The founder votes from the start, and a promotion may be repeated.
         is_promoted: member.id == NodeId(1),
@@ -192,6 +195,7 @@ fn bare(seen: &Seen, name: Name, role: Role) -> Host {
         role,
         address: None,
         site: None,
+        machine: None,
         program: seen.facts.text("program"),
         has_workloads: false,
         has_engine: false,
@@ -236,8 +240,9 @@ fn place(
     let target = &seen.target;
     let facts = &seen.facts;
     let wipe = "systemctl disable --now postroad && mv /var/lib/postroad /var/lib/postroad.old";
+    let warning = "The data of your projects in /var/lib/postroad/mounts moves too, so keep the moved directory";
     let member = facts.membership().map_err(|why| {
-        let hint = format!("If its data is of no use any more, run there: {wipe}");
+        let hint = format!("If its node is of no use any more, run there: {wipe}. {warning}");
         unfit(seen, &format!("may belong to a cluster: {why}"), &hint)
     })?;
     let roster = plan.roster.clone().unwrap_or_default();
@@ -254,7 +259,7 @@ fn place(
                 "HOST_OF_OTHER_CLUSTER",
                 format!("{target} is the node {} of {whose}", member.name),
             )
-            .hint(format!("To free the host, run there: {leave}{wipe}")));
+            .hint(format!("To free the host, run there: {leave}{wipe}. {warning}")));
         }
         if member.is_running && !facts.has("active") {
             return Err(unfit(seen, "runs its node outside systemd", "Stop that node, and run this command again"));
@@ -343,7 +348,7 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
     if is_new {
         edits.set("node.name", host.name.to_string());
     }
-    edits.fill("domain.host", host.name.as_str());
+    host.machine = edits.fill("domain.host", host.name.as_str()).parse().ok();
     if let Some(site) = given(&wanted.sites, &seen.target, Some(&host.name)) {
         edits.set("domain.power", site.to_string());
         edits.set("domain.network", site.to_string());

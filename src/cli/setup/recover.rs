@@ -5,6 +5,7 @@
 //! in `setup`, each step follows from what is missing, so an interruption needs no special case.
 
 mod backup;
+mod clash;
 mod inheritance;
 mod plan;
 mod workloads;

@@ -45,6 +45,7 @@ pub(super) fn roster(client: &Client) -> Result<Roster, Failure> {
         is_alive: node.alive == Some(true),
         role: highest(&node.roles),
         site: node.domain.power,
+        machine: node.domain.host,
         address: node.advertised,
         name: node.name,
     };

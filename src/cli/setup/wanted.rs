@@ -49,6 +49,8 @@ pub(super) struct Enrolled {
     pub(super) role: Role,
     pub(super) address: Option<String>,
     pub(super) site: Option<Name>,
+    /// Its `domain.host`.
+    pub(super) machine: Option<Name>,
     pub(super) is_alive: bool,
     /// Whether it both votes and signs.
     pub(super) is_promoted: bool,

@@ -79,7 +79,10 @@ fn add_shop(datacenter: &Datacenter, flags: &str) {
 
 /// Waits until the lease is confirmed, and the standby has a copy that is newer than this call.
 fn await_copy(datacenter: &Datacenter) {
-    let began = Instant::now();
+    await_copy_since(datacenter, Instant::now());
+}
+
+fn await_copy_since(datacenter: &Datacenter, began: Instant) {
     datacenter.until_json(LAPTOP, "workload show shop", |shown| {
         let status = &shown["status"];
         let age = status["data"]["copy"]["age_seconds"].as_u64();
@@ -218,13 +221,15 @@ fn everything_is_restored_onto_empty_servers() {
     datacenter.run(LAPTOP, "docker image rm shop/web shop/db");
 
     lose(&datacenter, &["ams-1", "fra-1", "par-1"]);
+    let lost = Instant::now();
     recover(
         &datacenter,
         &format!("--off ams-1=root@lon-1 --off fra-1=root@waw-1 --off par-1=root@mad-1 {backups}"),
         "mad-1",
     );
     datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
-    await_copy(&datacenter);
+    // The first copy goes at once, and the next one only after five minutes.
+    await_copy_since(&datacenter, lost);
 
     // The one new server takes the place of the standby, and not of the owner.
     lose(&datacenter, &["lon-1", "waw-1", "mad-1"]);

@@ -11,7 +11,7 @@ const EMPTY: &str = "system Linux;machine x86_64;glibc glibc 2.36;systemd;author
 
 const PROGRAM: &str = "program /usr/local/bin/postroad;digest 0123 -";
 
-fn wanted() -> Wanted {
+pub(in super::super) fn wanted() -> Wanted {
     let program =
         Program { digest: "0123".to_owned(), machine: Some("x86_64"), glibc: Some((2, 34)), ..Program::default() };
     Wanted {
@@ -28,13 +28,13 @@ fn wanted() -> Wanted {
 }
 
 /// An empty host with further facts, of which the last counts.
-fn host(name: &str, more: &str) -> Seen {
+pub(in super::super) fn host(name: &str, more: &str) -> Seen {
     let facts =
         Facts::parse(&format!("Welcome!;hostname {name}.example.org;{EMPTY};{more}").replace(';', "\n@postroad "));
     Seen { target: format!("root@{name}").parse().unwrap(), dialled: name.to_owned(), is_named: true, facts }
 }
 
-fn configured(text: &str) -> String {
+pub(in super::super) fn configured(text: &str) -> String {
     format!("configuration {}", HEXLOWER.encode(text.as_bytes()))
 }
 
@@ -62,6 +62,7 @@ fn roster(nodes: &[(&str, bool)]) -> Roster {
         role: Role::Control,
         address: Some(format!("{name}:9443")),
         site: None,
+        machine: None,
         is_alive: true,
         is_promoted: *is_promoted,
     };
@@ -210,6 +211,8 @@ fn a_host_that_does_not_fit_is_refused_with_the_reason() {
     ] {
         let failure = plan(&wanted(), &[host(name, &facts)], Some(&roster(&[("a", true)]))).unwrap_err();
         assert!(failure.code == code && failure.message.contains(words) && failure.hint.is_some(), "{failure:?}");
+        let hint = failure.hint.unwrap();
+        assert_eq!(hint.contains("mv /var/lib/postroad"), hint.contains("/var/lib/postroad/mounts"), "{hint}");
     }
     let twins = [host("a", ""), host("b", "hostname a")];
     assert_eq!(plan(&wanted(), &twins, None).unwrap_err().code, "HOST_NAME_TAKEN");

@@ -17,7 +17,7 @@ use postroad_host::output::{
 };
 use postroad_trust::Fingerprint;
 
-use super::backup::Opened;
+use super::{backup::Opened, clash};
 use crate::cli::setup::{
     fitness::unfit,
     plan::{self, Plan, Step},
@@ -104,6 +104,7 @@ impl Fleet {
                 role: highest_role(&record.roles),
                 address: record.advertised.clone(),
                 site: record.domain.power.clone(),
+                machine: record.domain.host.clone(),
                 is_alive: false,
                 is_promoted: false,
             });
@@ -207,6 +208,7 @@ impl Loss {
             }
         }
         let mut plan = plan::plan(wanted, seen, Some(&roster))?;
+        clash::check(&plan, &fleet.roster)?;
         for host in plan.hosts.iter_mut().filter(|host| Some(&host.name) == first.as_ref()) {
             for step in host.steps.iter_mut().filter(|step| **step == Step::TakePlace) {
                 *step = Step::Restore;
@@ -394,7 +396,7 @@ pub(super) mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::setup::facts::Facts;
+    use crate::cli::setup::{facts::Facts, plan::tests as setup};
 
     pub(in super::super) fn loss(named: &[&str], vacant: &[&str]) -> Loss {
         let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
@@ -426,8 +428,15 @@ pub(super) mod tests {
         let mut fleet = Fleet { level: Level(4), taken: is_backup.then_some(WallTime(0)), ..Fleet::default() };
         for name in voters.split(' ').map(str::to_owned) {
             let role = Role::Control;
-            let node =
-                Enrolled { name: name.clone(), role, address: None, site: None, is_alive: false, is_promoted: true };
+            let node = Enrolled {
+                name: name.clone(),
+                role,
+                address: Some(format!("{name}:9443")),
+                site: None,
+                machine: name.parse().ok(),
+                is_alive: false,
+                is_promoted: true,
+            };
             fleet.roster.nodes.push(node);
             fleet.numbers.insert(name.clone(), NodeId(1));
             fleet.voters.push(name);
@@ -461,6 +470,55 @@ pub(super) mod tests {
                 Err(failure) => failure.code.into_owned(),
             };
             assert_eq!(found, expected, "{voters}; {hosts}; {named}");
+        }
+    }
+
+    #[test]
+    fn a_new_host_that_would_clash_with_another_node_is_refused() {
+        let machine = "RELAY_EXISTS: Set another domain.host";
+        let taken = "ADDRESS_TAKEN: --off c=root@c";
+        // The address of a, which has no `domain.host`, is a:9443. Each new host has a name and a configuration.
+        for (named, hosts, expected) in [
+            ("b=x", &[("x", "")][..], ""),
+            ("b=b", &[("b", "domain.host = 'b'")], ""),
+            ("b=x", &[("x", "domain.host = 'c'")], machine),
+            ("b=x", &[("x", "domain.host = 'c'\nnode.name = 'c'")], ""),
+            ("b=x c", &[("x", "domain.host = 'c'")], machine),
+            ("b=x c=y", &[("x", "domain.host = 'rack'"), ("y", "domain.host = 'rack'")], machine),
+            ("b=x", &[("x", "relay.advertised = 'A:9443'")], "ADDRESS_TAKEN: --advertise root@x=ADDRESS"),
+            ("b=x", &[("x", "relay.advertised = 'a:7000'")], "RELAY_EXISTS: --advertise root@x=ADDRESS"),
+            ("b=x", &[("x", "relay.advertised = 'c:7000'")], ""),
+            // The record of a lost node keeps its address, with or without a new host.
+            ("b=c c", &[("c", "")], taken),
+            ("b=c c=b", &[("c", ""), ("b", "")], taken),
+        ] {
+            for is_backup in [false, true] {
+                let mut fleet = fleet("a b c", is_backup);
+                fleet.roster.nodes[0].machine = None;
+                let all: Vec<Off> = named.split(' ').map(|word| off(&word.replace('=', "=root@")).unwrap()).collect();
+                let seen: Vec<Seen> =
+                    hosts.iter().map(|(name, text)| setup::host(name, &setup::configured(text))).collect();
+                let mut wanted = setup::wanted();
+                let mut loss = loss(&[], &[]);
+                for Off { node, target } in all {
+                    loss.named.push(node.clone());
+                    match target {
+                        Some(target) => wanted.names.push((target.to_string(), node)),
+                        None => loss.vacant.push(node),
+                    }
+                }
+                loss.declared.clone_from(&loss.named);
+                if is_backup {
+                    loss.way = Way::Restore { target: seen[0].target.clone() };
+                }
+                let failure = loss.plan_hosts(&mut wanted, &fleet, &seen).err();
+                let (code, advice) = expected.split_once(": ").unwrap_or_default();
+                let found = failure.as_ref().map_or("", |failure| &*failure.code);
+                assert_eq!(found, code, "{named}; {hosts:?}: {failure:?}");
+                if let Some(failure) = failure {
+                    assert!(failure.hint.as_ref().is_some_and(|hint| hint.contains(advice)), "{failure:?}");
+                }
+            }
         }
     }
 }

@@ -138,6 +138,7 @@ mod tests {
             role,
             address: None,
             site: None,
+            machine: None,
             is_alive: true,
             is_promoted: true,
         };

@@ -1,0 +1,100 @@
+//! Refuses a new host whose address or `domain.host` the cluster would refuse.
+//!
+//! A node that takes a lost one's place announces both only once it runs, when it is too late for a plan.
+
+use postroad_cluster::{
+    command::implied_roles,
+    failure_domain::FailureDomain,
+    id::{Name, NodeId, PublicKeyBytes, Role},
+    refusal::{Refusal, code},
+    state::{ClusterState, NodeRecord},
+};
+use postroad_core::{collect, level::Level, time::WallTime};
+use postroad_host::output::{errors::Failure, shell::quoted};
+
+use crate::cli::setup::{
+    configuration::PATH,
+    plan::{Host, Plan},
+    wanted::{Enrolled, Roster},
+};
+
+/// Where a node is, or will be.
+struct Place<'a> {
+    node: &'a str,
+    role: Role,
+    address: &'a str,
+    machine: Option<&'a Name>,
+}
+
+impl<'a> Place<'a> {
+    fn recorded(node: &'a Enrolled) -> Option<Self> {
+        let address = node.address.as_deref()?;
+        Some(Self { node: &node.name, role: node.role, address, machine: node.machine.as_ref() })
+    }
+
+    fn planned(host: &'a Host) -> Option<Self> {
+        let address = host.address.as_deref()?;
+        Some(Self { node: host.name.as_str(), role: host.role, address, machine: host.machine.as_ref() })
+    }
+
+    /// Only the roles, the address and the domain of the record have a meaning.
+    fn to_record(&self, name: &Name) -> NodeRecord {
+        NodeRecord {
+            name: name.clone(),
+            public: PublicKeyBytes::default(),
+            roles: implied_roles(&collect::set([self.role])),
+            advertised: Some(self.address.to_owned()),
+            domain: FailureDomain { host: self.machine.cloned(), ..FailureDomain::default() },
+            joined: WallTime(0),
+            ready: false,
+            ready_reason: String::new(),
+            drain: None,
+            policy_ends: None,
+            is_unreachable: false,
+            awaits_promotion: false,
+            was_demoted: false,
+        }
+    }
+}
+
+/// `roster` includes the lost nodes. Each keeps its place until a new host announces another, and the new hosts do that
+/// in any order.
+pub(super) fn check(plan: &Plan, roster: &Roster) -> Result<(), Failure> {
+    let recorded = roster.nodes.iter().filter_map(Place::recorded);
+    let places: Vec<Place> = recorded.chain(plan.named().filter_map(Place::planned)).collect();
+    for host in plan.named() {
+        let Some(own) = Place::planned(host) else { continue };
+        for other in places.iter().filter(|other| other.node != own.node) {
+            // The cluster's own rule decides, in a state that has only these two nodes.
+            let nodes =
+                collect::map([(NodeId(1), own.to_record(&host.name)), (NodeId(2), other.to_record(&host.name))]);
+            let state = ClusterState { level: Level::NEWEST, nodes, ..ClusterState::default() };
+            if let Err(refusal) = state.check_new_role(NodeId(1), own.role, None) {
+                return Err(explain(refusal, host, &own, other).into());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The cluster's own hints need a leader, and would remove the other node.
+fn explain(refusal: Refusal, host: &Host, own: &Place, other: &Place) -> Refusal {
+    if refusal.code != code::RELAY_EXISTS && refusal.code != code::ADDRESS_TAKEN {
+        return refusal;
+    }
+    let target = host.target();
+    let node = other.node;
+    let (why, remedy) = match own.machine {
+        Some(machine) if refusal.code == code::RELAY_EXISTS && own.machine == other.machine => (
+            format!("it would share domain.host = {machine} with {node}, and a host has one relay"),
+            format!("Set another domain.host in {PATH} on {target}, and run this command again"),
+        ),
+        _ => (
+            format!("it would be at {}, and {node} is known at {}", own.address, other.address),
+            format!("Give it another address: --advertise {}", quoted(format!("{target}=ADDRESS"))),
+        ),
+    };
+    let own_place = quoted(format!("{node}={target}"));
+    let hint = format!("{remedy}. If {node} is lost and this was its host, let it take that place: --off {own_place}");
+    Refusal::new(refusal.code, format!("{target} cannot become {}: {why}", host.name), hint)
+}
