@@ -26,6 +26,7 @@ pub mod deploy_key;
 pub mod diagnose;
 pub mod explain;
 mod fleet;
+mod from_console;
 pub mod health;
 mod help;
 pub mod init;
@@ -57,7 +58,7 @@ pub mod workload;
 use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use postroad_admin::api::compat;
+use postroad_admin::{api::compat, console::operate};
 use postroad_host::{
     output::{
         errors::Failure,
@@ -190,6 +191,12 @@ pub fn main() -> ExitCode {
         }
         line.drain(1..3);
     }
+    operate::describe_commands_by(Cli::command);
+    if from_console::is_run_by_console()
+        && let Err(failure) = from_console::begin()
+    {
+        return print(&Err(failure), false);
+    }
     let matches = help::grouped(context::with_common_rules(Cli::command())).try_get_matches_from(&line);
     let (cli, matches) = match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
         Ok(parsed) => parsed,
@@ -223,6 +230,11 @@ mod tests {
     #[test]
     fn clap_finds_no_contradiction() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_console_names_only_commands_and_arguments_that_exist() {
+        assert_eq!(operate::missing_arguments(&Cli::command()), Vec::<String>::new());
     }
 
     #[test]

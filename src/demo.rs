@@ -71,7 +71,7 @@ pub struct Options {
     pub once: bool,
     /// Keep the directory.
     pub keep: bool,
-    /// Allow actions in the consoles.
+    /// Allow the forms of the page Act in the consoles.
     pub act: bool,
     /// The size of the transfer, each way.
     pub transfer_bytes: u64,
@@ -156,6 +156,9 @@ async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressO
         biased;
         _ = &mut asked_to_end => {}
         ended = interactive::stay(fleet, progress, &listener, options.flows) => ended?,
+    }
+    if shown.report.takeover.is_some() {
+        interactive::stop_workload(fleet, progress).await?;
     }
     Ok(lifetime::stopped(data, progress))
 }

@@ -58,6 +58,7 @@ mod update;
 mod workload;
 
 use std::{
+    path::PathBuf,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
@@ -86,6 +87,7 @@ use console::FleetCache;
 use lookup::node_of;
 #[doc(hidden)]
 pub use roles::ROLE_RELOAD;
+pub(crate) use route::is_for_operators;
 pub use route::routes;
 pub use stop::StopSignal;
 
@@ -113,6 +115,8 @@ pub(crate) struct ApiState {
     cache: FleetCache,
     jobs: jobs::Jobs,
     host_access: OnceLock<HostAccess>,
+    /// Where commands reach it.
+    socket: PathBuf,
     /// Itself, for tasks that run beside a request.
     me: Weak<ApiState>,
 }
@@ -143,8 +147,13 @@ impl ApiState {
 
     fn not_promoted(&self) -> Failure {
         let name = &self.context().name;
+        let hint = format!(
+            "Run the command on a control node that votes, or on your machine that ran setup. Of two hosts, setup lets \
+             only the first vote. For three votes, add a third from that machine: postroad node add TARGET. Otherwise \
+             promote it here: postroad control promote {name} --authority FILE"
+        );
         Failure::refused("NOT_CERTIFIED", format!("{name} has joined as a control node and was not promoted yet"))
-            .hint(format!("Promote it here: postroad control promote {name} --authority FILE"))
+            .hint(hint)
     }
 
     fn not_control(&self) -> Failure {

@@ -8,6 +8,7 @@
 //! - [`chart`]: pictures in SVG
 //! - [`metrics`]: metrics in Prometheus' format
 //! - [`actions`]: the actions that it allows, who may use them, and their audit
+//! - `operate`: the operations on the pages, which are commands; `sessions`: the keys of `console --web`
 //! - [`server`]: the answer at each address
 //! - [`listener`]: connections, TLS and tokens; `gate`: their pause in a handover
 //!
@@ -21,8 +22,12 @@ pub mod grid;
 pub mod html;
 pub mod listener;
 pub mod metrics;
+#[doc(hidden)]
+pub mod operate;
 pub mod page;
 #[doc(hidden)]
 pub mod prose;
 pub mod server;
+#[doc(hidden)]
+pub mod sessions;
 pub mod terminal;

@@ -19,6 +19,8 @@ pub mod health;
 pub mod incidents;
 pub mod lanes;
 pub mod links;
+#[doc(hidden)]
+pub mod losses;
 pub mod media;
 pub mod node_stats;
 pub mod overview;
@@ -29,5 +31,6 @@ pub mod survival;
 pub mod topology;
 pub mod trace;
 pub mod tree;
+pub(crate) mod usage;
 
 pub use crate::deprecated::in_model::*;

@@ -1,5 +1,7 @@
 //! `postroad console`: the console in this terminal.
 
+mod browser;
+mod sockets;
 mod web;
 
 use std::io::{IsTerminal, stdin, stdout};
@@ -26,13 +28,14 @@ pub struct Command {
     /// The node to show first [default: the one on this host]
     #[arg(long, value_name = "NAME")]
     on: Option<String>,
-    /// Open the console in this machine's browser; with a context, through ssh until Ctrl-C
+    /// Open the console in this machine's browser, with your rights; with a context, through ssh until Ctrl-C
     #[arg(long, conflicts_with_all = ["on", "make_token"])]
     web: bool,
     /// Create a token with this name for the browser console, and print it once
     #[arg(long, value_name = "NAME", conflicts_with = "on")]
     make_token: Option<Name>,
-    /// What the token allows: read permits reading from other machines, act also permits actions
+    /// What the token allows: read permits reading from other machines, act also the forms of the page Act, and operate
+    /// also logs and every button
     #[arg(long, value_enum, value_name = "ROLE", default_value_t = Role::Act, requires = "make_token")]
     role: Role,
 }
@@ -67,7 +70,7 @@ fn make_token(context: &Context, name: &Name, role: Role) -> Result<Output, Fail
     let acting = ActionFiles::within(&config.node.data);
     let token = acting.make_token(name, role)?;
     let file = acting.tokens.display();
-    let off = "the console of this node is read-only; to allow actions, start the node with console.act = \"on\"";
+    let off = "the page Act of this node is read-only; to allow its actions, start the node with console.act = \"on\"";
     let human = format!(
         "{token}\nThe token is not shown again. {file} has its hash; to revoke the token, remove its line there."
     );

@@ -37,7 +37,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::route::{Route, Wish};
-use super::{contexts::saved::Saved, passphrase, service::advice::Advice};
+use super::{contexts::saved::Saved, from_console, passphrase, service::advice::Advice};
 use crate::boot;
 
 const HEADING: &str = "Flags of every command";
@@ -284,9 +284,13 @@ pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failur
     }
     let mut line = String::new();
     // A closed terminal is no confirmation.
-    let asked =
-        write!(io::stderr(), "{what}. Type {word} to continue: ").and_then(|()| io::stdin().read_line(&mut line));
-    if asked.is_ok() && line.trim() == word { Ok(()) } else { Err(refused()) }
+    let asked = if from_console::is_run_by_console() {
+        from_console::ask(what, word)
+    } else {
+        write!(io::stderr(), "{what}. Type {word} to continue: ")
+    };
+    let answered = asked.and_then(|()| io::stdin().read_line(&mut line));
+    if answered.is_ok() && line.trim() == word { Ok(()) } else { Err(refused()) }
 }
 
 /// A duration in microseconds, for people: `4.1 ms`.

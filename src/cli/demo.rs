@@ -22,7 +22,7 @@ const FLOWS: u64 = if demo::IS_DEBUG_BUILD { 10 } else { 50 };
                         and a supervisor restarts a failed actor. The database nodes are small stand-ins. All this \
                         takes about two minutes, and needs neither root nor another program.\n\n\
                         The cluster then runs until Ctrl-C, and the demonstration prints the address of its \
-                        console.\n\n\
+                        console. Whoever has that address can read logs and use every button.\n\n\
                         All files are in postroad-demo-PROCESS in the system's temporary directory, and are removed \
                         at the end unless something failed. The nodes stop with this process, even if it is \
                         killed.\n\n\
@@ -39,7 +39,7 @@ pub struct Command {
     /// Keep the demonstration's directory, with its logs
     #[arg(long)]
     keep: bool,
-    /// Allow actions in the consoles (drain, rebalance, restart); the console explains how to get a token
+    /// Also allow the forms of the page Act, which restart actors; they take the key in the console's address as token
     #[arg(long)]
     act: bool,
     /// The size of the transfer each way, in MiB

@@ -80,9 +80,9 @@ pub(super) fn read_for(prompt: &str, file: Option<&Path>) -> Result<String, Fail
     }
 }
 
-/// Whether there is a terminal with a user.
+/// Whether there is a user to ask, at a terminal or in the console.
 pub(super) fn is_interactive() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
+    super::from_console::is_run_by_console() || (io::stdin().is_terminal() && io::stderr().is_terminal())
 }
 
 fn ask(prompt: &str) -> Result<String, Failure> {

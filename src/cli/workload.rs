@@ -1,11 +1,14 @@
 //! `postroad workload`: programs that the cluster keeps running.
 
 mod adopt;
+mod adoptable;
 mod change;
 mod check;
 mod data;
 mod disable;
 pub(super) mod drain;
+mod dry_run;
+mod examination;
 mod exec;
 mod explain;
 pub(super) mod file;
@@ -106,6 +109,9 @@ enum Verb {
         /// Do not ask for confirmation if a mount gets another source, a Compose file is left out, or --url turns ACME on
         #[arg(long)]
         yes: bool,
+        /// Change nothing, and show the plan and what a check would find; not with --image, --compose or --mount
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         following: Following,
     },
@@ -168,12 +174,19 @@ enum Verb {
     Example,
     /// List the workloads and where they run
     #[command(after_help = "Example: postroad workload list")]
-    List,
-    /// Show where a workload runs, who could take it over, and which relays vote on it
+    List {
+        /// List instead the containers and Compose projects that run on the hosts, and are no workloads
+        #[arg(long)]
+        adoptable: bool,
+    },
+    /// Show a workload: its state and addresses, what it survives, and where it runs
     #[command(after_help = "Example: postroad workload show api")]
     Show {
         /// The workload's name
         workload: Name,
+        /// Also show epochs, and the relays' votes and promises
+        #[arg(long)]
+        verbose: bool,
     },
     /// Explain why a workload runs where it does, why not elsewhere, and what would happen next
     #[command(after_help = "Example: postroad workload explain api")]
@@ -348,7 +361,8 @@ impl Command {
             Verb::Adopt { workload, which, flags, yes, detach } => {
                 adopt::adopt(context, workload, which, &flags.flags(), *yes, *detach)
             }
-            Verb::Set { workload, flags, yes, following } => {
+            Verb::Set { workload, flags, dry_run: true, .. } => dry_run::set(context, workload, &flags.flags()),
+            Verb::Set { workload, flags, yes, following, dry_run: false } => {
                 change::set(context, workload, &flags.flags(), *yes, following)
             }
             Verb::Apply { file, sending, yes, following } => change::apply(context, file, sending, *yes, following),
@@ -362,8 +376,9 @@ impl Command {
                 Ok(Output::new(json!({ "example": file::SCHEMA.example() }), file::SCHEMA.example().trim_end()))
             }
             Verb::Mcp => mcp::serve(context),
-            Verb::List => list(context),
-            Verb::Show { workload } => show(context, workload),
+            Verb::List { adoptable: true } => adoptable::list(context),
+            Verb::List { adoptable: false } => list(context),
+            Verb::Show { workload, verbose } => show(context, workload, *verbose),
             Verb::Explain { workload } => explain(context, workload),
             Verb::Check { workload: Some(workload), host, which, flags, .. } if !flags.has("compose") => {
                 adopt::check(context, workload, host.as_deref(), which)
@@ -398,9 +413,9 @@ fn list(context: &Context) -> Result<Output, Failure> {
     Ok(Output { human: show::list(&page, context.style), ..output })
 }
 
-fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
+fn show(context: &Context, name: &Name, verbose: bool) -> Result<Output, Failure> {
     let (workload, output) = present::workload(&context.client()?, name)?;
-    Ok(Output { human: show::show(&workload, context.style), ..output })
+    Ok(Output { human: show::show(&workload, verbose, context.style), ..output })
 }
 
 fn explain(context: &Context, name: &Name) -> Result<Output, Failure> {

@@ -312,13 +312,18 @@ impl Remote {
 
 /// The user and the host of this command, in the letters that a header allows.
 pub(crate) fn user() -> String {
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").map(|host| format!("@{}", host.trim()));
+    let both = login_name() + &host.unwrap_or_default();
+    both.replace(|letter: char| !letter.is_ascii_graphic(), "?")
+}
+
+/// The person who runs this command, also behind sudo.
+#[doc(hidden)]
+pub fn login_name() -> String {
     let user = ["SUDO_USER", "USER", "LOGNAME"]
         .into_iter()
         .find_map(|name| env::var(name).ok().filter(|user| !user.is_empty()));
-    let user = user.unwrap_or_else(|| format!("uid-{}", rustix::process::getuid().as_raw()));
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").map(|host| format!("@{}", host.trim()));
-    let both = user + &host.unwrap_or_default();
-    both.replace(|letter: char| !letter.is_ascii_graphic(), "?")
+    user.unwrap_or_else(|| format!("uid-{}", rustix::process::getuid().as_raw()))
 }
 
 /// Our end of a connection to a child, and the child's.

@@ -7,16 +7,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_admin::console::prose::wrap;
+use postroad_admin::console::{
+    actions::{self, ActionFiles},
+    prose::wrap,
+};
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
-use tokio::{net::TcpListener, time::sleep};
+use tokio::{
+    net::TcpListener,
+    time::{sleep, timeout},
+};
 
 use super::{
     fleet::{Fleet, Role},
+    member::Member,
     report::milliseconds,
     scenario::{RunningTraffic, ready_again},
     setup::{CONSUMER, FIRST},
-    story, target,
+    story, takeover, target,
     traffic::{self, Traffic},
 };
 
@@ -24,6 +31,8 @@ use super::{
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a killed node stays down.
 const AWAY: Duration = Duration::from_secs(2);
+/// How long the end waits for the workload to stop. Whoever has pressed Ctrl-C is waiting too.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps flows of small messages running and restarts killed nodes, until it is dropped.
 ///
@@ -126,10 +135,34 @@ pub async fn suggest(fleet: &Fleet, progress: &ProgressOutput) {
         story::to_copy(progress, &format!("kill -9 {pid}    {comment}"));
     }
     if let Some(first) = fleet.members().first() {
-        story::note(progress, "The console shows every node, with its actors and their messages:");
-        story::to_copy(progress, &format!("http://127.0.0.1:{}", first.console));
+        suggest_console(first, progress);
     }
     suggest_replay(progress);
+}
+
+/// The address has a token and not the key of a session, which would end when the user kills this node.
+fn suggest_console(member: &Member, progress: &ProgressOutput) {
+    let url = format!("http://127.0.0.1:{}", member.console);
+    let name = "demo".parse().expect("this is a name");
+    match ActionFiles::within(&member.data).make_token(&name, actions::Role::Operate) {
+        Ok(token) => {
+            story::note(progress, "The console shows every node and its actors. Start the workload there, or move it:");
+            story::to_copy(progress, &format!("{url}/#key={token}"));
+        }
+        Err(failure) => {
+            story::warning(progress, &format!("the console only shows the nodes, since it has no token: {failure}"));
+            story::to_copy(progress, &url);
+        }
+    }
+}
+
+/// Stops the workload before the end. The user may have started it again, and a replica outlives its node.
+pub(super) async fn stop_workload(fleet: &Fleet, progress: &ProgressOutput) -> Result<(), Failure> {
+    let step = fleet.step(FIRST, &["workload", "stop", takeover::SERVICE], None)?;
+    if !matches!(timeout(STOP_TIMEOUT, step.run()).await, Ok(Ok(_))) {
+        story::warning(progress, &format!("if {} was running, it ends by itself within minutes", takeover::SERVICE));
+    }
+    Ok(())
 }
 
 /// What to try when the cluster ends with the last step.

@@ -1,5 +1,5 @@
 //! The console of a running cluster, for readers: in a real browser, light and dark, wide and narrow; in a terminal;
-//! and for scripts. Its actions are in `console_acting.rs`.
+//! and for scripts. Its actions are in `console_acting.rs` and `console_operating.rs`.
 
 mod terminal;
 mod traffic;
@@ -12,7 +12,7 @@ use std::{
 
 use postroad_test_support::{
     browser::{Browser, Mode},
-    console::{all_are_heard, json, request},
+    console::{all_are_heard, json, keyboard::save_picture, request},
     demo::DemoFleet,
     paths, ports,
     programs::there,
@@ -23,8 +23,9 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 /// Every page, as people open it; also that of a trace.
-const PAGES: [(&str, &str); 14] = [
+const PAGES: [(&str, &str); 15] = [
     ("overview", "/"),
+    ("workload", "/workloads/shop-api"),
     ("topology", "/topology"),
     ("control", "/control"),
     ("health", "/health"),
@@ -307,12 +308,11 @@ fn strangers(console: &str) {
 
 /// Every page, light and dark, wide and narrow: readable, within its width, without errors in the browser.
 fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
-    let pictures = paths::cache().join("console");
-    std::fs::create_dir_all(&pictures).unwrap();
     for (name, path) in pages {
         for dark in [false, true] {
-            for width in [1_400, 400] {
-                browser.mode(Mode { dark, width, height: 900 });
+            for width in [1_400, 390] {
+                let mode = Mode { dark, width, height: 900 };
+                browser.mode(mode);
                 browser.open(&format!("{console}{path}"));
                 eventually(&format!("{path} is shown"), || {
                     browser.number("return document.querySelector('main').innerText.length") > 20.0
@@ -325,8 +325,7 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
                 let paper = browser.text("return getComputedStyle(document.body).backgroundColor");
                 let light = paper.trim_start_matches("rgb(").split(',').next().unwrap().parse::<u32>().unwrap() > 128;
                 assert_eq!(light, !dark, "{path} has paper {paper}");
-                let theme = if dark { "dark" } else { "light" };
-                browser.picture(&pictures.join(format!("{name}-{theme}-{width}.png")));
+                save_picture(browser, name, mode);
             }
         }
     }
@@ -344,7 +343,7 @@ fn keys(browser: &mut Browser, console: &str) {
     let marked = browser.text("return document.querySelector('tr.at').dataset.row");
     assert_eq!(marked, "workload shop-api", "keys move on the first page too");
     browser.keys("\n");
-    eventually("Enter leads on from there", || browser.text("return location.pathname") == "/rollouts/shop-api");
+    eventually("Enter leads on from there", || browser.text("return location.pathname") == "/workloads/shop-api");
     browser.keys("gt");
     eventually("g t leads to the tree", || browser.text("return location.pathname") == "/tree");
     browser.keys("n");
@@ -454,6 +453,9 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     for process in stopped {
         kill_process(process, Signal::STOP).unwrap();
     }
+    eventually("the picture has it silent, in its zone", || {
+        browser.number("return document.querySelectorAll('#site-south #host-par.silent').length") > 0.0
+    });
     eventually("the unreachable node is grey", || {
         browser
             .text("return [...document.querySelectorAll('tr.silent')].map(it => it.innerText).join()")

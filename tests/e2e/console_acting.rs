@@ -10,7 +10,7 @@ use std::{
 
 use postroad_test_support::{
     browser::Browser,
-    console::{act, act_from, all_are_heard, json, request},
+    console::{act, act_from, all_are_heard, json, operator::Caller, request},
     demo::DemoFleet,
     paths, ports,
     programs::there,
@@ -25,6 +25,7 @@ fn a_running_cluster_accepts_actions_only_with_tokens_and_forms() {
     let fleet = DemoFleet::start(0);
     let console = fleet.console.clone();
     all_are_heard(&console);
+    assert_eq!(Caller::at(&fleet.operator_url).name(), "demo", "the address that it prints lets its user operate");
     acting(&fleet, &console);
     if there("chromedriver") {
         forms(&mut Browser::start(), &fleet, &console);

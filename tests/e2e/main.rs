@@ -17,6 +17,7 @@ mod certificates;
 mod commands;
 mod console;
 mod console_acting;
+mod console_operating;
 mod containers;
 mod contract;
 mod control_names;

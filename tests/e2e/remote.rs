@@ -2,6 +2,7 @@
 
 mod choice;
 mod laptop;
+mod web;
 
 use std::{env::consts::ARCH, fs, io::Write as _, net::TcpListener, process::Stdio};
 
@@ -12,7 +13,6 @@ use postroad::cli::{
 };
 use postroad_test_support::{
     archives::{Key, script},
-    console::request,
     hosts::Hosts,
     ports::free_address,
     streams::{Processes, Terminal},
@@ -293,16 +293,6 @@ fn files_the_terminal_and_the_browser_are_the_local_ones() {
     assert!(answer.contains("fra-1") && laptop.logins() == ["forced"], "{answer}");
 
     laptop.say("--context ssh://forced console --web").failed(3, "HOST_FORCES_COMMAND");
-    let mut console = laptop.command("console --web").stdout(Stdio::null()).spawn().unwrap();
-    let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        eventually("the browser is opened", || laptop.path("opened").exists());
-        let url = fs::read_to_string(laptop.path("opened")).unwrap();
-        assert!(url.starts_with("http://127.0.0.1:"), "{url}");
-        let (status, _, page) = request(url.trim(), "GET", "/", "");
-        assert!(status == 200 && page.contains("fra-1"), "{page}");
-        assert_eq!(request(url.trim(), "GET", "/", "Host: other.example\r\n").0, 403);
-    }));
-    console.kill().unwrap();
-    console.wait().unwrap();
-    seen.unwrap();
+    web::the_browser_is_redirected_once(&laptop);
+    web::its_key_operates_as_the_user(&laptop);
 }

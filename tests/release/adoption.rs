@@ -276,6 +276,14 @@ fn an_adopted_project_runs_elsewhere_without_its_files() {
     assert_eq!(checked["found"][0]["code"], "AVAILABILITY_AUTO_REMOVE", "{checked}");
     hosts.say(0, "workload adopt stuck --on any --yes").failed(3, "AVAILABILITY_AUTO_REMOVE");
 
+    let adoptable = || {
+        let listed = hosts.say(0, "workload list --adoptable");
+        assert!(!listed.text.contains("hu$h"), "{}", listed.text);
+        let rows = listed.done()["adoptable"].as_array().unwrap().clone();
+        rows.iter().map(|row| format!("{} {} {}", row["node"], row["name"], row["is_project"])).collect::<Vec<_>>()
+    };
+    assert_eq!(adoptable(), [r#""fra-1" "shop" true"#, r#""fra-1" "stuck" false"#]);
+
     let unnamed = hosts.say(0, "workload adopt shop --on any --port 80 --yes").failed(3, "WORKLOAD_INVALID");
     assert!(unnamed.contains("--service web"), "{unnamed}");
     let before = home.inspect("shop-web")["State"].clone();
@@ -283,6 +291,7 @@ fn an_adopted_project_runs_elsewhere_without_its_files() {
     assert!(!adopted.text.contains("hu$h"), "{}", adopted.text);
     assert_eq!(node_of(&adopted.done()), "fra-1");
     assert_eq!(home.inspect("shop-web")["State"], before);
+    assert_eq!(adoptable(), [r#""fra-1" "stuck" false"#]);
 
     fs::remove_dir_all(home.path("shop")).unwrap();
     for (host, node, port) in [(2, "par-1", ""), (1, "fra-1", "8080")] {

@@ -11,6 +11,7 @@ mod bed;
 mod before_rollout;
 mod certificates;
 mod commands;
+mod console;
 mod container_network;
 mod containers;
 mod data;

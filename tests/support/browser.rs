@@ -12,6 +12,11 @@ use serde_json::{Value, json};
 
 use super::ports;
 
+// The protocol's codes of keys that have no letter.
+const TAB: char = '\u{e004}';
+const ENTER: char = '\u{e007}';
+const SHIFT: char = '\u{e008}';
+
 /// The size and colour scheme of a page.
 #[derive(Clone, Copy)]
 pub struct Mode {
@@ -127,10 +132,23 @@ impl Browser {
     /// Presses keys, one after the other.
     pub fn keys(&mut self, keys: &str) {
         let press = |key: char| {
-            let value = if key == '\n' { "\u{e007}".to_owned() } else { key.to_string() };
-            [json!({ "type": "keyDown", "value": value }), json!({ "type": "keyUp", "value": value })]
+            let key = match key {
+                '\n' => ENTER,
+                '\t' => TAB,
+                other => other,
+            };
+            [("keyDown", key), ("keyUp", key)]
         };
-        let actions: Vec<Value> = keys.chars().flat_map(press).collect();
+        self.move_keys(&keys.chars().flat_map(press).collect::<Vec<_>>());
+    }
+
+    /// Presses Shift and Tab.
+    pub fn tab_back(&mut self) {
+        self.move_keys(&[("keyDown", SHIFT), ("keyDown", TAB), ("keyUp", TAB), ("keyUp", SHIFT)]);
+    }
+
+    fn move_keys(&self, moves: &[(&str, char)]) {
+        let actions: Vec<Value> = moves.iter().map(|(kind, key)| json!({ "type": kind, "value": key })).collect();
         self.ask("POST", "/actions", &json!({ "actions": [{ "type": "key", "id": "keys", "actions": actions }] }));
     }
 

@@ -1,4 +1,7 @@
-//! Requests to a node's console.
+//! Requests to a node's console. [`operator`] has those that need a key, and [`keyboard`] the same in a browser.
+
+pub mod keyboard;
+pub mod operator;
 
 use std::{
     io::{Read, Write},

@@ -20,6 +20,8 @@ pub struct DemoFleet {
     process: Child,
     /// The console of the first control node, as `http://127.0.0.1:PORT`.
     pub console: String,
+    /// The same with the key, as the demonstration prints it.
+    pub operator_url: String,
     pub directory: PathBuf,
 }
 
@@ -48,7 +50,9 @@ impl DemoFleet {
             }
             console = line.split_whitespace().find(|word| word.starts_with("http://")).map(str::to_owned);
         }
-        Self { process, console: console.unwrap(), directory: directory.expect("it says where it is") }
+        let operator_url = console.unwrap();
+        let (console, _) = operator_url.split_once("/#key=").expect("the address has a key");
+        Self { process, console: console.to_owned(), operator_url, directory: directory.expect("it says where it is") }
     }
 
     /// The demonstration itself, which restarts nodes that have ended.

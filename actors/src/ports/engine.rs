@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
+use postroad_api::types::adoptable::RunningContainer;
 use postroad_cluster::{
     id::Name,
     workload::{
@@ -38,6 +39,12 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
 
     /// The container or project that the query names, with all that is needed to adopt it. It changes nothing.
     fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>>;
+
+    /// The running containers that no node has created, apart from the one-offs of Compose.
+    #[doc(hidden)]
+    fn list_running(&self) -> EngineFuture<Vec<RunningContainer>> {
+        Box::pin(std::future::ready(Err(EngineError::refused("this engine does not list its containers"))))
+    }
 
     /// A text that identifies the engine's image of this name, and is equal on all hosts. No registry is asked.
     fn find_image(&self, reference: String) -> EngineFuture<Option<String>>;

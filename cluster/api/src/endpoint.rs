@@ -247,10 +247,13 @@ endpoints! {
     WORKLOAD_LAST_OUTPUT: Named, GET "console/workloads/{name}/last-output", () => Vec<String>;
     WORKLOAD_PLAN: Named, GET "console/workloads/{name}/plan", () => WorkloadPlan;
     WORKLOAD_PLAN_OF_LEADER: Named, GET "leader/workloads/{name}/plan", () => WorkloadPlan;
+    WORKLOAD_USAGE: Named, GET "console/workloads/{name}/usage", () => Value;
+    WORKLOAD_NODE_USAGE: Named, GET "console/workloads/{name}/node-usage", () => Value;
     WORKLOAD_HISTORY: Named, GET "console/rollouts/{name}", () => WorkloadHistory;
     WORKLOAD_HISTORY_WITH_OUTPUT: Named, GET "console/rollouts/{name}/output", () => WorkloadHistory;
     WORKLOAD_ROLLBACK: Named, POST "workloads/{name}/rollback", WorkloadRollback => Workload;
     WORKLOAD_SET: Named, POST "workloads/{name}", WorkloadSet => Workload;
+    WORKLOAD_REHEARSE: Named, POST "workloads/{name}/rehearse", WorkloadSet => Workload;
     WORKLOAD_REMOVE: Named, DELETE "workloads/{name}", () => Workload;
     WORKLOAD_ORDER: Named, POST "workloads/{name}/order", WorkloadOrder => Workload;
     WORKLOAD_DATA_ORDER: Named, POST "workloads/{name}/data", WorkloadDataOrder => Workload;

@@ -26,6 +26,8 @@ pub use self::{
     },
 };
 
+#[doc(hidden)]
+pub mod adoptable;
 mod audit;
 #[doc(hidden)]
 pub mod backups;

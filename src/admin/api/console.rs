@@ -5,6 +5,8 @@ mod explain;
 mod survey;
 mod trace;
 mod traffic;
+mod usage;
+mod usage_cache;
 mod workload_plan;
 
 use std::{
@@ -63,6 +65,8 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::CIRCUITS_PAGE.pattern, &ApiState::circuits_page),
     serve(endpoint::TRACE_PAGE.pattern, &ApiState::trace_page),
     serve(endpoint::STEPS_PAGE.pattern, &ApiState::steps_page),
+    serve(endpoint::WORKLOAD_USAGE.pattern, &ApiState::usage_page),
+    serve(endpoint::WORKLOAD_NODE_USAGE.pattern, &ApiState::node_usage_page),
     serve(endpoint::WORKLOAD_PLAN.pattern, &ApiState::workload_plan_page),
     serve(endpoint::WORKLOAD_PLAN_OF_LEADER.pattern, &ApiState::workload_plan_of_leader).open_to(OpenTo::ControlNodes),
 ];
@@ -97,6 +101,7 @@ pub(crate) struct FleetCache {
     addresses: Survey<NodeBalancers>,
     /// The rates of this node's own links.
     link_rates: Mutex<RateMeter>,
+    usage: usage_cache::UsageCache,
 }
 
 /// Every actor of the node.
@@ -440,7 +445,12 @@ impl ApiState {
         };
         let now = context.now();
         let since = |what: &str| self.seen.since(what, status.now);
-        overview::overview(Status::clone(&status), context.wall(), members, |node| self.cache.heard(node, now), since)
+        let heard = |node| self.cache.heard(node, now);
+        let mut page = overview::overview(Status::clone(&status), context.wall(), members, heard, since);
+        if let Some(consensus) = &self.control().consensus {
+            overview::add_records(&mut page.cards, &consensus.state());
+        }
+        page
     }
 
     /// Asks every node for its stats, if that was not done lately. Waits for those that answer at once; later answers

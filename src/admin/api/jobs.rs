@@ -152,6 +152,7 @@ impl ApiState {
         let engine = workloads.engine().ok_or_else(no_engine);
         Ok(match task {
             Task::Describe(query) => of_engine(engine?.describe(query)),
+            Task::ListRunning => of_engine(engine?.list_running()),
             Task::FindImage { reference } => {
                 let finding = engine?.find_image(reference);
                 Box::pin(async move {

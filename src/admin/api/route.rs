@@ -62,8 +62,9 @@ pub(super) fn is_open_to_nodes(method: &str, path: &str) -> bool {
     call.page().is_some() || find(&call).is_some_and(|(route, _)| is_action(route))
 }
 
-/// Whether only operators and control nodes may read this page of another node.
-pub(super) fn is_for_operators(path: &str) -> bool {
+/// Whether this page may hold secrets. Only operators read it in a console, and only operators and control nodes read it
+/// of another node.
+pub(crate) fn is_for_operators(path: &str) -> bool {
     find(&ApiRequest::new("GET", path, Vec::new())).is_some_and(|(route, _)| route.open_to == OpenTo::Operators)
 }
 

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    path::{Path, PathBuf},
+    path::Path,
     pin::Pin,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
@@ -228,7 +228,6 @@ impl service::ApiHandler for Carried {
 /// The API of a running node.
 pub struct ApiServer {
     state: Arc<ApiState>,
-    path: PathBuf,
     /// Nothing while it is paused.
     accepting: Option<Accepting>,
     observing: JoinHandle<()>,
@@ -273,6 +272,7 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
         cache: FleetCache::default(),
         jobs: Jobs::default(),
         host_access: OnceLock::new(),
+        socket: path.to_owned(),
         me: Weak::clone(me),
         link_test: tokio::sync::Mutex::default(),
         waiting: tokio::sync::Semaphore::new(conditional::WAITING_MAX),
@@ -280,7 +280,8 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
     state.control().serve_api(Arc::new(Carried(Arc::downgrade(&state))));
     let accepting = Some(Accepting::start(listener, &state));
     let observer = Arc::clone(&state);
-    let observing = tokio::spawn(async move {
+    let sampler = Arc::clone(&state);
+    let problems = async move {
         let mut ticks = tokio::time::interval(OBSERVATION_INTERVAL);
         let mut recent = RecentProblems::default();
         for count in 0_u64.. {
@@ -292,9 +293,13 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
             }
             observer.observe_problems(count.is_multiple_of(FLEET_OBSERVATION_EVERY), &mut recent).await;
         }
+    };
+    // A check of the problems may wait for the leader, which must not delay a sample.
+    let observing = tokio::spawn(async move {
+        tokio::join!(problems, sampler.sample_usage());
     });
     tracing::info!(socket = %path.display(), "API listening");
-    Ok(ApiServer { state, path: path.to_owned(), accepting, observing })
+    Ok(ApiServer { state, accepting, observing })
 }
 
 /// What the console shows, requested from the node itself.
@@ -305,6 +310,11 @@ impl ConsoleApi {
     /// The node's name.
     pub(crate) fn node(&self) -> &str {
         self.0.context().name.as_str()
+    }
+
+    /// The API's socket.
+    pub(crate) fn socket(&self) -> &Path {
+        &self.0.socket
     }
 
     /// The page at a path of the API, with its query.
@@ -398,14 +408,14 @@ impl ApiServer {
 
     /// Undoes [`Self::pause`].
     pub fn resume(&mut self) {
-        match socket::bind(&self.path) {
+        match socket::bind(&self.state.socket) {
             Ok(listener) => self.accepting = Some(Accepting::start(listener, &self.state)),
             Err(failure) => tracing::error!(code = %failure.code, "API stopped: {failure}"),
         }
     }
 
     async fn stop_accepting(&mut self, patience: Duration) {
-        socket::remove(&self.path);
+        socket::remove(&self.state.socket);
         let Some(Accepting { end, mut server }) = self.accepting.take() else { return };
         let _ = end.send(());
         if timeout(patience, &mut server).await.is_err() {

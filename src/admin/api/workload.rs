@@ -37,6 +37,7 @@ use super::{
 mod backups;
 mod comparison;
 mod data;
+mod rehearsal;
 mod restore;
 
 pub(super) const ROUTES: &[Route] = &[
@@ -48,6 +49,7 @@ pub(super) const ROUTES: &[Route] = &[
         .open_to(OpenTo::Operators),
     serve(endpoint::WORKLOAD_ROLLBACK.pattern, &ApiState::workload_rollback),
     serve(endpoint::WORKLOAD_SET.pattern, &ApiState::workload_set),
+    serve(endpoint::WORKLOAD_REHEARSE.pattern, &ApiState::workload_rehearse),
     serve(endpoint::WORKLOAD_REMOVE.pattern, &ApiState::workload_remove),
     serve(endpoint::WORKLOAD_ORDER.pattern, &ApiState::workload_order),
     serve(endpoint::WORKLOAD_DATA_ORDER.pattern, &ApiState::workload_data_order),

@@ -11,17 +11,11 @@ use std::{
 
 use postroad_api::endpoint;
 use postroad_cluster::{id::Name, limits::REASON_BYTES_MAX};
-use postroad_core::{
-    recording::RecordingFile,
-    time::{Entropy as _, WallTime},
-    trace::TraceId,
-};
-use postroad_host::{
-    output::{errors::Failure, shell::quoted_path},
-    system::entropy::SystemEntropy,
-};
+use postroad_core::{time::WallTime, trace::TraceId};
+use postroad_host::output::{errors::Failure, format::now, shell::quoted_path};
 use serde::{Deserialize, Serialize};
 
+use super::sessions::{Sessions, hash, new_secret};
 use crate::model::query::Query;
 
 /// What a token allows. Reading on loopback needs none.
@@ -31,6 +25,8 @@ pub enum Role {
     Read,
     /// Reading, and acting if the node is started with it.
     Act,
+    /// All of that, and the logs and the operations on the pages, with no setting.
+    Operate,
 }
 
 impl Role {
@@ -39,11 +35,12 @@ impl Role {
         match self {
             Self::Read => "read",
             Self::Act => "act",
+            Self::Operate => "operate",
         }
     }
 
     fn of(word: &str) -> Option<Self> {
-        [Self::Read, Self::Act].into_iter().find(|role| role.as_str() == word)
+        [Self::Read, Self::Act, Self::Operate].into_iter().find(|role| role.as_str() == word)
     }
 }
 
@@ -197,7 +194,11 @@ impl ActionFiles {
         Ok(ActionRequest { action: OperatorAction::of(form)?, by, reason: reason.to_owned() })
     }
 
-    /// The name of the token, if it is valid for this role.
+    pub(super) fn sessions(&self) -> Sessions {
+        Sessions::within(self.tokens.parent().unwrap_or(Path::new("")))
+    }
+
+    /// The name of the token, if it is valid for this role. The key of a session is valid for every role.
     ///
     /// # Errors
     /// `TOKEN_WRONG`, or that the file of tokens cannot be read.
@@ -209,6 +210,9 @@ impl ActionFiles {
         };
         if token.is_empty() {
             return Err(wrong());
+        }
+        if let Some(user) = self.sessions().user_of(token, now()) {
+            return Ok(user);
         }
         let hash = hash(token);
         let is = |(_, role, known): &(String, String, String)| {
@@ -256,9 +260,7 @@ impl ActionFiles {
         if known.len() >= TOKENS_MAX {
             return Err(Failure::refused("TOKENS_FULL", format!("there are {TOKENS_MAX} tokens, the maximum")));
         }
-        let mut bytes = [0; 24];
-        SystemEntropy.fill(&mut bytes);
-        let token = RecordingFile::to_hex(&bytes);
+        let token = new_secret();
         append(&self.tokens, &format!("{name} {} {}\n", role.as_str(), hash(&token)))?;
         Ok(token)
     }
@@ -295,11 +297,6 @@ fn append(path: &Path, text: &str) -> Result<(), Failure> {
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_data()))
         .map_err(|error| Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", path.display())))
-}
-
-/// The hash that is kept of a token: 192 random bits need no salt.
-fn hash(token: &str) -> String {
-    RecordingFile::to_hex(&postroad_trust::sha256(&[b"postroad console token", token.as_bytes()]))
 }
 
 /// Whether a request comes from a page of this console. Browsers say where a form was sent from, and other sites cannot

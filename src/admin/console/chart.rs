@@ -4,6 +4,7 @@ pub mod matrix;
 pub mod past;
 pub mod timeline;
 pub mod topology;
+pub(crate) mod usage;
 pub mod versions;
 
 use std::fmt::Write as _;

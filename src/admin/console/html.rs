@@ -3,11 +3,14 @@
 pub mod actions;
 pub mod actor;
 pub mod actors;
+pub(super) mod adoptable;
 pub mod control;
 pub mod explain;
 mod frame;
 pub mod health;
+mod logs;
 pub mod media;
+pub(super) mod operation;
 pub mod overview;
 mod parts;
 mod table;
@@ -32,6 +35,7 @@ pub const PAGES: &[Page] = &[
     control::PAGE,
     health::PAGE,
     workload::PAGE,
+    workload::DETAIL,
     workload::ROLLOUTS,
     media::PAGE,
     update::PAGE,

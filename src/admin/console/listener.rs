@@ -171,7 +171,7 @@ impl Authenticator {
 }
 
 /// The token in a header `authorization`: a bearer token, or the password that a browser asks for.
-fn token_in(authorization: &str) -> Option<String> {
+pub(super) fn token_in(authorization: &str) -> Option<String> {
     let (scheme, rest) = authorization.split_once(' ')?;
     let rest = rest.trim();
     if scheme.eq_ignore_ascii_case("bearer") {

@@ -20,6 +20,8 @@ function morph(old, fresh) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
+  // The other script fills these in, and starts again when the value of `own` changes.
+  if (old.dataset.own !== undefined && old.dataset.own === fresh.dataset.own) return;
   const open = old.nodeName === "DETAILS" && old.dataset.keep === fresh.dataset.keep ? old.open : null;
   for (const name of old.getAttributeNames()) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const name of fresh.getAttributeNames()) {
@@ -42,6 +44,9 @@ function children(old, fresh) {
   // Rows that moved are moved, not rewritten.
   const keyed = new Map();
   for (const child of old.childNodes) if (keyOf(child)) keyed.set(keyOf(child), child);
+  const staying = new Set(Array.from(fresh.childNodes, keyOf));
+  // An element with a key does not become another one while it is still needed, nor one with another key.
+  const mayBecome = (place, next) => !keyOf(place) || (!keyOf(next) && !staying.has(keyOf(place)));
   let place = old.firstChild;
   for (const next of Array.from(fresh.childNodes)) {
     const known = keyed.get(keyOf(next));
@@ -49,7 +54,7 @@ function children(old, fresh) {
     if (known) {
       morph(known, next);
       place = known.nextSibling;
-    } else if (place && !(keyOf(place) && keyed.has(keyOf(place)) && keyOf(next))) {
+    } else if (place && mayBecome(place, next)) {
       const after = place.nextSibling;
       morph(place, next);
       place = after;
@@ -73,6 +78,7 @@ function show(text) {
   morph(document.getElementById("live"), fresh);
   if (row) mark(Array.from(rows()).find((it) => it.dataset.row === row));
   document.querySelectorAll(".time input[type=range]").forEach(slide);
+  document.dispatchEvent(new Event("shown"));
 }
 
 function say(state, text) {
@@ -82,8 +88,9 @@ function say(state, text) {
 
 function follow() {
   if (stream) stream.close();
-  // The result of a form is not updated.
-  if (document.body.dataset.still !== undefined) return;
+  // The result of a form is not updated. Nor is a hidden page, so it costs the node nothing, and takes none of the six
+  // connections that a browser opens to one address.
+  if (document.body.dataset.still !== undefined || document.hidden) return;
   stream = new EventSource("/live" + location.pathname + location.search);
   stream.addEventListener("page", (event) => {
     heard = Date.now();
@@ -111,11 +118,7 @@ function tick() {
 
 follow();
 setInterval(tick, 1000);
-document.addEventListener("visibilitychange", () => {
-  // A hidden page is not updated, so it costs the node nothing.
-  if (document.hidden) { if (stream) stream.close(); }
-  else follow();
-});
+document.addEventListener("visibilitychange", follow);
 
 // --- going elsewhere without losing the place -----------------------------------------------------------------------
 
@@ -148,7 +151,7 @@ window.addEventListener("popstate", () => go(location.href, false));
 document.addEventListener("click", (event) => {
   const link = event.target.closest("a");
   const plain = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey && !event.altKey;
-  if (!link || !plain) return;
+  if (!link || !plain || event.defaultPrevented) return;
   // Links in SVG have their address in another property.
   const to = new URL(link.getAttribute("href"), location.href);
   if (to.origin !== location.origin || link.hasAttribute("download") || to.hash) return;
@@ -225,7 +228,7 @@ let leader = 0;
 document.addEventListener("keydown", (event) => {
   const writing = event.target.matches("input:not([type=range]), select, textarea");
   if (event.key === "Escape" && writing) event.target.blur();
-  if (writing || event.metaKey || event.ctrlKey || event.altKey || dialog.open) return;
+  if (writing || event.metaKey || event.ctrlKey || event.altKey || document.querySelector("dialog[open]")) return;
   if (Date.now() - leader < 1500) {
     leader = 0;
     const page = document.querySelector(`header nav a[data-key="${CSS.escape(event.key)}"]`);

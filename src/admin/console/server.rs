@@ -5,32 +5,47 @@
 //!
 //! - `pages`: a page as HTML or JSON, a recording, and the metrics
 //! - `live`: the stream that updates an open page
+//! - `overview`, `workload`: the pages that are made of several answers
+//! - `operating`: the forms of operations, and what only operators may ask for
 //! - `acting`: the forms of the page Act
+//! - `source`: where the answers come from; `afar`: the console on an operator's machine
 
 mod acting;
+#[doc(hidden)]
+pub mod afar;
 mod live;
+mod operating;
+mod overview;
 mod pages;
+mod responses;
+mod source;
+mod subjects;
+mod workload;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{ffi::OsString, net::SocketAddr, sync::Arc};
 
 use axum::{
     Router,
-    body::Body,
     extract::{ConnectInfo, Request, State},
     http::{HeaderName, HeaderValue, StatusCode, header},
-    response::{IntoResponse as _, Response},
+    response::Response,
 };
 use postroad_host::{
     output::errors::Failure,
-    system::{certificate::TlsAcceptor, handover::kept},
+    system::{certificate::TlsAcceptor, handover},
 };
 use tokio::{sync::Semaphore, task::JoinHandle};
 
+pub use self::responses::plain;
+use self::{
+    responses::{kept, to},
+    source::{NodeSide, Source},
+};
 use super::{
     actions::{self, ActionFiles},
     gate::Gate,
     listener::{Authenticator, Peer, Requester, TlsListener},
-    metrics,
+    operate::{catalog::operation_at, runner::Runner},
 };
 use crate::{
     api::{compat, server::ConsoleApi},
@@ -40,22 +55,43 @@ use crate::{
 /// The maximum number of concurrent requests; more wait, so that many browsers do not slow the node down.
 const ANSWERED_MAX: usize = 8;
 
-pub const STYLE: &str = include_str!("style.css");
+pub const STYLE: &str = concat!(
+    include_str!("style.css"),
+    include_str!("style/operate.css"),
+    include_str!("style/workload.css"),
+    include_str!("style/usage.css"),
+    include_str!("style/fleet.css"),
+);
 const SCRIPT: &str = include_str!("script.js");
+const OPERATE_SCRIPT: &str = include_str!("operate.js");
 pub const ICON: &str = include_str!("icon.svg");
 
 /// The state of the server.
 #[derive(Clone)]
 struct Console {
-    api: ConsoleApi,
-    /// The files for actions, and whether this console allows them.
-    actions: ActionFiles,
-    may_act: bool,
-    authenticator: Authenticator,
+    source: Source,
+    runner: Arc<Runner>,
     gate: Arc<Gate>,
     followed: Arc<Semaphore>,
     answered: Arc<Semaphore>,
-    totals: Arc<tokio::sync::Mutex<metrics::Totals>>,
+}
+
+impl Console {
+    /// `flags` are those by which a command reaches the same cluster.
+    fn new(source: Source, flags: Vec<OsString>) -> Self {
+        Self {
+            source,
+            runner: Arc::new(Runner::new(flags)),
+            gate: Arc::default(),
+            followed: Arc::new(Semaphore::new(live::FOLLOWED_MAX)),
+            answered: Arc::new(Semaphore::new(ANSWERED_MAX)),
+        }
+    }
+
+    async fn serve(self, door: TlsListener) -> std::io::Result<()> {
+        let app = Router::new().fallback(answer).with_state(self);
+        axum::serve(door, app.into_make_service_with_connect_info::<Peer>()).await
+    }
 }
 
 /// A listening console.
@@ -67,7 +103,7 @@ pub struct ConsoleServer {
 }
 
 impl ConsoleServer {
-    /// Stops it at once: its pages are read-only.
+    /// Stops it at once. What a command has asked of the cluster goes on there.
     pub fn stop(self) {
         self.server.abort();
     }
@@ -99,25 +135,22 @@ pub async fn serve(
         Failure::failed("CONSOLE_SOCKET", format!("the console could not listen on {address}: {error}"))
             .hint("Free the address, or set another one in console.listen")
     };
-    let (listener, keeping) = kept::tcp(address).map_err(failed)?;
+    let (listener, keeping) = handover::kept::tcp(address).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
-    let gate = Arc::<Gate>::default();
-    let console = Console {
-        api,
-        gate: Arc::clone(&gate),
-        authenticator: Authenticator::new(actions.clone()),
-        actions,
-        may_act,
-        followed: Arc::new(Semaphore::new(live::FOLLOWED_MAX)),
-        answered: Arc::new(Semaphore::new(ANSWERED_MAX)),
-        totals: Arc::default(),
-    };
-    let app = Router::new().fallback(answer).with_state(console);
-    let app = app.into_make_service_with_connect_info::<Peer>();
+    // While the port was free, another user's page may have been served from it, and have read a browser's key.
+    if !keeping.is_claimed() {
+        actions.sessions().end_all().map_err(failed)?;
+    }
+    let data = actions.tokens.parent().unwrap_or(&actions.tokens);
+    let flags = vec!["--node".into(), api.socket().into(), "--data".into(), data.into()];
+    let authenticator = Authenticator::new(actions.clone());
+    let node = NodeSide { api, actions, may_act, authenticator, totals: tokio::sync::Mutex::default() };
+    let console = Console::new(Source::Node(Arc::new(node)), flags);
+    let gate = Arc::clone(&console.gate);
     let door = TlsListener::new(listener, Arc::clone(&gate), certified);
     let server = tokio::spawn(async move {
         let _keeping = keeping;
-        if let Err(error) = axum::serve(door, app).await {
+        if let Err(error) = console.serve(door).await {
             tracing::error!(%error, "console stopped");
         }
     });
@@ -160,7 +193,7 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
     let (request, body) = request.into_parts();
     let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let host = header(header::HOST);
-    let visitor = match console.authenticator.visitor(from, header(header::AUTHORIZATION)).await {
+    let visitor = match console.source.visitor(from, header(header::AUTHORIZATION)).await {
         Ok(visitor) => visitor,
         Err(failure) => return stranger(from, &failure),
     };
@@ -170,22 +203,44 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
             .hint("Use http://127.0.0.1 and its port");
         return plain(StatusCode::FORBIDDEN, "text/plain", failure.to_string());
     }
-    if request.method == "POST" && request.uri.path() == "/act" {
-        let fetch_site = header(HeaderName::from_static("sec-fetch-site"));
-        let ours = actions::is_same_site(header(header::ORIGIN), host, fetch_site);
-        return console.act(ours, body).await;
-    }
-    if request.method != "GET" && request.method != "HEAD" {
-        return plain(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "the console is read-only: use GET");
-    }
-    let wants_json = header(header::ACCEPT).split(',').any(|kind| kind.trim_start().starts_with("application/json"));
     let path = compat::new_page(&decode(request.uri.path())).to_owned();
     let query = Query::parse(request.uri.query().unwrap_or_default());
+    if request.method == "POST" {
+        let fetch_site = header(HeaderName::from_static("sec-fetch-site"));
+        let ours = actions::is_same_site(header(header::ORIGIN), host, fetch_site);
+        if path == "/act" {
+            return match &console.source {
+                Source::Node(node) => node.act(ours, body).await,
+                Source::Afar(afar) => to(&afar.node_address("/act")),
+            };
+        }
+        if operating::takes(&path) {
+            return console.operate(ours, header(header::AUTHORIZATION), &path, &query, body).await;
+        }
+    }
+    if request.method != "GET" && request.method != "HEAD" {
+        return plain(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "this address is read-only: use GET");
+    }
+    if let Some(operation) = operation_at(&path) {
+        return console.form_page(operation, &path, &query).await;
+    }
+    if pages::shows_output(&path)
+        && let Err(failure) = console.source.operator(header(header::AUTHORIZATION)).await
+    {
+        return operating::refusal(&failure);
+    }
+    let wants_json = header(header::ACCEPT).split(',').any(|kind| kind.trim_start().starts_with("application/json"));
     match path.as_str() {
         "/style.css" => kept("text/css; charset=utf-8", STYLE),
         "/script.js" => kept("text/javascript; charset=utf-8", SCRIPT),
+        "/operate.js" => kept("text/javascript; charset=utf-8", OPERATE_SCRIPT),
         "/icon.svg" | "/favicon.ico" => kept("image/svg+xml", ICON),
-        "/metrics" => plain(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", console.metrics().await),
+        "/metrics" => match &console.source {
+            Source::Node(node) => {
+                plain(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", node.metrics().await)
+            }
+            Source::Afar(afar) => to(&afar.node_address("/metrics")),
+        },
         _ if path.starts_with("/live/") => console.follow(path["/live".len()..].to_owned(), query),
         // The search for a trace, which works without scripts.
         "/trace" => to(&Query::default().address(&format!("/trace/{}", query.get("id").trim()))),
@@ -205,25 +260,6 @@ fn stranger(from: SocketAddr, failure: &Failure) -> Response {
     let mut response = plain(status, "text/plain", failure.to_string());
     let asks = HeaderValue::from_static("Basic realm=\"postroad console, the password is a token\", charset=\"UTF-8\"");
     response.headers_mut().insert(header::WWW_AUTHENTICATE, asks);
-    response
-}
-
-pub fn plain(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> Response {
-    (status, [(header::CONTENT_TYPE, HeaderValue::from_static(kind))], body.into()).into_response()
-}
-
-/// Redirects the browser to another address of this console.
-fn to(address: &str) -> Response {
-    let mut response = plain(StatusCode::SEE_OTHER, "text/plain", "elsewhere");
-    if let Ok(address) = HeaderValue::from_str(address) {
-        response.headers_mut().insert(header::LOCATION, address);
-    }
-    response
-}
-
-fn kept(kind: &'static str, body: &'static str) -> Response {
-    let mut response = plain(StatusCode::OK, kind, body);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"));
     response
 }
 

@@ -189,6 +189,8 @@ pub(crate) mod tests {
             heard,
             severity: Severity::Ok,
             workloads: Vec::new(),
+            domain: postroad_cluster::failure_domain::FailureDomain::default(),
+            drained: false,
         }
     }
 

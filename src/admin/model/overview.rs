@@ -8,7 +8,10 @@ use postroad_actors::{
     status::{CanLose, Status},
 };
 pub use postroad_api::page::overview::{LastReport, NodeCard, Overview};
-use postroad_cluster::id::{NodeId, Role};
+use postroad_cluster::{
+    failure_domain::FailureDomain,
+    id::{NodeId, Role},
+};
 use postroad_core::{collect::StableSort, time::WallTime};
 
 use super::{alerts, fleet_checks::lints, incidents::incidents, survival};
@@ -77,7 +80,8 @@ pub fn overview(
             let leads = Some(id) == leader;
             let severity = alerts::own_severity(heard.stats.as_ref(), &status.problems);
             let workloads = running.remove(name.as_str()).unwrap_or_default();
-            NodeCard { id, name, roles, leads, heard, severity, workloads }
+            let domain = FailureDomain::default();
+            NodeCard { id, name, roles, leads, heard, severity, workloads, domain, drained: false }
         })
         .collect();
     cards.stable_sort_by_key(|card| (rank(&card.roles), card.id));
@@ -112,6 +116,16 @@ pub fn overview(
         health: status.health,
         flows: status.flows.clone(),
         cards,
+    }
+}
+
+/// Adds what only the cluster's state says of each node.
+pub(crate) fn add_records(cards: &mut [NodeCard], state: &postroad_cluster::state::ClusterState) {
+    for card in cards {
+        card.drained = state.workloads.drained.contains(&card.id);
+        if let Some(record) = state.nodes.get(&card.id) {
+            card.domain.clone_from(&record.domain);
+        }
     }
 }
 

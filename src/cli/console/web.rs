@@ -1,35 +1,95 @@
-//! `postroad console --web`: a node's console in this machine's browser. From afar, a port on loopback passes each
-//! connection on through ssh, so the node checks hosts, origins and tokens as it does for its own host.
+//! `postroad console --web`: the console in this machine's browser, with the rights of this command line.
+//!
+//! On a node's host, the command makes a key for the node's console, and ends. From afar it serves the console itself.
+//! A second port then passes each connection on through ssh to the node's own console, which has the metrics.
 
 use std::{
-    io,
-    net::Ipv4Addr,
-    process::{Command, Stdio},
+    ffi::OsString,
+    fs, io,
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::fs::MetadataExt as _,
+    path::Path,
     sync::Arc,
 };
 
-use postroad_client::remote::Remote;
-use postroad_host::output::{
-    errors::Failure,
-    progress::ProgressOutput,
-    result::{Output, print},
+use postroad_admin::console::{
+    server::afar::Afar,
+    sessions::{LIFETIME, Sessions},
+};
+use postroad_client::remote::{Remote, login_name};
+use postroad_cluster::id::Name;
+use postroad_host::{
+    output::{
+        errors::Failure,
+        format,
+        progress::ProgressOutput,
+        result::{Output, Style, print},
+    },
+    system::owner,
 };
 use serde_json::json;
 use tokio::{io::copy_bidirectional, net::TcpListener, sync::Semaphore};
 
-use crate::cli::{Context, connect};
+use super::{browser, sockets};
+use crate::cli::{Context, connect, context::route::Hosts};
 
 /// Each is an ssh process. A browser opens six, and more wait in the backlog.
 const CONNECTIONS_MAX: usize = 32;
 
+/// The longest name.
+const NAME_LETTERS_MAX: usize = 63;
+
+fn failed(error: &io::Error) -> Failure {
+    Failure::failed("CONSOLE_SOCKET", format!("could not serve the console: {error}"))
+}
+
 pub(super) fn open(context: &Context) -> Result<Output, Failure> {
-    let failed = |error: io::Error| Failure::failed("CONSOLE_SOCKET", format!("could not serve the console: {error}"));
-    let Some(hosts) = context.route()?.hosts() else {
-        let (stream, scheme) = connect::own_console(context)?;
-        let url = format!("{scheme}://{}", stream.peer_addr().map_err(failed)?);
-        browse(context, &url);
-        return Ok(Output::new(json!({ "url": url }), format!("The console is at {url}")));
-    };
+    match context.route()?.hosts() {
+        Some(hosts) => context.block_on(serve_from_afar(context, hosts)),
+        None => open_own(context),
+    }
+}
+
+fn open_own(context: &Context) -> Result<Output, Failure> {
+    let (stream, scheme) = connect::own_console(context)?;
+    let address = stream.peer_addr().map_err(|error| failed(&error))?;
+    let data = context.locate_node()?.node.data;
+    refuse_foreign_listener(address, &data)?;
+    let user = operator_name(&login_name());
+    let as_owner = owner::act_as(&data)?;
+    let key = Sessions::within(&data).begin(&user, format::now())?;
+    drop(as_owner);
+    let url = format!("{scheme}://{address}");
+    let operator_url = format!("{url}/#key={key}");
+    let hours = LIFETIME.as_secs() / 3_600;
+    let human = format!(
+        "The console is at {operator_url}\n\
+         Whoever has this address acts as {user}, for {hours} hours or until the node stops."
+    );
+    let output = Output::new(json!({ "url": url, "operator_url": operator_url }), human);
+    if context.global.json {
+        return Ok(output);
+    }
+    // First, since a browser may take long to start.
+    print(&Ok(output), false);
+    context.block_on(async {
+        browser::open(&operator_url).await;
+        Ok(Output::default())
+    })
+}
+
+/// A node runs without its console if another user has taken the port. That user's page must not get a key.
+fn refuse_foreign_listener(address: SocketAddr, data: &Path) -> Result<(), Failure> {
+    let node_user = fs::metadata(data).map_err(|error| failed(&error))?.uid();
+    let users = sockets::users_listening_on(address.port()).map_err(|error| failed(&error))?;
+    if users.iter().all(|user| [0, node_user].contains(user)) {
+        return Ok(());
+    }
+    Err(Failure::refused("CONSOLE_OFF", format!("another user of this host listens on the port of {address}"))
+        .hint("Stop that program, or set another address in console.listen. Then reload the node"))
+}
+
+async fn serve_from_afar(context: &Context, hosts: &Hosts) -> Result<Output, Failure> {
     let remote = Arc::new(Remote::new(hosts.targets(), &["postroad", "connect", "--console"]));
     if hosts.named.is_none()
         && let Some(saved) = &hosts.saved
@@ -37,44 +97,87 @@ pub(super) fn open(context: &Context) -> Result<Output, Failure> {
     {
         remote.remember_in(file);
     }
-    context.block_on(async {
-        let (_, login) = remote.connect().await?;
-        let target = remote.current().map(ToString::to_string).unwrap_or_default();
-        let Some(scheme @ ("http" | "https")) = login.greeting["scheme"].as_str() else {
-            return Err(Failure::refused(
-                "HOST_FORCES_COMMAND",
-                format!("{target} does not let this key open the console"),
-            )
-            .hint("Use a key that has no command in authorized_keys"));
-        };
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failed)?;
-        let url = format!("{scheme}://{}", listener.local_addr().map_err(failed)?);
-        drop(login);
-        let human = format!("The console of {target} is at {url} until you press Ctrl-C");
-        print(&Ok(Output::new(json!({ "url": url }), human)), context.global.json);
-        browse(context, &url);
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let place = Arc::clone(&places).acquire_owned().await;
-            let (mut browser, _) = listener.accept().await.map_err(failed)?;
-            let remote = Arc::clone(&remote);
-            let style = context.style;
-            tokio::spawn(async move {
-                let _place = place;
-                match remote.connect().await {
-                    // Browsers close their connections as they like.
-                    Ok((mut console, _login)) => drop(copy_bidirectional(&mut browser, &mut console).await),
-                    Err(failure) => ProgressOutput::new(style, true).line(format!("warning: {failure}")),
-                }
-            });
-        }
-    })
+    let (_, login) = remote.connect().await?;
+    let target = remote.current().map(ToString::to_string).unwrap_or_default();
+    let Some(scheme @ ("http" | "https")) = login.greeting["scheme"].as_str() else {
+        return Err(Failure::refused(
+            "HOST_FORCES_COMMAND",
+            format!("{target} does not let this key open the console"),
+        )
+        .hint("Use a key that has no command in authorized_keys"));
+    };
+    let (tunnel, url) = listen(scheme).await?;
+    drop(login);
+    let (listener, own_url) = listen("http").await?;
+    let user = operator_name(&login_name());
+    let afar = Afar { client: context.client()?, flags: flags_for(hosts), user, node_url: url.clone() };
+    let (key, serving) = afar.serve(listener);
+    let operator_url = format!("{own_url}/#key={key}");
+    let human = format!(
+        "The console of {target} is at {operator_url}\nWhoever has this address acts as you, until you press Ctrl-C."
+    );
+    print(&Ok(Output::new(json!({ "url": url, "operator_url": operator_url }), human)), context.global.json);
+    if !context.global.json {
+        tokio::spawn(async move { browser::open(&operator_url).await });
+    }
+    let ended = tokio::select! {
+        biased;
+        ended = serving => ended,
+        ended = pass_on(tunnel, remote, context.style) => ended,
+    };
+    ended.map(|()| Output::default()).map_err(|error| failed(&error))
 }
 
-/// Without a desktop, the address that is printed has to do.
-fn browse(context: &Context, url: &str) {
-    if !context.global.json {
-        let _ =
-            Command::new("xdg-open").arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+/// A free port on loopback, and its address for a browser.
+async fn listen(scheme: &str) -> Result<(TcpListener, String), Failure> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(|error| failed(&error))?;
+    let address = listener.local_addr().map_err(|error| failed(&error))?;
+    Ok((listener, format!("{scheme}://{address}")))
+}
+
+/// The flags by which a command reaches these hosts, even after the user has made another context the current one.
+fn flags_for(hosts: &Hosts) -> Vec<OsString> {
+    let mut flags = vec![format!("--context={}", hosts.context).into()];
+    if let Some((node, _)) = &hosts.named {
+        flags.push(format!("--node={node}").into());
+    }
+    flags
+}
+
+/// The node checks hosts, origins and tokens of these connections as it does for its own host.
+async fn pass_on(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io::Result<()> {
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let place = Arc::clone(&places).acquire_owned().await;
+        let (mut browser, _) = listener.accept().await?;
+        let remote = Arc::clone(&remote);
+        tokio::spawn(async move {
+            let _place = place;
+            match remote.connect().await {
+                // Browsers close their connections as they like.
+                Ok((mut console, _login)) => drop(copy_bidirectional(&mut browser, &mut console).await),
+                Err(failure) => ProgressOutput::new(style, true).line(format!("warning: {failure}")),
+            }
+        });
+    }
+}
+
+/// A login as a name for the audit, which allows fewer letters.
+fn operator_name(login: &str) -> Name {
+    let letters = login.chars().take(NAME_LETTERS_MAX);
+    let name: String =
+        letters.map(|letter| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' }).collect();
+    name.trim_matches('-').parse().unwrap_or_else(|_| "operator".parse().expect("this is a name"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_login_gives_a_name() {
+        for (login, name) in [("ann", "ann"), ("Ann.Lee", "ann-lee"), ("_apt", "apt"), ("мария", "operator")] {
+            assert_eq!(operator_name(login).as_str(), name);
+        }
     }
 }

@@ -34,6 +34,8 @@ pub(crate) enum Route {
 /// The hosts of a context.
 #[derive(Debug)]
 pub(crate) struct Hosts {
+    /// The value of `--context` that leads to them. It is empty for hosts that a command has chosen by itself.
+    pub(crate) context: String,
     /// Nothing for a list of targets.
     pub(crate) saved: Option<Saved>,
     all: Vec<Target>,
@@ -70,12 +72,12 @@ impl Hosts {
         self.named.as_ref().map_or_else(|| self.all.clone(), |(_, target)| vec![target.clone()])
     }
 
-    fn new(saved: Option<Saved>, all: Vec<Target>) -> Self {
+    fn new(context: &str, saved: Option<Saved>, all: Vec<Target>) -> Self {
         let client = Client::over_ssh(all.clone());
         if let Some(file) = saved.as_ref().and_then(Saved::memory_file) {
             client.remember_in(file);
         }
-        Self { saved, client, all, named: None }
+        Self { context: context.to_owned(), saved, client, all, named: None }
     }
 
     /// The hosts of a saved context, or of a list of targets.
@@ -83,7 +85,7 @@ impl Hosts {
         // A mistyped name must not be taken for a host.
         if text.contains(['@', ',', '.', ':']) {
             let targets = text.split(',').map(|target| target.trim().parse()).collect::<Result<_, _>>()?;
-            return Ok(Self::new(None, targets));
+            return Ok(Self::new(text, None, targets));
         }
         let saved = saved::named(text).map_err(|failure| match &*failure.code {
             "CONTEXT_UNKNOWN" => {
@@ -93,7 +95,7 @@ impl Hosts {
             _ => failure,
         })?;
         let targets = saved.targets();
-        Ok(Self::new(Some(saved), targets))
+        Ok(Self::new(text, Some(saved), targets))
     }
 
     fn only(self, word: &str) -> Result<Self, Failure> {
@@ -135,7 +137,7 @@ impl Route {
     }
 
     pub(super) fn through(targets: Vec<Target>) -> Self {
-        Self::Ssh(Box::new(Hosts::new(None, targets)))
+        Self::Ssh(Box::new(Hosts::new("", None, targets)))
     }
 
     pub(crate) fn hosts(&self) -> Option<&Hosts> {

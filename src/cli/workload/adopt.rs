@@ -37,8 +37,9 @@ use postroad_services::workload::docker::definition::{host_uses, privileges, ser
 
 use super::{
     change,
-    check::{self, Report, finding},
-    data::measure::{self, Subject},
+    check::{Report, finding},
+    data::measure::Subject,
+    examination::examine,
     follow::Following,
     images, mounts,
     place::{SELINUX, may_have_selinux},
@@ -185,12 +186,7 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
     let client = context.client()?;
     let unknown = match present::workload(&client, name) {
         Ok(_) if is_named => return Err(taken(name)),
-        Ok((workload, _)) => {
-            let mut report = check::report(&workload);
-            measure::check(&client, &workload, &mut report);
-            check::stored::add_life(&client, &workload, &mut report);
-            return Ok(report.output(name, context.style));
-        }
+        Ok((workload, _)) => return Ok(examine(&client, &workload).output(name, context.style)),
         Err(failure) if present::is_unknown_workload(&failure) => failure,
         Err(failure) => return Err(failure),
     };

@@ -1,6 +1,6 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
-mod losses;
+pub(super) mod losses;
 pub(super) mod stored;
 
 use postroad_api::{
@@ -65,6 +65,11 @@ impl Report {
     }
 }
 
+/// Only its status says that of a strict workload, and a change that is merely tried has no status.
+fn has_no_failover(workload: &Workload) -> bool {
+    workload.has_no_failover() || workload.status.is_none() && workload.spec.on.len() == 1
+}
+
 /// Every obstacle, and how long a takeover lasts (AV-4, AV-54).
 pub(super) fn report(workload: &Workload) -> Report {
     let found = workload.status.as_ref().map(|status| findings(workload, status)).unwrap_or_default();
@@ -120,13 +125,13 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     if is_free
         && spec.policy.mode().needs_lease()
         && could_overlap
-        && !(kind.has_services() && workload.has_no_failover())
+        && !(kind.has_services() && has_no_failover(workload))
     {
         let message =
             format!("{update} has a short gap, since in strict mode the old replica stops before the new one starts");
         let hint = format!("If two replicas may run at once: postroad workload set {name} --mode available");
         notes.push(finding("AVAILABILITY_UPDATE_GAP", message, hint));
-    } else if is_free && kind.has_services() && workload.has_no_failover() {
+    } else if is_free && kind.has_services() && has_no_failover(workload) {
         let message = format!("{update} has a short gap, since no other node may run the new version meanwhile");
         let hint = "If a service may run twice, give it deploy.update_config.order: start-first";
         notes.push(finding("AVAILABILITY_UPDATE_GAP", message, hint));
@@ -163,7 +168,7 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
 /// What follows from the specification alone. Whether the fleet allows a takeover is left to the verdict.
 fn rules_of_mode(workload: &Workload) -> Vec<String> {
     let spec = &workload.spec;
-    if workload.has_no_failover() {
+    if has_no_failover(workload) {
         let only_node = workload.status.as_ref().and_then(|status| status.only_node.clone());
         return vec![
             format!("it has no failover: it runs only on {}", only_node.unwrap_or_else(|| spec.on.join(", "))),
@@ -191,7 +196,7 @@ fn rules_of_mode(workload: &Workload) -> Vec<String> {
 /// The rules of strict mode, which follow from the terms of the lease.
 fn rules_of_lease(workload: &Workload) -> Vec<String> {
     let terms: Terms = workload.spec.failover.terms();
-    let takeover = if data::status(workload).is_some() {
+    let takeover = if data::status(workload).is_some() || data::has_standby(&workload.spec) {
         "it runs only on the owner of its data, so a takeover needs a promotion".to_owned()
     } else {
         let seconds = terms.duration.as_secs();

@@ -90,6 +90,9 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     let mut line = |word: &str, said: String| text.push(format!("  {word:<9} {said}"));
     line("data in", places(&workload.spec));
     describe(name, data, context.style, &mut line);
+    if let Some(change) = &data.change {
+        line("now", change.summary());
+    }
     let every = duration(Duration::from_secs(data.copy_every_seconds));
     let pause = seconds(data.max_pause_ms);
     line("copies", format!("every {every}, with a pause of at most {pause} s; they are no backup"));
@@ -148,9 +151,6 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     }
     if let Some(sending) = data.sending.as_ref().filter(|sending| data.change.is_none() && sending.total_bytes > 0) {
         line("sending", format!("to {}: {}", sending.to, sending.progress()));
-    }
-    if let Some(change) = &data.change {
-        line("now", change.summary());
     }
     if data.is_doubted {
         line("trouble", style.warning("after the restore, nothing starts until its hosts have said who the owner is"));

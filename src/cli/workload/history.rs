@@ -4,22 +4,13 @@ use postroad_admin::{
     api::types::{RolloutRecord, WorkloadHistory, WorkloadRevision},
     console::grid,
 };
-use postroad_client::options::workload::{changes::summary, values::quoted};
 use postroad_cluster::printable::printable;
 use postroad_host::output::{format::relative_time, result::Style};
 
 use super::text;
 
 pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
-    let change = |revision: &WorkloadRevision| match history
-        .revisions
-        .iter()
-        .find(|earlier| Some(earlier.number) == revision.previous)
-    {
-        Some(before) => format!("as {}, but {}", before.number, summary(&before.spec, &revision.spec)),
-        None if revision.spec.containers.is_some() => revision.spec.summary(),
-        None => quoted(&revision.spec.program.command),
-    };
+    let change = |revision: &WorkloadRevision| grid::rollout::describe_revision(history, revision);
     let mut lines = vec![grid::rollout::revisions(history, "runs", change).list(style)];
     for RolloutRecord { rollout, output, .. } in history.rollouts.iter().rev() {
         let began = relative_time(rollout.began, history.now);

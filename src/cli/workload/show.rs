@@ -1,23 +1,25 @@
 //! Prints workloads for `workload list` and `workload show`.
 
+mod placements;
+mod survival;
+
 use postroad_admin::console::grid;
 use postroad_api::{
     status::workload::{WorkloadState, WorkloadStatus},
     types::{Workload, WorkloadPage, WorkloadSpec},
 };
 use postroad_client::options;
-use postroad_cluster::{
-    printable::printable,
-    workload::{container::original::AdoptionState, record::FailoverSpeed, view::ReplicaUsage},
-};
-use postroad_core::time::WallTime;
+use postroad_cluster::{printable::printable, workload::container::original::AdoptionState};
 use postroad_host::output::{
-    format::{bytes, now, relative_time},
+    format::{now, relative_time},
     result::Style,
 };
 
-use super::text::{data_after_rollback, loopback_warning, nodes, ways_out};
+use super::text::{data_after_rollback, loopback_warning, ways_out};
 use crate::cli::certificate;
+
+/// The label of those lines of the definition that are shown as its addresses.
+const ADDRESS: &str = "from";
 
 fn coloured(status: &WorkloadStatus, style: Style) -> String {
     let word = status.state.as_str();
@@ -34,25 +36,41 @@ pub(super) fn list(page: &WorkloadPage, style: Style) -> String {
     grid::workload::workloads(page).select(&columns).list(style)
 }
 
-pub(super) fn show(workload: &Workload, style: Style) -> String {
+/// The parts have the order of the workload's page in the console. `verbose` adds epochs, votes and promises.
+pub(super) fn show(workload: &Workload, verbose: bool, style: Style) -> String {
     let mut lines = vec![style.heading(&workload.name)];
     let mut line = |word: &str, text: String| lines.push(format!("  {word:<9} {text}"));
-    let Workload { spec, status, .. } = workload;
-    if let Some(status) = status {
-        describe(spec, status, style, &mut line);
+    if let Some(status) = &workload.status {
+        describe_state(status, style, &mut line);
     }
-    let mut consumers = spec.from.keys();
-    for (label, text) in options::workload::lines(spec) {
-        let node = if label == "from" { consumers.next() } else { None };
-        let closed = status.iter().flat_map(|status| &status.closed).find(|(closed, _)| Some(closed) == node);
-        let closed = closed.map_or_else(String::new, |(_, reason)| format!("; {} {reason}", style.bad("not now:")));
-        line(label, text + &closed);
-        if let ("failback", Some(primary), Some(status)) = (label, spec.on.first(), status) {
-            let is_on_backup = status.serving().count() > 0 && status.serving().all(|replica| replica.node != *primary);
-            line(
-                "primary",
-                if is_on_backup { format!("{primary}; on backup {}", nodes(status)) } else { primary.clone() },
-            );
+    describe_addresses(workload, style, &mut line);
+    survival::describe(workload, verbose, style, &mut line);
+    if let Some(status) = &workload.status {
+        describe_operation(&workload.spec, status, style, &mut line);
+        describe_original(status, style, &mut line);
+        placements::describe(&workload.spec, status, verbose, style, &mut line);
+        describe_copies(status, style, &mut line);
+    }
+    describe_definition(workload, &mut line);
+    lines.join("\n")
+}
+
+fn describe_state(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
+    let because = status.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+    line("state", format!("{}{because}", coloured(status, style)));
+    if let Some(revision) = status.revision {
+        line("revision", revision.to_string());
+    }
+}
+
+fn describe_addresses(workload: &Workload, style: Style, line: &mut impl FnMut(&str, String)) {
+    // The definition has one such line for each node, in the order of their names.
+    let addresses = options::workload::lines(&workload.spec).into_iter().filter(|(label, _)| *label == ADDRESS);
+    for (node, (label, text)) in workload.spec.from.keys().zip(addresses) {
+        let closed = workload.status.iter().flat_map(|status| &status.closed).find(|(closed, _)| closed == node);
+        match closed {
+            Some((_, reason)) => line(label, format!("{text}; {} {reason}", style.bad("not now:"))),
+            None => line(label, text),
         }
     }
     for known in &workload.certificates {
@@ -61,25 +79,10 @@ pub(super) fn show(workload: &Workload, style: Style) -> String {
     if let Some((warning, hint)) = loopback_warning(workload) {
         line("note", format!("{}. {hint}", style.warning(warning)));
     }
-    line("added", relative_time(workload.made, now()));
-    lines.join("\n")
 }
 
-/// What a replica uses, where its host counts that.
-fn usage(usage: &ReplicaUsage) -> Option<String> {
-    let memory = usage.memory_bytes.map(|memory| format!("{} of memory", bytes(memory)));
-    let cpu = usage.cpu_percent.map(|percent| format!("{percent} % of a core"));
-    let starts = (usage.starts > 1).then(|| format!("started {} times there", usage.starts));
-    let parts: Vec<String> = [memory, cpu, starts].into_iter().flatten().collect();
-    (!parts.is_empty()).then(|| parts.join(", "))
-}
-
-fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
-    let because = status.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
-    line("state", format!("{}{because}", coloured(status, style)));
-    if let Some(revision) = status.revision {
-        line("revision", revision.to_string());
-    }
+/// A rollout that is under way or has failed, a change of the owner of its data, and a restore.
+fn describe_operation(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     if let Some(rollout) = status.open_rollout() {
         let summary = printable(&rollout.summary()).into_owned();
         line("rollout", if rollout.has_failed { style.bad(summary) } else { summary });
@@ -87,110 +90,53 @@ fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &m
             line("note", note);
         }
     }
-    for replica in &status.replicas {
-        let is_old = replica.is_old.then(|| "it still runs the workload's previous definition".to_owned());
-        let revision = replica.revision.map(|revision| format!("revision {revision}"));
-        let missed = replica.failed_check.as_ref().map(|why| format!("its latest health check failed: {why}"));
-        let notes = revision
-            .into_iter()
-            .chain(replica.obstacle.clone().or(missed))
-            .chain(replica.is_check_redirected.then(|| style.warning("its health check passes only by a redirect")))
-            .chain(is_old)
-            .chain(replica.next_slot.clone())
-            .chain(usage(&replica.usage));
-        let begun =
-            format!("on {} since {}, epoch {}", replica.node, relative_time(replica.since, now()), replica.epoch);
-        line("replica", [begun].into_iter().chain(notes).collect::<Vec<_>>().join("; "));
-        for service in &replica.services {
-            let state = if service.has_trouble { style.warning(&service.state) } else { service.state.clone() };
-            let original = if service.is_original { "; it is the original" } else { "" };
-            let restarts = (service.restarts > 0).then(|| format!("; restarts: {}", service.restarts));
-            line("  service", format!("{} {state}{original}{}", service.name, restarts.unwrap_or_default()));
-        }
+    if let Some(change) = status.data.as_ref().and_then(|data| data.change.as_ref()) {
+        line("now", change.summary());
     }
-    if let Some(data) = &status.data {
-        super::data::describe(&status.name, data, style, line);
+    if let Some(restore) = &status.restore {
+        line("now", restore.summary());
     }
-    super::data::kept::describe(status, style, line);
-    if let Some(original) = &status.original {
-        let state = match original.state {
-            AdoptionState::Adopting => "is being taken over",
-            AdoptionState::Adopted => "was adopted",
-            AdoptionState::Closing | AdoptionState::GivingBack => "is being given back",
-        };
-        let problem = original.problem.as_ref().map(|problem| format!("; {}", style.warning(problem)));
-        line("original", format!("{} on {} {state}{}", original.name, original.node, problem.unwrap_or_default()));
-        if original.is_lost() {
-            line("note", "its engine no longer has the original, so nothing can be given back".to_owned());
-        }
+}
+
+/// The container or project that it has adopted, or is taking over or giving back.
+fn describe_original(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
+    let Some(original) = &status.original else { return };
+    let state = match original.state {
+        AdoptionState::Adopting => "is being taken over",
+        AdoptionState::Adopted => "was adopted",
+        AdoptionState::Closing | AdoptionState::GivingBack => "is being given back",
+    };
+    let problem = original.problem.as_ref().map(|problem| format!("; {}", style.warning(problem)));
+    line("original", format!("{} on {} {state}{}", original.name, original.node, problem.unwrap_or_default()));
+    if original.is_lost() {
+        line("note", "its engine no longer has the original, so nothing can be given back".to_owned());
     }
     if let Some(ways) = ways_out(status) {
         line("next", ways);
     }
-    for (node, why) in &status.unlinked {
-        line("unlinked", style.warning(format!("{node}: {why}")));
+}
+
+fn describe_copies(status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
+    if let Some(data) = &status.data {
+        super::data::describe(&status.name, data, style, line);
     }
-    let after = match status.failover {
-        _ if !status.needs_lease() => spec.policy.replace_after_seconds,
-        FailoverSpeed::Fast => 8,
-        FailoverSpeed::Normal => 15,
-        FailoverSpeed::Slow => 40,
-    };
-    match (&status.next, status.state) {
-        _ if spec.is_unmoved() || status.only_node.is_some() => {
-            line(
-                "failover",
-                format!("none, it stays on {}", status.only_node.clone().unwrap_or_else(|| spec.on.join(", "))),
-            );
+    super::data::kept::describe(status, style, line);
+}
+
+fn describe_definition(workload: &Workload, line: &mut impl FnMut(&str, String)) {
+    for (label, text) in options::workload::lines(&workload.spec) {
+        if label != ADDRESS {
+            line(label, text);
         }
-        _ if status.data.is_some() => {
-            let name = &status.name;
-            line(
-                "failover",
-                format!("none, it waits for the owner of its data or a promotion: postroad workload data {name}"),
-            );
-        }
-        // The lines about single points say why.
-        (Some(_), _) if status.lacks_majority_for_takeover() => {}
-        (Some(next), WorkloadState::Running | WorkloadState::Degraded) if !status.needs_lease() => {
-            line("failover", format!("{next} gets the replica of a node that is unreachable for {after} s"));
-        }
-        (None, WorkloadState::Running | WorkloadState::Degraded) if !status.needs_lease() => {
-            line("failover", "no other node could run a further replica now".to_owned());
-        }
-        (Some(next), WorkloadState::Running) => {
-            line("failover", format!("{next} takes over about {after} s after its node dies"));
-        }
-        (None, WorkloadState::Running) => line("failover", style.warning("no other node could take it over now")),
-        _ => {}
     }
-    if let Some(without_control) = status.without_control() {
-        line("spares", without_control);
-    }
-    for (node, left) in &status.single_points {
-        line("failover", style.warning(format!("none from {node}: without its host, {left}")));
-    }
-    let ago = |time: WallTime| relative_time(time, now());
-    for kill in &status.killed {
-        line("killed", style.warning(format!("on {} {}: {}", kill.node, ago(kill.at), kill.reason)));
-    }
-    for (node, why) in &status.unreached {
-        line("unreached", format!("{node}: {why}"));
-    }
-    for candidate in &status.candidates {
-        let obstacle = candidate.obstacle.clone().unwrap_or_else(|| "may run it".to_owned());
-        let failed = candidate.failure.as_ref().map_or_else(String::new, |(at, why)| format!("; {}: {why}", ago(*at)));
-        let engine = candidate.engine.as_ref().map_or_else(String::new, |engine| format!(" ({engine})"));
-        line("node", format!("{}{engine}: {obstacle}{failed}", candidate.node));
-    }
-    for voter in &status.voters {
-        line("relay", format!("{}: {}", voter.relay, voter.vote()));
-    }
+    line("added", relative_time(workload.made, now()));
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use postroad_cluster::workload::view::ReplicaUsage;
+    use postroad_core::time::WallTime;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -211,6 +157,60 @@ mod tests {
         assert!(list(&page, Style::default()).starts_with("There is no workload yet. Add one: "));
     }
 
+    /// A strict workload that runs on fra, with `more` in its status.
+    fn strict_workload(more: &Value) -> Workload {
+        let mut status = json!({
+            "name": "api", "state": "running", "wanted": 1, "failover": "fast", "next": "par",
+            "copies": [{ "node": "fra", "epoch": 7, "since": 0, "is_old": false, "usage": ReplicaUsage::default() }],
+            "candidates": [{ "node": "fra" }], "voters": [{ "relay": "ams", "supports": "fra", "left_ms": 5_000 }],
+            "verdict": { "hosts": [
+                { "name": "fra", "replicas": ["fra"], "outcome": "taken-over", "successors": ["par"], "after_seconds": 9 },
+            ] },
+        });
+        status.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let spec = json!({ "on": ["fra", "par"], "port": 80, "from": { "ams": "127.0.0.1:9000" } });
+        let workload = json!({ "name": "api", "spec": spec, "made": 0, "changed": 1, "status": status });
+        serde_json::from_value(workload).unwrap()
+    }
+
+    #[test]
+    fn the_parts_have_the_order_of_the_page() {
+        let more = json!({ "data": { "owner": "fra", "change": { "to": "par" } }, "backup": {} });
+        let text = show(&strict_workload(&more), false, Style::default());
+        let order = ["state", "from", "failover", "now", "replica", "node", "owner", "backup", "port", "added"];
+        let mut labels: Vec<&str> = text.lines().filter_map(|line| line.split_whitespace().next()).collect();
+        labels.retain(|label| order.contains(label));
+        labels.dedup();
+        assert_eq!(labels, order, "{text}");
+    }
+
+    #[test]
+    fn epochs_votes_and_promises_are_shown_only_on_request() {
+        let workload = strict_workload(&json!({}));
+        let brief = show(&workload, false, Style::default());
+        let verbose = show(&workload, true, Style::default());
+        for detail in [", epoch 7", "ams: supports fra for 5 s more", "for the lease of a lost node to end"] {
+            assert!(!brief.contains(detail), "{brief}");
+            assert!(verbose.contains(detail), "{verbose}");
+        }
+    }
+
+    #[test]
+    fn what_it_survives_and_its_troubles_are_always_shown() {
+        let stop = json!({ "name": "fra", "outcome": "stops", "reasons": [{ "kind": "no-other-node" }] });
+        for (more, expected) in [
+            (json!({}), "failover  without fra it moves to par after about 9 s"),
+            (json!({ "verdict": null }), "failover  par takes over about 8 s after its node dies"),
+            (json!({ "verdict": { "hosts": [stop] } }), "weakness  no other node can take over"),
+            (json!({ "voters": [{ "relay": "ams", "obstacle": "it is unreachable" }] }), "ams: it is unreachable"),
+            (json!({ "voters": [{ "relay": "ams" }] }), "relay     ams: supports nobody"),
+            (json!({ "closed": [["ams", "its port is busy"]] }), "127.0.0.1:9000; not now: its port is busy"),
+        ] {
+            let text = show(&strict_workload(&more), false, Style::default());
+            assert!(text.contains(expected), "{expected} is not in {text}");
+        }
+    }
+
     // AV-27
     #[test]
     fn av27_the_summary_names_the_primary_and_a_backup_that_serves() {
@@ -222,7 +222,7 @@ mod tests {
             });
             let spec = json!({ "on": ["fra", "par"], "policy": { "failback_delay_seconds": 300 } });
             let workload = json!({ "name": "api", "spec": spec, "made": 0, "changed": 1, "status": status });
-            let text = show(&serde_json::from_value(workload).unwrap(), Style::default());
+            let text = show(&serde_json::from_value(workload).unwrap(), false, Style::default());
             assert!(text.lines().any(|line| line.trim() == expected), "{text}");
         }
     }

@@ -9,7 +9,7 @@ use postroad_api::{
 };
 use postroad_cluster::{printable::some, refusal::code};
 use serde::de::DeserializeOwned;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{Client, answer::read, runtime};
 
@@ -102,6 +102,29 @@ fn run_on(client: &Client, node: &str, task: Task) -> Result<Output, Failure> {
 fn run_on_all(client: &Client, hosts: &[EngineHost], task: &Task) -> Result<Vec<Result<Output, Failure>>, Failure> {
     let asked = stream::iter(hosts).map(|host| follow(client, &host.node, task.clone()));
     Ok(runtime()?.block_on(asked.buffered(HOSTS_AT_ONCE).collect()))
+}
+
+/// A node's name, and its answer.
+type Answer = (String, Result<Output, Failure>);
+
+/// Gives all hosts a task that changes nothing, and waits no longer than `wait` for all of them together. The answers
+/// are in no order, so that a silent host holds up no other.
+#[doc(hidden)]
+pub fn run_on_all_within(
+    client: &Client,
+    hosts: &[EngineHost],
+    task: &Task,
+    wait: Duration,
+) -> Result<Vec<Answer>, Failure> {
+    let deadline = Instant::now() + wait;
+    let asked = stream::iter(hosts).map(|host| follow_until(client, &host.node, task.clone(), deadline));
+    Ok(runtime()?.block_on(asked.buffer_unordered(HOSTS_AT_ONCE).collect()))
+}
+
+async fn follow_until(client: &Client, node: &str, task: Task, deadline: Instant) -> Answer {
+    let left = deadline.saturating_duration_since(Instant::now());
+    let answer = timeout(left, follow(client, node, task)).await;
+    (node.to_owned(), answer.unwrap_or_else(|_| Err(Failure::timed_out(format!("{node}: it did not answer in time")))))
 }
 
 /// Begins a job, and asks for it until it is done. The output's data is the job's result.

@@ -1,4 +1,4 @@
-//! The password that sudo wants on a host: asked for at the terminal, and kept in this process's memory alone.
+//! The password that sudo wants on a host: asked for at the terminal, and kept in memory alone.
 //!
 //! A command is first run with `sudo -n`. If that [has failed](has_failed), [`unlock`] gets the password, and the
 //! command is run again as [`launch`] says. The password reaches sudo as the first line of standard input.
@@ -75,6 +75,24 @@ impl Launch {
 
 fn passwords() -> MutexGuard<'static, Passwords> {
     PASSWORDS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The password that sudo has accepted on each target, for a command that this process runs.
+#[doc(hidden)]
+pub fn accepted_passwords() -> BTreeMap<String, Vec<u8>> {
+    let mut accepted = BTreeMap::new();
+    for (target, found) in &passwords().of_targets {
+        if let Ok(password) = found {
+            accepted.insert(target.clone(), password.clone());
+        }
+    }
+    accepted
+}
+
+/// Takes the [`accepted_passwords`] of the process that runs this one.
+#[doc(hidden)]
+pub fn inherit_passwords(accepted: BTreeMap<String, Vec<u8>>) {
+    passwords().of_targets.extend(accepted.into_iter().map(|(target, password)| (target, Ok(password))));
 }
 
 /// These words as root if the target was unlocked, and else as they are.

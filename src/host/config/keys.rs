@@ -239,9 +239,9 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Choice(&["off", "on"]),
         default: Some("off"),
         example: "on",
-        summary: "Whether holders of a console token may drain, resume, remove and rebalance relays, change the \
-                  leader and restart actors.",
-        reason: "a read-only console cannot be used to harm the fleet",
+        summary: "Whether holders of a console token of the role act may drain, resume, remove and rebalance relays, \
+                  change the leader and restart actors.",
+        reason: "while it is off, a stolen token of that role cannot harm the fleet",
     },
     Key {
         section: "health",

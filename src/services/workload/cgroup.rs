@@ -10,7 +10,10 @@ use postroad_actors::ports::replica::HostUsage;
 use postroad_cluster::workload::record::Limits;
 use rustix::process::{Pid, getpid};
 
-use super::{activation, process::is_busy};
+use super::{
+    activation,
+    process::{is_busy, resident_bytes},
+};
 
 /// The group of keepers, since a group with limits below it may hold no process itself. It stays when it is empty: no
 /// process can remove the group that it is in.
@@ -202,8 +205,11 @@ impl Cgroup {
         let read = |file: &str| fs::read_to_string(self.path.join(file)).ok();
         let stat = read("cpu.stat").unwrap_or_default();
         let micros = stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse().ok());
+        // The kernel counts a group's memory only with the controller, which a hybrid host lacks, and which a group
+        // without a limit may lack anywhere.
+        let counted = read("memory.current").and_then(|bytes| bytes.trim().parse().ok());
         HostUsage {
-            memory_bytes: read("memory.current").and_then(|bytes| bytes.trim().parse().ok()),
+            memory_bytes: counted.or_else(|| resident_bytes(&self.processes())),
             cpu: micros.map(Duration::from_micros),
         }
     }
@@ -272,6 +278,8 @@ mod tests {
             assert_eq!(group.has_oom_kill(), expected);
         }
         assert_eq!(group.usage(), HostUsage::default());
+        fs::write(group.path().join("cgroup.procs"), format!("{}\n", std::process::id())).unwrap();
+        assert!(group.usage().memory_bytes > Some(1 << 20), "without the controller, its processes are added up");
         fs::write(group.path().join("memory.current"), "4096\n").unwrap();
         fs::write(group.path().join("cpu.stat"), "usage_usec 1500000\nuser_usec 1\n").unwrap();
         let used = HostUsage { memory_bytes: Some(4_096), cpu: Some(Duration::from_millis(1_500)) };

@@ -4,6 +4,7 @@
 //! - [`engine`]: the port through which the node's actors reach the engine
 //! - [`client`]: calls to the engine's API; [`names`]: how a node marks what it creates
 //! - `inspect`, `events`, `exec`, `output`: the states of containers, their changes, commands in them, what they write
+//! - `foreign`: the containers that could be adopted
 //! - `early_checks`: the health checks of containers that have just started
 //! - `commands`, `attach`: commands that have input or a terminal, and their streams
 //! - [`definition`], [`compose`]: what containers are made from; `obstacles`: what keeps them from being a workload
@@ -23,6 +24,7 @@ pub mod engine;
 mod events;
 mod exec;
 pub mod fence;
+mod foreign;
 pub mod images;
 mod inspect;
 #[doc(hidden)]

@@ -3,6 +3,7 @@
 
 use std::{fs, io};
 
+use nix::unistd::{SysconfVar, sysconf};
 use rustix::{
     io::Errno,
     process::{
@@ -51,6 +52,24 @@ fn stat(pid: i32) -> Option<Stat> {
 /// Whether a thread runs, or sleeps where no signal wakes it. A frozen one does neither.
 pub(super) fn is_busy(thread: i32) -> bool {
     stat(thread).is_some_and(|stat| stat.is_busy)
+}
+
+/// The memory that these processes hold together. The pages of files and of shared memory count only for the process that
+/// has most of them, since the processes of one program mostly share theirs.
+pub(super) fn resident_bytes(processes: &[i32]) -> Option<u64> {
+    let mut private_pages = 0;
+    let mut shared_pages = None;
+    for process in processes {
+        // It may have ended meanwhile.
+        let statm = fs::read_to_string(format!("/proc/{process}/statm")).unwrap_or_default();
+        let pages: Vec<u64> = statm.split(' ').take(3).filter_map(|count| count.parse().ok()).collect();
+        if let [_, resident, shared] = pages[..] {
+            private_pages += resident.saturating_sub(shared);
+            shared_pages = shared_pages.max(Some(shared));
+        }
+    }
+    let page_bytes = u64::try_from(sysconf(SysconfVar::PAGE_SIZE).ok()??).ok()?;
+    Some((private_pages + shared_pages?) * page_bytes)
 }
 
 /// Every process.

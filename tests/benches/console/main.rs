@@ -1,12 +1,13 @@
-//! Measures the console's cost: a message with and without counters, and a real node with 10,000 additional actors that
-//! browsers view.
+//! Measures the console's cost, in two steps. `actors`: a message with and without counters, and a real node with 10,000
+//! additional actors that browsers view. `workloads`: the pages of a cluster with 200 workloads.
 //!
-//! `cargo bench --bench console` takes some five minutes on an idle machine. Goals: counters cost less than 100 ns a
-//! message; each page of the large node is answered within 100 ms; and the node handles at most one per cent fewer
-//! messages while three browsers watch.
+//! `cargo bench --bench console` takes some six minutes on an idle machine, and `-- workloads` one. Goals: counters cost
+//! less than 100 ns a message; each page is answered within 100 ms; and the large node handles at most one per cent
+//! fewer messages while three browsers watch.
 
 mod node;
 mod sum;
+mod workloads;
 
 use std::{
     process::ExitCode,
@@ -19,7 +20,9 @@ use std::{
 
 use postroad::system::{clock::BootClock, entropy::SystemEntropy};
 use postroad_runtime::{handle::Handle, registry::RuntimeContext, supervisor::ActorTree};
+use postroad_test_support::bench::arguments;
 use rustix::time::{ClockId, clock_gettime};
+use serde_json::{Value, json};
 
 use node::{Browsers, Node};
 use sum::{Add, Sum, children, handles};
@@ -143,14 +146,14 @@ fn throughput(handled: &AtomicU64) -> f64 {
     (handled.load(Ordering::Relaxed) - before) as f64 / began.elapsed().as_secs_f64()
 }
 
-/// The slowest answer for each page, while the node does nothing else or is loaded.
-fn pages(node: &Node, name: &str) -> Vec<(&'static str, Duration)> {
+/// The slowest answer for each page. `time` requests one, and returns how long that took.
+fn pages(name: &str, addresses: &[&'static str], time: impl Fn(&str) -> Duration) -> Vec<(&'static str, Duration)> {
     let mut slowest = Vec::new();
-    for address in ADDRESSES {
+    for &address in addresses {
         let mut took = Vec::new();
         for _ in 0..PAGES {
             std::thread::sleep(PAGE_EVERY);
-            took.push(node.page(address));
+            took.push(time(address));
         }
         took.sort_unstable();
         let (middle, last) = (took[PAGES / 2], took[PAGES - 1]);
@@ -191,7 +194,7 @@ fn large_node() -> (Duration, Duration, f64, f64) {
     let handled = Arc::new(AtomicU64::new(0));
     let handles = node.add(children(ACTORS, 0, &handled), ACTORS);
     let slowest = |pages: Vec<(&str, Duration)>| pages.into_iter().map(|(_, took)| took).max().unwrap_or_default();
-    let idle = slowest(pages(&node, "idle"));
+    let idle = slowest(pages("idle", &ADDRESSES, |address| node.page(address)));
     for part in handles.chunks(handles.len().div_ceil(node::WORKERS)) {
         node.runtime.spawn(load(part.to_vec(), Arc::clone(&handled)));
     }
@@ -199,13 +202,14 @@ fn large_node() -> (Duration, Duration, f64, f64) {
     while handled.load(Ordering::Relaxed) < (ACTORS * 400) as u64 {
         std::thread::sleep(PAGE_EVERY);
     }
-    let loaded = slowest(pages(&node, "loaded"));
+    let loaded = slowest(pages("loaded", &ADDRESSES, |address| node.page(address)));
     let (loss, noise) = watched(&node, &handled);
     node.stop();
     (idle, loaded, loss, noise)
 }
 
-fn main() -> ExitCode {
+/// The figures of the step `actors`, with whether they meet their goals in `good`.
+fn actors() -> Value {
     let one_thread = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let one_thread = one_thread.expect("the system gives a thread");
     let (small, large) = one_thread.block_on(async { (a_message(0).await, a_message(LARGE).await) });
@@ -222,13 +226,25 @@ fn main() -> ExitCode {
         noise * 100.0
     );
     let good = costs(small) < NANOSECONDS_MAX && idle < PAGE_MAX && loss < LOSS_MAX;
-    println!(
-        "{}",
-        serde_json::json!({
-            "small_with_ns": small.0, "small_without_ns": small.1, "large_with_ns": large.0, "large_without_ns": large.1,
-            "page_idle_ms": idle.as_secs_f64() * 1e3, "page_loaded_ms": loaded.as_secs_f64() * 1e3,
-            "watched_loss": loss, "noise": noise, "good": good,
-        })
-    );
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    json!({
+        "small_with_ns": small.0, "small_without_ns": small.1, "large_with_ns": large.0, "large_without_ns": large.1,
+        "page_idle_ms": idle.as_secs_f64() * 1e3, "page_loaded_ms": loaded.as_secs_f64() * 1e3,
+        "watched_loss": loss, "noise": noise, "good": good,
+    })
+}
+
+fn main() -> ExitCode {
+    arguments::run(&["actors", "workloads"], |steps, _| {
+        let mut figures = if steps.contains(&"actors") { actors() } else { json!({ "good": true }) };
+        if steps.contains(&"workloads") {
+            for (address, took) in workloads::measure() {
+                figures["workload_pages_ms"][address] = json!(took.as_secs_f64() * 1e3);
+                if took >= PAGE_MAX {
+                    figures["good"] = json!(false);
+                }
+            }
+        }
+        println!("{figures}");
+        if figures["good"] == true { Ok(()) } else { Err("a goal was missed".to_owned()) }
+    })
 }

@@ -40,6 +40,14 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     let refused = hosts.say(0, "workload move app par-1");
     let hint = refused.json["error"]["hint"].as_str().unwrap();
     assert!(hint.ends_with("postroad workload set app --on par-1"), "{hint}");
+    // The console writes a list of nodes in this way. The real change below proves that the trial has changed nothing.
+    let plan =
+        ["would change", "+ on par-1", "no replica has to move", "needs a promotion", "would pause it for about"];
+    prints(hosts, "workload set app --on any --on par-1 --on fra-1 --dry-run", &plan);
+    prints(hosts, "workload set app --env A=b --dry-run", &["a rollout begins", "no failover"]);
+    prints(hosts, "workload set app --dry-run", &["nothing to change", "no failover"]);
+    hosts.say(0, "workload set app --on par-1 --mode available --dry-run").failed(3, "AVAILABILITY_HAS_MOUNTS");
+    hosts.say(0, "workload set app --image web:1 --dry-run").failed(2, "USAGE");
     let undo = "To undo: postroad workload set app --off par-1 --failover fast";
     prints(
         hosts,

@@ -44,7 +44,8 @@ fn the_copy_is_shown_everywhere_and_a_stale_one_is_an_alert() {
     let networks = fleet.hosts().networks();
     let page = move |path: &'static str| networks.on(0, move || request(CONSOLE, "GET", path, "").2);
     fleet.bed.eventually("the console and the metrics show the copy", || {
-        let (workloads, metrics) = (page("/workloads"), page("/metrics"));
+        let workloads = page("/workloads") + &page("/workloads/app");
+        let metrics = page("/metrics");
         let has_metric =
             |name| metrics.contains(&format!("postroad_workload_copy_{name}_seconds{{workload=\"app\"}} "));
         ["age of the copy", "par-1, if promoted", "until you promote par-1"].iter().all(|it| workloads.contains(it))

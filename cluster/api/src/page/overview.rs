@@ -1,6 +1,9 @@
 //! The overview of the fleet, with a card for each node.
 
-use postroad_cluster::id::{NodeId, Role};
+use postroad_cluster::{
+    failure_domain::FailureDomain,
+    id::{NodeId, Role},
+};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +61,13 @@ pub struct NodeCard {
     /// The workloads of which it runs a replica, as far as the leader knows.
     #[serde(default)]
     pub workloads: Vec<String>,
+    /// Its failure domain. Only control nodes know this, and whether it is drained of workloads.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub domain: FailureDomain,
+    #[doc(hidden)]
+    #[serde(default)]
+    pub drained: bool,
 }
 
 impl NodeCard {

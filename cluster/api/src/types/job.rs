@@ -50,6 +50,9 @@ pub enum Task {
     /// The result is the path of a Compose file with which a project runs on the host without Postroad.
     #[doc(hidden)]
     ExportProject { workload: Name },
+    /// The result has a `RunningContainer` for each that no node has created.
+    #[doc(hidden)]
+    ListRunning,
 }
 
 impl Task {
@@ -63,6 +66,8 @@ impl Task {
             Self::Describe(_) | Self::FindImage { .. } | Self::ExportProject { .. } => Duration::from_mins(2),
             // Somebody who has lost data waits for this, and may get on with a copy instead.
             Self::ListBackups { .. } => Duration::from_mins(1),
+            // It is one call to the engine, and the list of all hosts waits for it.
+            Self::ListRunning => Duration::from_secs(5),
             Self::Pin { .. } | Self::Storage(_) => Duration::from_mins(30),
             Self::Exec { timeout_seconds, .. } => Duration::from_secs(u64::from(*timeout_seconds) + 60),
         }

@@ -254,6 +254,7 @@ mod tests {
             (Task::Storage(StorageTask::Read { path: "/etc/shadow".to_owned() }), false),
             (Task::Storage(StorageTask::Filling { workload: name.clone(), path: "/etc".to_owned() }), false),
             (Task::Storage(StorageTask::BusyPorts { workload: name.clone(), ports: Vec::new() }), false),
+            (Task::ListRunning, false),
             (
                 Task::Exec { workload: name.clone(), service: None, command: vec!["sh".into()], timeout_seconds: 1 },
                 false,

@@ -1,10 +1,15 @@
 //! The grid of what can be restored of each workload: its last backup, its earlier copies, and a restore under way.
 
-use postroad_api::status::workload::{WorkloadStatus, restore::MomentKind};
-use postroad_host::output::format::{bytes, nonzero};
+use postroad_api::status::workload::{
+    WorkloadStatus,
+    backup::BackupStatus,
+    restore::{Moment, MomentKind},
+};
+use postroad_core::time::WallTime;
+use postroad_host::output::format::{bytes, nonzero, relative_time};
 
-use super::{Cell, CellStyle, Grid, cell};
-use crate::api::types::WorkloadPage;
+use super::{Cell, CellStyle, Form, Grid, button_with, cell, workload::linked_name};
+use crate::{api::types::WorkloadPage, console::operate::catalog};
 
 /// Nothing if no workload has data or backups.
 pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
@@ -17,7 +22,7 @@ pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
         .about("the moments to which the data can return")
         .lines(listed.iter().copied().flat_map(remarks))
         .of(listed.iter().copied())
-        .column("workload", |workload| workload.name.as_str())
+        .column("workload", linked_name)
         .column("last backup", last_backup)
         .column(">earlier copies", |workload| {
             let earlier = workload.kept_copies.iter().filter(|copy| copy.kind == MomentKind::EarlierCopy);
@@ -28,6 +33,62 @@ pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
         .rows(|workload, row| row.key = Some(format!("backups {}", workload.name)))
         .done();
     Some(grid)
+}
+
+/// Whether a move, a promotion or a restore of its data is under way. No other one can begin then.
+pub(in crate::console) fn is_data_busy(workload: &WorkloadStatus) -> bool {
+    workload.restore.is_some() || workload.data.as_ref().is_some_and(|data| data.change.is_some())
+}
+
+/// The moments of one workload that its status knows: the copies, and the last backup. Only restic knows the others.
+pub(in crate::console) fn moments(workload: &WorkloadStatus, now: WallTime) -> Grid {
+    let last = workload.backup.as_ref().and_then(|backup| backup.last.as_ref());
+    let backup = last.map(|last| Moment {
+        id: Moment::id_of_backup(&last.snapshot),
+        age_seconds: last.age_seconds,
+        kind: MomentKind::Backup,
+        bytes: Some(last.bytes),
+        ..Moment::default()
+    });
+    let restore = |moment: &Moment| {
+        if is_data_busy(workload) {
+            return None;
+        }
+        Some(button_with("Restore", &catalog::RESTORE, workload.name.as_str(), &[("at", moment.id.as_str())]))
+    };
+    let mut lines = vec![schedule(workload.backup.as_deref(), now)];
+    lines.extend(remarks(workload));
+    if let Some(last) = &workload.last_restore {
+        let line = cell(format!("{}: {}", relative_time(last.ended, now), last.summary()));
+        lines.push(line.style_if(last.failure.is_some(), CellStyle::Warn));
+    }
+    Grid::default()
+        .class("traffic")
+        .empty("There is nothing to restore yet.")
+        .lines(lines)
+        .of(workload.kept_copies.iter().chain(&backup))
+        .column("moment", |moment| format!("{} ago", moment.age()))
+        .column("kept as", Moment::summary)
+        .column("size", |moment| moment.bytes.map(bytes))
+        .column("id", |moment| cell(&moment.id).form(&Form::Code))
+        .wide("", restore)
+        .rows(|moment, row| row.key = Some(format!("moment {}", moment.id)))
+        .done()
+}
+
+/// When the next backup is made.
+fn schedule(backup: Option<&BackupStatus>, now: WallTime) -> Cell {
+    let Some(backup) = backup else {
+        let command = cell("postroad backups set LOCATION --key-file FILE").form(&Form::Code);
+        return cell("Backups are off. To turn them on: ").and(command);
+    };
+    let next = match (&backup.running, &backup.obstacle, backup.next) {
+        (Some(running), ..) => format!("; a backup is under way: {}", running.waits_for),
+        (None, Some(obstacle), _) => format!("; the next backup waits, since {obstacle}"),
+        (None, None, Some(next)) => format!("; the next backup is due {}", relative_time(next, now)),
+        (None, None, None) => String::new(),
+    };
+    cell(format!("It was {}{next}.", backup.summary())).style_if(backup.is_stale, CellStyle::Warn)
 }
 
 fn last_backup(workload: &WorkloadStatus) -> Cell {

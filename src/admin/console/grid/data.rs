@@ -6,7 +6,7 @@ use postroad_api::status::workload::{DataStatus, WorkloadStatus};
 use postroad_core::time::WallTime;
 use postroad_host::output::format::{bytes, duration, relative_time};
 
-use super::{Cell, CellStyle, Grid, cell};
+use super::{Cell, CellStyle, Grid, cell, workload::linked_name};
 use crate::api::types::WorkloadPage;
 
 /// Nothing if no workload's data has an owner.
@@ -17,7 +17,7 @@ pub fn data(page: &WorkloadPage) -> Option<Grid> {
         .about("an owner runs the replica, and sends copies to a standby")
         .lines(all().flat_map(|(workload, data)| remarks(workload, data, page.now)))
         .of(all())
-        .column("workload", |(workload, _)| workload.name.as_str())
+        .column("workload", |(workload, _)| linked_name(workload))
         .column("owner", |(_, data)| host(data, &data.owner))
         .column("standby", |(_, data)| match &data.standby {
             Some(standby) => host(data, standby),

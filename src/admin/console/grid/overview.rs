@@ -7,14 +7,18 @@ use postroad_actors::{
     relays::status::{Relay, RelayState, Relays},
 };
 use postroad_cluster::{id::Role, printable::some, relays::drain::Phase};
+use postroad_core::time::WallTime;
 use postroad_host::output::format::{self, microseconds, nonzero};
 
-use super::{Cell, CellStyle, Columns, Form, Grid, Mark, State, Target, cell, control};
-use crate::model::{
-    explain::current_reason,
-    lanes,
-    overview::{NodeCard, Overview, within},
-    query::Query,
+use super::{Cell, CellStyle, Columns, Fold, Form, Grid, Mark, State, Target, button, cell, control};
+use crate::{
+    console::operate::catalog,
+    model::{
+        explain::current_reason,
+        lanes,
+        overview::{NodeCard, Overview, within},
+        query::Query,
+    },
 };
 
 /// A report younger than this is shown as "now", in milliseconds.
@@ -105,7 +109,55 @@ pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> 
         })
 }
 
-/// The state of a relay. The browser's table is half a page wide, so the details of a drain are in a tooltip there.
+/// The relays for the browser. Each row has the usual buttons, and the rare ones in a fold.
+pub(in crate::console) fn relays_with_buttons(page: &Overview) -> Grid {
+    relays(&page.relays, &page.cards)
+        .wide("actions", |relay| usual_buttons(relay, page.now))
+        .wide("", |relay| {
+            let items = rare_buttons(relay);
+            let has_items = !items.is_empty();
+            let fold = Fold { key: format!("relay {}", relay.name), items, preformatted: None };
+            has_items.then(|| cell("more").fold(fold))
+        })
+        .done()
+}
+
+/// The next steps of taking a relay out of service, or back. A command other than a drain needs a connected relay.
+fn usual_buttons(relay: &Relay, now: WallTime) -> Cell {
+    let name = &relay.name;
+    let is_connected = relay.connected == Some(true);
+    let is_draining = relay.drain.is_some() || relay.state == RelayState::Draining;
+    let phase = relay.drain.as_ref().and_then(|drain| drain.progress.as_ref()).map(|progress| progress.phase);
+    let is_empty = is_connected && phase == Some(Phase::Over);
+    let has_expired = relay.removable_after.is_some_and(|after| after <= now);
+    let mut buttons = Cell::default();
+    if !is_draining {
+        buttons = buttons.and(button("Drain", &catalog::DRAIN_RELAY, name));
+    } else if is_connected {
+        buttons = buttons.and(button("Resume", &catalog::RESUME_RELAY, name));
+    }
+    if is_connected && phase == Some(Phase::Moving) {
+        buttons = buttons.and(button("Force a disconnect", &catalog::DISCONNECT_RELAY, name));
+    }
+    if !relay.local && (is_empty || has_expired) {
+        buttons = buttons.and(button("Remove", &catalog::REMOVE_RELAY, name));
+    }
+    buttons
+}
+
+fn rare_buttons(relay: &Relay) -> Vec<Cell> {
+    let mut buttons = Vec::new();
+    if relay.connected == Some(true) {
+        buttons.push(button("Renew the certificate", &catalog::RENEW_RELAY, &relay.name));
+    }
+    // A control node gets a new key only once it is lost.
+    if !relay.local || relay.connected == Some(false) {
+        buttons.push(button("Re-enrol", &catalog::RE_ENROL_RELAY, &relay.name));
+    }
+    buttons
+}
+
+/// The state of a relay. In the browser, the details of a drain are in a tooltip.
 fn describe_relay(relay: &Relay) -> Cell {
     let short = match relay.drain.as_ref().and_then(|drain| drain.progress.as_ref()) {
         Some(progress) if progress.phase == Phase::Over => cell("drained"),
@@ -125,7 +177,10 @@ pub fn nodes(cards: &[NodeCard]) -> Grid {
         .column("node", |card| {
             cell(&card.name).to(Target::Node(card.name.clone())).and(card.leads.then(|| Cell::star("leader")))
         })
-        .column("state", |card| describe_node(card).tooltip(card.heard.silence.clone()))
+        .column("state", |card| {
+            let drained = card.drained.then(|| cell("drained").form(&Form::Tag).wide());
+            describe_node(card).and(drained).tooltip(card.heard.silence.clone())
+        })
         .column("roles", |card| cell(roles(card)).dim())
         .column("release", |card| card.heard.stats.as_ref().map(|stats| cell(&stats.version).dim()))
         .column("workloads", |card| {
@@ -139,6 +194,7 @@ pub fn nodes(cards: &[NodeCard]) -> Grid {
                 _ => format!("{} ago", format::duration(Duration::from_millis(ms))),
             })
         })
+        .wide("actions", node_button)
         .rows(|card, row| {
             row.key = Some(format!("node {}", card.name));
             row.target = Some(Target::Node(card.name.clone()));
@@ -147,12 +203,19 @@ pub fn nodes(cards: &[NodeCard]) -> Grid {
         .done()
 }
 
-fn roles(card: &NodeCard) -> String {
+fn node_button(card: &NodeCard) -> Option<Cell> {
+    if card.drained {
+        return Some(button("Resume", &catalog::RESUME_NODE, &card.name));
+    }
+    card.roles.contains(&Role::Node).then(|| button("Drain workloads", &catalog::DRAIN_NODE, &card.name))
+}
+
+pub(in crate::console) fn roles(card: &NodeCard) -> String {
     let words: Vec<&str> = card.roles.iter().filter(|role| **role != Role::Node).map(|role| role.as_str()).collect();
     if words.is_empty() { "node".to_owned() } else { words.join(", ") }
 }
 
-fn describe_node(card: &NodeCard) -> Cell {
+pub(in crate::console) fn describe_node(card: &NodeCard) -> Cell {
     let state = match card.severity {
         _ if card.silent() => return State::Silent.named("unreachable"),
         _ if card.heard.stats.is_none() => return State::Quiet.named("no report yet"),
@@ -197,4 +260,38 @@ pub fn stalls(page: &Overview) -> Option<Grid> {
         .column(">99 % within", |stall| within(stall, 99))
         .rows(|stall, row| row.key = Some(format!("stall {}", stall.cause)));
     (!page.flows.stalls.is_empty()).then(|| grid.done())
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_api::status::relays::DrainView;
+    use postroad_cluster::relays::drain::Progress;
+
+    use super::*;
+    use crate::model::diagnosis::tests::fleet;
+
+    #[test]
+    fn a_relay_has_the_buttons_that_its_state_allows() {
+        let page = fleet();
+        let later = page.now.after(Duration::from_hours(1));
+        for (local, connected, phase, removable_after, expected) in [
+            (false, true, None, None, "Drain, Renew the certificate, Re-enrol"),
+            (false, true, Some(Phase::Moving), None, "Resume, Force a disconnect, Renew the certificate, Re-enrol"),
+            (false, true, Some(Phase::Over), None, "Resume, Remove, Renew the certificate, Re-enrol"),
+            (true, true, Some(Phase::Over), None, "Resume, Renew the certificate"),
+            (false, false, Some(Phase::Pending), Some(later), "Re-enrol"),
+            (false, false, None, Some(page.now), "Drain, Remove, Re-enrol"),
+        ] {
+            let drain = phase.map(|phase| {
+                let progress = Progress { phase, circuits: 0, flows: 0, unreported: std::collections::BTreeSet::new() };
+                DrainView { since: page.now, ends: later, progress: Some(progress), unheard: Vec::new() }
+            });
+            let relay =
+                Relay { local, connected: Some(connected), drain, removable_after, ..page.relays.list[0].clone() };
+            let buttons = rare_buttons(&relay).into_iter().fold(usual_buttons(&relay, page.now), Cell::and);
+            let labels: Vec<&str> = buttons.parts.iter().map(|part| part.text.as_str()).collect();
+            assert_eq!(labels.join(", "), expected);
+            assert_eq!(buttons.text(), "", "text outputs have no buttons");
+        }
+    }
 }

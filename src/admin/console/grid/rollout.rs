@@ -1,11 +1,15 @@
 //! The grids of one workload's history: what its nodes do now, its rollouts, and its revisions.
 
 use postroad_actors::workload::status::{RolloutStatus, WorkloadStatus};
+use postroad_client::options::workload::{changes::summary, values::quoted};
 use postroad_cluster::printable::plain_text;
 use postroad_host::output::format::relative_time;
 
-use super::{Fold, Grid, Layout, State, cell};
-use crate::api::types::{RolloutRecord, WorkloadHistory, WorkloadRevision};
+use super::{Fold, Grid, Layout, State, button_with, cell};
+use crate::{
+    api::types::{RolloutRecord, WorkloadHistory, WorkloadRevision},
+    console::operate::catalog,
+};
 
 pub(super) const fn state(rollout: &RolloutStatus) -> State {
     match (rollout.has_failed, rollout.state.is_under_way()) {
@@ -56,7 +60,17 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         .done()
 }
 
-/// The revisions, the latest first. The last column is the caller's.
+/// What a revision has changed, or what it runs if the one before it is not known.
+#[doc(hidden)]
+pub fn describe_revision(history: &WorkloadHistory, revision: &WorkloadRevision) -> String {
+    match history.revisions.iter().find(|earlier| Some(earlier.number) == revision.previous) {
+        Some(before) => format!("as {}, but {}", before.number, summary(&before.spec, &revision.spec)),
+        None if revision.spec.containers.is_some() => revision.spec.summary(),
+        None => quoted(&revision.spec.program.command),
+    }
+}
+
+/// The revisions, the latest first. The last column of text is the caller's.
 pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&WorkloadRevision) -> String) -> Grid {
     let standing = |revision: &WorkloadRevision| {
         let rollouts = history.rollouts.iter().map(|record| &record.rollout);
@@ -68,12 +82,26 @@ pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&Wo
         };
         state.named(if revision.number == history.current { format!("current, {word}") } else { word.to_owned() })
     };
+    // The cluster refuses a rollback to a revision that is not proven.
+    let roll_back = |revision: &WorkloadRevision| {
+        if revision.number == history.current || revision.proven.is_none() {
+            return None;
+        }
+        let number = revision.number.to_string();
+        Some(button_with(
+            "Roll back to this",
+            &catalog::ROLL_BACK,
+            history.name.as_str(),
+            &[("revision", number.as_str())],
+        ))
+    };
     Grid::new("Revisions")
         .of(history.revisions.iter().rev())
         .column(">revision", |revision| revision.number.to_string())
         .column("made", |revision| relative_time(revision.made, history.now))
         .column("state", standing)
         .column(heading, |revision| cell(describe(revision)).layout(Layout::Wrap))
+        .wide("", roll_back)
         .rows(|revision, row| row.key = Some(format!("revision {}", revision.number)))
         .done()
 }

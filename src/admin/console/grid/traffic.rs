@@ -5,13 +5,16 @@ use std::time::Duration;
 use postroad_cluster::printable::some;
 use postroad_host::output::format::{bytes, count, duration, nonzero, relative_time};
 
-use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, cell};
-use crate::model::{
-    addresses::{Address, Addresses},
-    answers::{Condition, Excerpt},
-    balancers::{Backend, Balancer, Balancers, Kind},
-    links::{Endpoint, Link, Links},
-    query::Query,
+use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, button, cell};
+use crate::{
+    console::operate::catalog,
+    model::{
+        addresses::{Address, Addresses},
+        answers::{Condition, Excerpt},
+        balancers::{Backend, Balancer, Balancers, Kind},
+        links::{Endpoint, Link, Links},
+        query::Query,
+    },
 };
 
 /// The consumers of a link that the browser shows; the JSON of the page has all.
@@ -104,6 +107,8 @@ pub fn links(page: &Links) -> Grid {
         .column("why", |link| {
             cell(&link.why).style_if(link.state == Condition::Ok, CellStyle::Dim).layout(Layout::Wrap)
         })
+        // The links to a workload's replicas are not on this page, so each of these is an operator's own.
+        .wide("actions", |link| button("Remove", &catalog::REMOVE_LINK, &link.name))
         .rows(|link, row| {
             row.key = Some(format!("link {}", link.name));
             row.target = Some(explain(explained(link)));

@@ -1,9 +1,11 @@
 //! The grid of the workloads: where each replica runs, who could take it over, and which relays vote on that.
 
+pub(in crate::console) mod placements;
+
 use postroad_actors::workload::status::{Outcome, ReplicaStatus, WorkloadState, WorkloadStatus};
 use postroad_api::status::workload::{DataStatus, verdict::Reason};
-use postroad_cluster::{printable::some, workload::container::ContainerKind};
-use postroad_core::{collect::StableSort, time::WallTime};
+use postroad_cluster::printable::some;
+use postroad_core::collect::StableSort;
 use postroad_host::output::format::relative_time;
 
 use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, cell, data, rollout};
@@ -12,16 +14,25 @@ use crate::{
     model::{query::Query, survival},
 };
 
-/// The addresses of a workload that the browser shows; `workload show` has all.
+/// The addresses of a workload that the browser shows; the workload's own page has all.
 const ADDRESSES_SHOWN: usize = 3;
 
-const fn state(state: WorkloadState) -> State {
+pub(in crate::console) const fn state(state: WorkloadState) -> State {
     match state {
         WorkloadState::Running => State::Good,
         WorkloadState::Down => State::Bad,
         WorkloadState::Degraded | WorkloadState::Stopping | WorkloadState::Unknown => State::Warn,
         WorkloadState::Stopped => State::Quiet,
     }
+}
+
+fn own_page(workload: &WorkloadStatus) -> Target {
+    Target::Page(format!("/workloads/{}", workload.name), Query::default())
+}
+
+/// Its name, as a link to its page.
+pub(super) fn linked_name(workload: &WorkloadStatus) -> Cell {
+    cell(workload.name.as_str()).to(own_page(workload))
 }
 
 pub fn workloads(page: &WorkloadPage) -> Grid {
@@ -46,28 +57,23 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
     let add = cell("postroad workload add NAME --run COMMAND --on any").form(&Form::Code);
     Grid::new("Workloads")
         .about("programs that move when their node dies")
+        .class("traffic")
         .empty(cell("There is no workload yet. Add one: ").and(add))
         .lines(reasons)
         .lines(rollouts)
         .lines(originals)
         .of(&page.workloads)
-        .column("workload", |workload| workload.name.as_str())
-        .wide("kind", |workload| workload.kind.map_or("process", ContainerKind::as_str))
+        .column("workload", linked_name)
         .column("state", |workload| state(workload.state).named(workload.state.as_str()))
         .wide("address", addresses)
         .column("replicas", |workload| format!("{} of {}", workload.serving().count(), workload.wanted))
         .column("revision", revision)
-        .column("nodes", |workload| Cell::list(workload.replicas.iter().map(|replica| place(replica, page.now))))
+        .column("nodes", |workload| Cell::list(workload.replicas.iter().map(place)))
         .narrow("since", |workload| {
             workload.replicas.iter().map(|replica| replica.since).max().map(|since| relative_time(since, page.now))
         })
         .column("could take over", successors)
-        .wide("if its node died now", |workload| {
-            let outcome =
-                |replica: &ReplicaStatus| cell(format!("{}: {}", replica.node, workload.without(&replica.node)));
-            Cell::list(workload.replicas.iter().map(outcome))
-        })
-        .column("relays that vote", votes)
+        .narrow("relays that vote", votes)
         .wide("why", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
         .rows(|workload, row| {
             row.key = Some(format!("workload {}", workload.name));
@@ -129,7 +135,6 @@ pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadS
 /// One line for each workload, for `status` and the overview: whether it runs, where, and at which address.
 #[doc(hidden)]
 pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
-    let history = |workload: &WorkloadStatus| Target::Page(format!("/rollouts/{}", workload.name), Query::default());
     let has_remarks = workloads.iter().any(|workload| remark(workload).is_some());
     let add = cell("postroad workload add NAME --compose compose.yml").form(&Form::Code);
     let grid = Grid::default()
@@ -137,7 +142,7 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
         .whole()
         .empty(cell("There is no workload yet. Add one: ").and(add))
         .of(workloads.iter().copied())
-        .column("workload", |workload| cell(workload.name.as_str()).to(history(workload)))
+        .column("workload", linked_name)
         .column("state", |workload| state(workload.state).named(workload.state.as_str()))
         .column("on", |workload| {
             Some(some(workload.serving().map(|replica| &replica.node))).filter(|nodes| !nodes.is_empty())
@@ -147,7 +152,7 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
         .wide("why", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
         .rows(|workload, row| {
             row.key = Some(format!("workload {}", workload.name));
-            row.target = Some(history(workload));
+            row.target = Some(own_page(workload));
         })
         .done();
     if has_remarks { grid } else { grid.without(&["note"]) }
@@ -222,21 +227,20 @@ fn revision(workload: &WorkloadStatus) -> Cell {
     cell(number.to_string()).and(open).to(Target::Page(format!("/rollouts/{}", workload.name), Query::default()))
 }
 
-/// The node of a replica, in parentheses in text while the replica gets no connections.
-fn place(replica: &ReplicaStatus, now: WallTime) -> Cell {
-    let short = if replica.obstacle.is_some() { format!("({})", replica.node) } else { replica.node.clone() };
-    let since = cell(format!(" since {}, epoch {}", relative_time(replica.since, now), replica.epoch)).dim();
-    let obstacle = cell(replica.obstacle.as_ref().map(|obstacle| format!(" {obstacle}"))).style(CellStyle::Warn);
-    cell(short).narrow().and(cell(&replica.node).and(since).and(obstacle).wide())
+/// The node of a replica, which is marked while the replica gets no connections.
+fn place(replica: &ReplicaStatus) -> Cell {
+    let node = &replica.node;
+    if replica.obstacle.is_none() {
+        return cell(node);
+    }
+    cell(format!("({node})")).narrow().and(cell(node).style(CellStyle::Warn).wide())
 }
 
 fn votes(workload: &WorkloadStatus) -> Cell {
     if workload.voters.is_empty() {
-        return cell("none").and(cell(", since it has no lease").wide()).dim();
+        return cell("none").dim();
     }
-    let votes = Cell::list(workload.voters.iter().map(|voter| cell(format!("{}: {}", voter.relay, voter.vote()))));
-    let share = cell(format!("{} of {}", workload.voting(), workload.voters.len()));
-    share.and(cell("").form(&Form::Break).and(votes.dim()).wide())
+    cell(format!("{} of {}", workload.voting(), workload.voters.len()))
 }
 
 #[cfg(test)]

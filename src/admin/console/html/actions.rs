@@ -44,21 +44,38 @@ const REMOVAL: &str = "A drained or offline remote relay leaves the cluster for 
 
 /// If actions are off, it explains how to allow them.
 pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
-    let agreed = match &page.audit {
-        Some(agreed) => audit::cluster(agreed, AUDIT_SHOWN),
-        None => Grid::new("Audit").empty("No control node answers, so the audit log is not available."),
-    };
     html! {
-        div.head { h1 { "Act" small { "each action needs a token and a reason, and is written to the audit log" } } }
+        (heading())
         @if page.may { (forms(page, query)) } @else {
-            p.empty {
-                "This node's console is read-only. To allow actions, start the node with " code { "console.act = \"on\"" }
+            p.note {
+                "This page is read-only. To restart actors here, start the node with " code { "console.act = \"on\"" }
                 " and make a token: " code { "postroad console --make-token NAME" }
             }
         }
         (section(&audit::console(page.node, page.lines, page.now), query))
-        (section(&agreed, query))
+        (cluster_audit(page.audit.as_ref(), query))
     }
+}
+
+/// The page on an operator's machine. `node_page` is the address of the same page in the node's own console.
+pub(in crate::console) fn from_afar(audit: Option<&Audit>, node_page: &str, query: &Query) -> Markup {
+    html! {
+        (heading())
+        p.note { "With a token, " a href=(node_page) { "the node's own console" } " restarts actors." }
+        (cluster_audit(audit, query))
+    }
+}
+
+fn heading() -> Markup {
+    html! { div.head { h1 { "Act" small { "the buttons stand beside what they act on, and the audit names who has used them" } } } }
+}
+
+fn cluster_audit(agreed: Option<&Audit>, query: &Query) -> Markup {
+    let grid = match agreed {
+        Some(agreed) => audit::cluster(agreed, AUDIT_SHOWN),
+        None => Grid::new("Audit").empty("No control node answers, so the audit log is not available."),
+    };
+    section(&grid, query)
 }
 
 fn forms(page: &Shown<'_>, query: &Query) -> Markup {

@@ -1,12 +1,17 @@
 //! The control plane as HTML.
 
 use maud::{Markup, html};
+use postroad_actors::control::status::ControlView;
 use postroad_cluster::printable::some;
 
-use super::table::section;
+use super::{
+    operation::button,
+    table::{section, section_with_buttons},
+};
 use crate::{
     console::{
         grid,
+        operate::catalog,
         page::{Page, read},
     },
     model::{
@@ -27,14 +32,21 @@ pub const PAGE: Page = Page {
 };
 
 fn render(group: &Group, query: &Query) -> Markup {
+    let buttons = group.view.as_ref().map(step_down).unwrap_or_default();
     html! {
-        (section(&grid::control::members(group), query))
-        div.columns {
+        (section_with_buttons("control-members", &grid::control::members(group), &buttons, query))
+        div.columns id="control-terms" {
             (section(&grid::control::terms(group), query))
             (suspicions(&group.suspicions))
         }
-        (section(&grid::control::policies(group), query))
+        div id="control-policies" { (section(&grid::control::policies(group), query)) }
     }
+}
+
+/// The button that changes the leader, if another voter could lead.
+pub(super) fn step_down(view: &ControlView) -> Markup {
+    let has_successor = view.voters().any(|member| Some(member.id) != view.leader && member.live != Some(false));
+    html! { @if view.leader.is_some() && has_successor { (button("Change the leader", &catalog::STEP_DOWN, "")) } }
 }
 
 fn suspicions(suspicions: &[RelayReachability]) -> Markup {

@@ -16,7 +16,7 @@ use crate::{
 /// The tabs of the bar, each with the paths of its pages. A tab opens its first page.
 const TABS: &[(&str, &[&str])] = &[
     ("Overview", &["/"]),
-    ("Workloads", &["/workloads", "/rollouts/NAME"]),
+    ("Workloads", &["/workloads", "/workloads/NAME", "/rollouts/NAME"]),
     ("Links", &["/links"]),
     ("Addresses", &["/addresses"]),
     ("Balancers", &["/balancers", "/media"]),
@@ -101,6 +101,7 @@ pub fn page(frame: &Frame, title: &str, main: &Markup) -> Markup {
                 link rel="stylesheet" href="/style.css";
                 link rel="icon" href="/icon.svg" type="image/svg+xml";
                 script src="/script.js" defer {}
+                script src="/operate.js" type="module" {}
                 // A form must not be emptied while somebody fills it in.
                 @if !frame.still && frame.path != "/act" { noscript { meta http-equiv="refresh" content="5"; } }
             }
@@ -109,6 +110,7 @@ pub fn page(frame: &Frame, title: &str, main: &Markup) -> Markup {
                 (bar(frame))
                 div #live { (inner(frame, main)) }
                 (keys())
+                dialog #operation aria-labelledby="operation-title" {}
             }
         }
     }
@@ -154,6 +156,7 @@ fn bar(frame: &Frame) -> Markup {
                 @for (page, key) in bar_pages() { a hidden href=(frame.address(page)) data-key=(key) { (page.name) } }
             }
             span.live title="The page is updated live" { span.beat {} span.age { "live" } }
+            span.operator {}
             button.help type="button" title="Keys" aria-label="Keys" { "?" }
         }
     }

@@ -6,11 +6,12 @@ use postroad_api::page::health::describe_host;
 use postroad_core::time::WallTime;
 use postroad_host::output::format::{self, time_of_day};
 
-use super::table::section;
+use super::{operation::button, table::section};
 use crate::{
     console::{
         chart::{matrix, past},
         grid,
+        operate::catalog,
         page::{Page, read},
     },
     model::{
@@ -55,6 +56,7 @@ fn render(mesh: &Mesh, query: &Query) -> Markup {
             (wrong(&matrix, shown.now))
             div { (doubted(&matrix)) (section(&grid::health::changes(shown, EVENTS_SHOWN), query)) }
         }
+        @if then.is_none() { (checkers(&mesh.servers)) }
     }
 }
 
@@ -175,6 +177,31 @@ fn server(row: &Row<'_>, now: WallTime) -> Markup {
     }
 }
 
+/// The checkers, and the servers that could become one. Only a server with a node can.
+fn checkers(servers: &[ServerHealth]) -> Markup {
+    let with_node = servers.iter().filter(|server| server.node.is_some());
+    let (marked, others): (Vec<&ServerHealth>, Vec<&ServerHealth>) = with_node.partition(|server| server.checker);
+    html! {
+        section id="checkers" {
+            h2 { "Checkers" small { "a server that no checker reaches counts as blocked" } }
+            @if marked.is_empty() { p.muted { "No server is a checker." } }
+            @for server in &marked {
+                p {
+                    b { (server.name) } " "
+                    // A server without an address can be nothing but a checker.
+                    @if server.address.is_some() { (button("Unmark", &catalog::UNMARK_CHECKER, &server.name)) }
+                }
+            }
+            @if !others.is_empty() {
+                details data-keep="checkers" {
+                    summary { "Mark a server as a checker" }
+                    p { @for server in &others { (button(&server.name, &catalog::MARK_CHECKER, &server.name)) } }
+                }
+            }
+        }
+    }
+}
+
 /// Probers whose votes are ignored, and the servers that are marked because of them alone (MH-12).
 fn doubted(matrix: &Matrix<'_>) -> Markup {
     let doubted: Vec<_> = matrix.doubted().collect();
@@ -238,6 +265,23 @@ mod tests {
         }
         // The console's policy for browsers forbids styles in attributes.
         assert!(!text.contains(" style="), "{text}");
+    }
+
+    #[test]
+    fn only_a_server_with_a_node_can_be_marked_as_a_checker() {
+        let mut servers = faulty(5, 1).servers;
+        servers.truncate(3);
+        for server in &mut servers {
+            server.node = Some(server.name.clone());
+            server.address = Some("192.0.2.1:443".to_owned());
+            server.checker = false;
+        }
+        servers[0].checker = true;
+        servers[2].node = None;
+        let text = checkers(&servers).into_string();
+        assert_eq!(text.matches("/do/").count(), 2, "{text}");
+        assert!(text.contains(&format!("/do/server/no-checker?of={}", servers[0].name)), "{text}");
+        assert!(text.contains(&format!("/do/server/checker?of={}", servers[1].name)), "{text}");
     }
 
     #[test]

@@ -1,4 +1,7 @@
-//! The overview as HTML: workloads and links first, then what is wrong, the nodes, the control plane and the relays.
+//! The overview as HTML: a picture of the fleet, workloads and links, what is wrong, and the nodes with their roles.
+
+mod fleet;
+mod picture;
 
 use std::collections::BTreeMap;
 
@@ -7,10 +10,15 @@ use postroad_actors::{problem::Problem, workload::status::WorkloadStatus};
 use postroad_core::time::WallTime;
 use postroad_host::output::{errors::Failure, format};
 
-use super::table::{body, section};
+use super::{
+    control::step_down,
+    operation::button,
+    table::{body, section, section_with_buttons},
+};
 use crate::{
     console::{
         grid::{self, overview::severity_style},
+        operate::catalog,
         page::{Page, read},
     },
     model::{
@@ -36,14 +44,28 @@ pub const PAGE: Page = Page {
 const OF_ONE_CODE_SHOWN: usize = 3;
 
 /// The workloads and the links that the overview shows, the worst first. Their own pages have all.
-pub(crate) const ROWS_SHOWN: usize = 8;
+const ROWS_SHOWN: usize = 8;
 
-/// What the fleet runs. It stands above the page, and has its own sources, since every frame loads the overview.
-pub(crate) fn running(workloads: Result<&[WorkloadStatus], &Failure>, links: Result<&Links, &Failure>) -> Markup {
+/// The whole page. Workloads and links have their own sources, since every frame loads the overview.
+pub(crate) fn whole(
+    overview: &Overview,
+    workloads: Result<&[WorkloadStatus], &Failure>,
+    links: Result<&Links, &Failure>,
+    query: &Query,
+) -> Markup {
+    let carried = links.map(|page| page.links.as_slice()).unwrap_or_default();
+    let arranged = fleet::arrange(overview, workloads.unwrap_or_default(), carried);
+    html! { (picture::draw(&arranged)) (running(workloads, links)) (render(overview, query)) }
+}
+
+fn running(workloads: Result<&[WorkloadStatus], &Failure>, links: Result<&Links, &Failure>) -> Markup {
     let query = Query::default();
-    let part = |title: &str, path: &str, found: Result<(usize, grid::Grid), &Failure>| {
-        html! { section {
-            h2 { a href=(path) { (title) } @if let Ok((total, _)) = &found { small { (total) } } }
+    let part = |title: &str, path: &str, add: Markup, found: Result<(usize, grid::Grid), &Failure>| {
+        html! { section id={ "overview-" (title.to_lowercase()) } {
+            div.offers {
+                h2 { a href=(path) { (title) } @if let Ok((total, _)) = &found { small { (total) } } }
+                p { (add) }
+            }
             @match &found {
                 Ok((total, grid)) => {
                     (body(grid, &query))
@@ -57,9 +79,14 @@ pub(crate) fn running(workloads: Result<&[WorkloadStatus], &Failure>, links: Res
     };
     let summary =
         |all: &[WorkloadStatus]| (all.len(), grid::workload::summary(&grid::workload::worst_first(all, ROWS_SHOWN)));
+    let first_links = |page: &Links| {
+        let mut table = grid::traffic::links(page);
+        table.rows.truncate(ROWS_SHOWN);
+        (page.excerpt.total, table)
+    };
     html! {
-        (part("Workloads", "/workloads", workloads.map(summary)))
-        (part("Links", "/links", links.map(|page| (page.excerpt.total, grid::traffic::links(page)))))
+        (part("Workloads", "/workloads", Markup::default(), workloads.map(summary)))
+        (part("Links", "/links", button("Add a link", &catalog::ADD_LINK, ""), links.map(first_links)))
     }
 }
 
@@ -67,17 +94,24 @@ fn render(overview: &Overview, query: &Query) -> Markup {
     let flows: Vec<_> =
         grid::overview::refusals(overview).into_iter().chain(grid::overview::stalls(overview)).collect();
     let incidents = incidents(&overview.problems);
+    let relay_buttons = html! {
+        (button("Add a relay", &catalog::ADD_RELAY, ""))
+        @if overview.relays.ready > 1 { (button("Rebalance", &catalog::REBALANCE, "")) }
+    };
     html! {
         @if !incidents.is_empty() { (alerts(&incidents, overview.now)) }
         (stats(overview, incidents.len()))
-        (section(&grid::overview::nodes(&overview.cards), query))
-        div.columns {
-            @if let Some(view) = &overview.control { (section(&grid::control::summary(view, overview.now), query)) }
-            (section(&grid::overview::relays(&overview.relays, &overview.cards).done(), query))
+        div id="overview-nodes" { (section(&grid::overview::nodes(&overview.cards), query)) }
+        (section_with_buttons("overview-relays", &grid::overview::relays_with_buttons(overview), &relay_buttons, query))
+        @if let Some(view) = &overview.control {
+            @let members = grid::control::summary(view, overview.now);
+            (section_with_buttons("overview-control", &members, &step_down(view), query))
         }
-        @for note in diagnosis::notes(overview) { p.remark.note { "Note: " (note) } }
-        @if let Some(lanes) = grid::overview::lanes(&overview.cards) { (section(&lanes, query)) }
-        @if !flows.is_empty() { div.columns { @for grid in &flows { (section(grid, query)) } } }
+        div id="overview-notes" { @for note in diagnosis::notes(overview) { p.remark.note { "Note: " (note) } } }
+        @if let Some(lanes) = grid::overview::lanes(&overview.cards) {
+            div id="overview-lanes" { (section(&lanes, query)) }
+        }
+        @if !flows.is_empty() { div.columns id="overview-flows" { @for grid in &flows { (section(grid, query)) } } }
     }
 }
 
@@ -93,7 +127,7 @@ fn stats(overview: &Overview, alerts: usize) -> Markup {
     let relays = &overview.relays;
     let flows = overview.flows.fleet.unwrap_or(overview.flows.open);
     html! {
-        dl.figures {
+        dl.figures id="overview-figures" {
             (tolerated_losses("control nodes", overview.can_lose.controls))
             (tolerated_losses("relays", Some(overview.can_lose.relays)))
             div { dt { "relays ready" } dd { (relays.ready) small { " of " (relays.list.len()) } } }
@@ -122,7 +156,7 @@ fn alerts(problems: &[Incident<'_>], now: WallTime) -> Markup {
     }
     by_code.retain(|_, same| same.len() > OF_ONE_CODE_SHOWN);
     html! {
-        section.alerts aria-labelledby="alerts" {
+        section.alerts id="overview-alerts" aria-labelledby="alerts" {
             h2 #alerts { "Alerts" small { (problems.len()) } }
             ol { @for problem in shown { (alert(problem, now)) } }
             @for (code, same) in by_code {

@@ -18,6 +18,11 @@ pub(super) fn section(grid: &Grid, query: &Query) -> Markup {
     html! { section { h2 { (parts(&grid.title, query)) } (body(grid, query)) } }
 }
 
+/// The same with an id, and with buttons beside the title.
+pub(super) fn section_with_buttons(id: &str, grid: &Grid, buttons: &Markup, query: &Query) -> Markup {
+    html! { section id=(id) { div.offers { h2 { (parts(&grid.title, query)) } p { (buttons) } } (body(grid, query)) } }
+}
+
 /// The table and the lines, for a page that has its own title.
 pub(super) fn body(grid: &Grid, query: &Query) -> Markup {
     let has_rows = !grid.rows.is_empty();

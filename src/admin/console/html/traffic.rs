@@ -4,12 +4,14 @@ use maud::{Markup, html};
 use postroad_host::output::format;
 
 use super::{
+    operation::button,
     parts::{carried, pager},
     table,
 };
 use crate::{
     console::{
         grid::traffic,
+        operate::catalog,
         page::{Page, read},
     },
     model::{
@@ -61,8 +63,9 @@ fn links(page: &Links, query: &Query) -> Markup {
     // A cause of one link is in its row.
     let shared: Vec<_> = page.causes.iter().filter(|cause| cause.links > 1).collect();
     let Excerpt { first, limit, found, .. } = page.excerpt;
+    let add = button("Add a link", &catalog::ADD_LINK, "");
     html! {
-        (head("Links", &page.excerpt, "Name, node, address, relay", query))
+        (head("Links", &page.excerpt, "Name, node, address, relay", Some(add), query))
         @if !shared.is_empty() {
             section.alerts aria-label="Common causes" { ol { @for cause in shared {
                 li.(if cause.state == Condition::Failing { "bad" } else { "warn" }) {
@@ -79,7 +82,7 @@ fn links(page: &Links, query: &Query) -> Markup {
 fn addresses(page: &Addresses, query: &Query) -> Markup {
     let Excerpt { first, limit, found, .. } = page.excerpt;
     html! {
-        (head("Addresses", &page.excerpt, "Address, node, workload, link", query))
+        (head("Addresses", &page.excerpt, "Address, node, workload, link", None, query))
         (table::body(&traffic::addresses(page), query))
         (pager(first, limit, found, query))
     }
@@ -88,16 +91,17 @@ fn addresses(page: &Addresses, query: &Query) -> Markup {
 fn balancers(page: &Balancers, query: &Query) -> Markup {
     let Excerpt { first, limit, found, .. } = page.excerpt;
     html! {
-        (head("Balancers", &page.excerpt, "Name, node, backend", query))
+        (head("Balancers", &page.excerpt, "Name, node, backend", None, query))
         section { (table::body(&traffic::balancers(page), query)) (pager(first, limit, found, query)) }
         @if let Some(backends) = traffic::backends(page) { (table::section(&backends, query)) }
     }
 }
 
-fn head(title: &str, excerpt: &Excerpt, placeholder: &str, query: &Query) -> Markup {
+fn head(title: &str, excerpt: &Excerpt, placeholder: &str, add: Option<Markup>, query: &Query) -> Markup {
     html! {
         div.head {
             h1 { (title) small { (traffic::summary(excerpt)) } }
+            @if let Some(add) = add { (add) }
             @if excerpt.total > 0 {
                 form.search role="search" {
                     (carried(query, &["q", "state", "from"]))

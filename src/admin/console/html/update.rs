@@ -1,9 +1,17 @@
 //! The latest update as HTML.
 
-use super::table::section;
-use crate::console::{
-    grid::update,
-    page::{Page, read},
+use maud::{Markup, html};
+use postroad_actors::update::status::UpdateStatus;
+use postroad_cluster::update::record::{Phase, RunState};
+
+use super::{operation::button, table::section_with_buttons};
+use crate::{
+    console::{
+        grid::update,
+        operate::catalog::{self, Operation},
+        page::{Page, read},
+    },
+    model::query::Query,
 };
 
 pub const PAGE: Page = Page {
@@ -11,7 +19,51 @@ pub const PAGE: Page = Page {
     name: "Updates",
     key: Some('u'),
     terminal_key: Some('u'),
-    html: Some(|output, query| Ok(("Updates".to_owned(), section(&update::run(&read(output)?), query)))),
+    html: Some(|output, query| Ok(("Updates".to_owned(), render(&read(output)?, query)))),
     grids: Some(|output| Ok(vec![update::run(&read(output)?)])),
     ..Page::EMPTY
 };
+
+fn render(status: &UpdateStatus, query: &Query) -> Markup {
+    let buttons = html! {
+        @if let Some(run) = &status.run {
+            @let phases = run.nodes.iter().map(|node| node.phase).collect::<Vec<Phase>>();
+            @for operation in offered(run.state, &phases) { (button(operation.verb, operation, "")) }
+        }
+    };
+    section_with_buttons("update", &update::run(status), &buttons, query)
+}
+
+/// What can be done with a run in this state, whose nodes are in these phases.
+fn offered(state: RunState, phases: &[Phase]) -> &'static [Operation] {
+    // A node that has gone back after the end needs a new update.
+    let can_continue = phases.iter().any(|phase| *phase != Phase::Done) && !phases.contains(&Phase::Failed);
+    match state {
+        RunState::Running => &[catalog::PAUSE_UPDATE, catalog::ABANDON_UPDATE],
+        RunState::Paused | RunState::Failed => &[catalog::RETRY_UPDATE, catalog::ABANDON_UPDATE],
+        RunState::Finished if can_continue => &[catalog::RETRY_UPDATE],
+        RunState::Finished | RunState::Abandoned => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_has_the_buttons_that_its_state_allows() {
+        for (state, phase, expected) in [
+            (RunState::Running, Phase::Draining, "Pause Abandon"),
+            (RunState::Paused, Phase::Waiting, "Retry Abandon"),
+            (RunState::Failed, Phase::Failed, "Retry Abandon"),
+            (RunState::Finished, Phase::Absent, "Retry"),
+            (RunState::Finished, Phase::Failed, ""),
+            (RunState::Finished, Phase::Done, ""),
+            (RunState::Abandoned, Phase::Waiting, ""),
+        ] {
+            let verbs: Vec<&str> =
+                offered(state, &[Phase::Done, phase]).iter().map(|operation| operation.verb).collect();
+            assert_eq!(verbs.join(" "), expected, "{state:?} with a node that is {phase:?}");
+        }
+    }
+}

@@ -1,12 +1,21 @@
-//! The workloads as HTML: where each replica runs, who could take it over, and which relays vote on that.
+//! The workloads as HTML: the list of all, the page of one, and its rollouts.
+//!
+//! - `detail`: the page of one workload; `buttons`: the operations that fit its state; `progress`: the one that runs
+
+mod buttons;
+pub(in crate::console) mod detail;
+mod progress;
+#[cfg(test)]
+mod tests;
 
 use maud::{Markup, html};
 
-use super::table::section;
+use super::{operation::button, table::section};
 use crate::{
-    api::types::{WorkloadHistory, WorkloadPage},
+    api::types::{Workload, WorkloadHistory, WorkloadPage},
     console::{
         grid::{Grid, backups::backups, data::data, rollout, workload::workloads},
+        operate::catalog,
         page::{Page, read},
     },
     model::query::Query,
@@ -19,9 +28,23 @@ pub const PAGE: Page = Page {
     terminal_key: Some('8'),
     html: Some(|output, query| {
         let grids = grids(&read(output)?);
-        Ok(("Workloads".to_owned(), html! { @for grid in &grids { (section(grid, query)) } }))
+        Ok((
+            "Workloads".to_owned(),
+            html! { div #lists { @for grid in &grids { (section(grid, query)) } } (adoptable()) },
+        ))
     }),
     grids: Some(|output| Ok(grids(&read(output)?))),
+    ..Page::EMPTY
+};
+
+/// One answer is enough for the top of this page. The server asks for the other parts.
+pub(super) const DETAIL: Page = Page {
+    path: "/workloads/NAME",
+    name: "Workload",
+    html: Some(|output, query| {
+        let workload: Workload = read(output)?;
+        Ok((workload.name.to_string(), detail::top(&workload, None, None, query)))
+    }),
     ..Page::EMPTY
 };
 
@@ -37,6 +60,19 @@ pub const ROLLOUTS: Page = Page {
 
 fn grids(page: &WorkloadPage) -> Vec<Grid> {
     [workloads(page)].into_iter().chain(data(page)).chain(backups(page)).collect()
+}
+
+/// The script asks the hosts for the list, since only an operator may see it.
+fn adoptable() -> Markup {
+    html! {
+        section #adoptable {
+            h2 { "Running on the hosts" small { "containers and Compose projects that could be adopted" } }
+            div data-own="adoptable" data-fragment="/adoptable" {
+                p.muted { "Only an operator sees them. Open the console with " code { "postroad console --web" } "." }
+            }
+            p { (button("Adopt by name", &catalog::ADOPT, "")) }
+        }
+    }
 }
 
 fn rollouts(history: &WorkloadHistory, query: &Query) -> Markup {

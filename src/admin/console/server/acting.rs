@@ -7,7 +7,7 @@ use axum::{
 };
 use postroad_host::output::errors::Failure;
 
-use super::{Console, plain};
+use super::{responses::plain, source::NodeSide};
 use crate::{
     console::{
         actions::{ActionRequest, ConsoleAuditEntry},
@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// The largest form that is read.
-const FORM_BYTES_MAX: usize = 16 << 10;
+pub(super) const FORM_BYTES_MAX: usize = 16 << 10;
 
-impl Console {
+impl NodeSide {
     /// Runs the action of a form, writes it to the audit, and shows its result.
     pub(super) async fn act(&self, ours: bool, body: Body) -> Response {
         let outcome = Box::pin(self.acted(ours, body)).await;

@@ -68,13 +68,18 @@ impl Following {
         let inner = html::inner(&made.frame, &made.main).into_string();
         self.rest = rest_after(began.elapsed());
         if inner == self.last {
-            return Event::default().event("same").data("");
+            return unchanged();
         }
         self.last.clone_from(&inner);
         // As a JSON string, since a line break would end the event.
         let event = Event::default().event("page");
-        event.json_data(inner).unwrap_or_else(|_| Event::default().event("same").data(""))
+        event.json_data(inner).unwrap_or_else(|_| unchanged())
     }
+}
+
+/// Says that the page is still current. A browser drops an event without data, and would take the page for stale.
+fn unchanged() -> Event {
+    Event::default().event("same").data("null")
 }
 
 /// The pause after a page that took `took` to render.
@@ -85,6 +90,12 @@ fn rest_after(took: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_event_of_an_unchanged_page_has_data() {
+        let body = Sse::new(stream::iter([Ok::<_, Infallible>(unchanged())])).into_response().into_body();
+        assert_eq!(axum::body::to_bytes(body, 100).await.unwrap(), "event: same\ndata: null\n\n");
+    }
 
     #[test]
     fn slow_pages_are_rendered_less_often() {

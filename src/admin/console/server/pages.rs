@@ -11,15 +11,18 @@ use postroad_host::output::{errors::Failure, result::Output};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::{Console, plain};
+use super::{
+    Console, plain,
+    source::{NodeSide, Source},
+};
 use crate::{
-    api::{compat, types::WorkloadPage},
+    api::{compat, is_for_operators},
     console::{
         html::{self, Frame},
         metrics,
         page::{api_path, read},
     },
-    model::{links::Links, overview::Overview, query::Query},
+    model::{overview::Overview, query::Query},
 };
 
 /// The parts of the API that readers of the console may use: its pages, and the servers of routes.
@@ -28,7 +31,7 @@ const OPEN_API: &[&str] = &["/api/console/", "/api/health/routes"];
 /// The node's log is for commands. Every user of the host may read the console, but not the journal.
 const CLOSED_API: &str = "/api/console/log";
 
-/// How long the overview waits for its workloads and links. It is needed most when nodes do not answer.
+/// How long a page waits for one of its parts. It is needed most when nodes do not answer.
 const PART_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The path of the API for a request at `path`.
@@ -45,6 +48,12 @@ fn source(path: &str) -> Result<String, Failure> {
         .hint(format!("Its pages are {} and /metrics", pages.join(", "))))
 }
 
+/// Whether the answer at `path`, or its stream of updates, has the output of a workload, which only operators may read.
+pub(super) fn shows_output(path: &str) -> bool {
+    let page = path.strip_prefix("/live").unwrap_or(path);
+    source(page).is_ok_and(|source| is_for_operators(&Query::default().address(&source)))
+}
+
 /// A rendered page.
 pub(super) struct Made {
     title: String,
@@ -57,33 +66,32 @@ impl Console {
     async fn ask(&self, path: &str, query: &Query) -> Result<Output, Failure> {
         let source = source(path)?;
         match html::page_at(path).and_then(|page| page.asks) {
-            Some((key, value)) => self.api.get(&query.with(key, value).address(&source)).await,
-            None => self.api.get(&query.address(&source)).await,
+            Some((key, value)) => self.source.get(&query.with(key, value).address(&source)).await,
+            None => self.source.get(&query.address(&source)).await,
         }
     }
 
     /// The page at an address, and the frame around it. A failure is shown as a page too.
     pub(super) async fn make(&self, path: &str, query: &Query) -> Made {
         let _permit = self.answered.acquire().await;
-        let overview = self.api.get("/api/console/overview").await;
+        let overview = self.source.get("/api/console/overview").await;
         let overview_model: Option<Overview> = overview.as_ref().ok().and_then(|output| read(output).ok());
-        let mut frame = Frame::new(overview_model.as_ref(), self.api.node(), path, query);
+        let mut frame = Frame::new(overview_model.as_ref(), self.source.node(overview_model.as_ref()), path, query);
         let page = html::page_at(path).map_or("", |page| page.path);
-        let made = if page == "/act" {
-            Ok(("Act".to_owned(), self.forms(overview_model.as_ref(), query).await))
-        } else {
-            let output = if page == "/" { overview } else { self.ask(path, query).await };
-            output.and_then(|output| {
-                let made = render(path, query, &output)?;
-                frame.warnings = output.warnings;
-                Ok(made)
-            })
-        };
-        let (title, main, status) = match made {
-            Ok((title, main)) if page == "/" => {
-                let running = self.running().await;
-                (title, html! { (running) (main) }, StatusCode::OK)
+        let made = async {
+            if page == "/act" {
+                return Ok(("Act".to_owned(), self.forms(overview_model.as_ref(), query).await));
             }
+            let output = if page == "/" { overview } else { self.ask(path, query).await }?;
+            let made = match page {
+                "/" => Box::pin(self.overview_page(&output, query)).await?,
+                "/workloads/NAME" => Box::pin(self.workload_page(&output, overview_model.as_ref(), query)).await?,
+                _ => render(path, query, &output)?,
+            };
+            frame.warnings = output.warnings;
+            Ok::<_, Failure>(made)
+        };
+        let (title, main, status) = match made.await {
             Ok((title, main)) => (title, main, StatusCode::OK),
             Err(failure) => {
                 (failure.code.to_string(), html::failure(&failure), postroad_host::api::exchange::status_of(&failure))
@@ -92,34 +100,25 @@ impl Console {
         Made { title, frame, main, status }
     }
 
-    /// The workloads and links at the top of the overview.
-    async fn running(&self) -> Markup {
-        let workloads = async {
-            let status = self.api.recent_status().await;
-            if status.control.is_some() {
-                return Ok(status.workloads.clone());
-            }
-            self.part::<WorkloadPage>("/api/console/workloads").await.map(|page| page.workloads)
-        };
-        let address = format!("/api/console/links?limit={}", html::overview::ROWS_SHOWN);
-        let (workloads, links) = tokio::join!(workloads, self.part::<Links>(&address));
-        html::overview::running(workloads.as_deref(), links.as_ref())
+    /// A model for a page that has several. It is given up early, so that the rest of the page is shown.
+    pub(super) async fn part<T: DeserializeOwned>(&self, address: &str) -> Result<T, Failure> {
+        let answer = timeout(PART_TIMEOUT, self.source.model(address)).await;
+        answer.map_err(|_| Failure::unreachable("no control node has answered in time"))?
     }
 
-    async fn part<T: DeserializeOwned>(&self, address: &str) -> Result<T, Failure> {
-        let answer = timeout(PART_TIMEOUT, self.api.get(address)).await;
-        read(&answer.map_err(|_| Failure::unreachable("no control node has answered in time"))??)
-    }
-
-    /// The page of actions.
+    /// The page of the audit, with the actions that take a token.
     async fn forms(&self, overview: Option<&Overview>, query: &Query) -> Markup {
-        let audit = self.api.get("/api/console/audit").await;
+        let audit = self.source.model("/api/console/audit").await.ok();
+        let node = match &self.source {
+            Source::Node(node) => node,
+            Source::Afar(afar) => return html::actions::from_afar(audit.as_ref(), &afar.node_address("/act"), query),
+        };
         let shown = html::actions::Shown {
             overview,
-            may: self.may_act,
-            node: self.api.node(),
-            lines: &self.actions.lines(),
-            audit: audit.and_then(|output| read(&output)).ok(),
+            may: node.may_act,
+            node: node.api.node(),
+            lines: &node.actions.lines(),
+            audit,
             now: postroad_host::output::format::now(),
         };
         html::actions::render(&shown, query)
@@ -133,7 +132,7 @@ impl Console {
 
     pub(super) async fn json(&self, path: &str, query: &Query, known: &str) -> Response {
         match source(path) {
-            Ok(path) => self.api.respond(&query.address(&path), known).await,
+            Ok(path) => self.source.respond(&query.address(&path), known).await,
             Err(failure) => plain(
                 postroad_host::api::exchange::status_of(&failure),
                 "application/json",
@@ -158,7 +157,9 @@ impl Console {
             Err(failure) => plain(postroad_host::api::exchange::status_of(&failure), "text/plain", failure.to_string()),
         }
     }
+}
 
+impl NodeSide {
     pub(super) async fn metrics(&self) -> String {
         // Taken first, so that two scrapers add their figures in the order of time.
         let mut totals = self.totals.lock().await;
@@ -176,7 +177,7 @@ impl Console {
 }
 
 /// The page at a path from the API's answer; as JSON if it has no HTML.
-fn render(path: &str, query: &Query, output: &Output) -> Result<(String, Markup), Failure> {
+pub(super) fn render(path: &str, query: &Query, output: &Output) -> Result<(String, Markup), Failure> {
     if let Some(render) = html::page_at(path).and_then(|page| page.html) {
         return render(output, query);
     }
@@ -187,6 +188,23 @@ fn render(path: &str, query: &Query, output: &Output) -> Result<(String, Markup)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_way_to_the_output_of_a_workload_is_known() {
+        for output in [
+            "/api/console/workloads/shop/output",
+            "/api/console/workloads/shop/last-output/",
+            "/live/api/console/workloads/shop/output",
+            "/rollouts/shop/output",
+            "/live/rollouts/shop/output",
+            "/workloads/shop/output",
+        ] {
+            assert!(shows_output(output), "{output}");
+        }
+        for open in ["/", "/workloads/output", "/api/console/workloads/shop", "/rollouts/shop"] {
+            assert!(!shows_output(open), "{open}");
+        }
+    }
 
     #[test]
     fn pages_are_those_of_the_api() {

@@ -1,62 +1,16 @@
-//! What `workload check` says of losses. It prints the verdict that the node has sent, and adds no forecast to it.
+//! What `workload check` and `show` say of losses: the verdict that the node has sent, and no forecast of their own.
 
 use postroad_api::{
     status::workload::{
         WorkloadStatus,
-        verdict::{Forecast, Reason, Verdict},
+        verdict::{Forecast, Reason},
     },
     types::Workload,
 };
-use postroad_cluster::printable::some;
 
 /// One line for each loss that would change anything.
-pub(super) fn lines(status: &WorkloadStatus) -> Vec<String> {
-    let Some(verdict) = &status.verdict else {
-        if !status.is_of_earlier_release() {
-            return Vec::new();
-        }
-        return vec!["what each loss would do is unknown, since a node of an earlier release has answered".to_owned()];
-    };
-    if let Some(line) = lost_majority(status) {
-        return vec![line];
-    }
-    let mut lines = Vec::new();
-    if verdict.awaits_start {
-        lines.push("it has no healthy replica, so the following holds only once it has one".to_owned());
-    }
-    for url in &verdict.unserved {
-        lines.push(format!("no node is known to serve {url}"));
-    }
-    lines.extend(host_lines(status, verdict));
-    for site in &verdict.sites {
-        lines.push(format!("without the site {} {}", site.name, status.describe(site)));
-    }
-    lines.push(outage_line(status, verdict));
-    lines.extend(status.advice_on_outage(verdict).map(str::to_owned));
-    lines
-}
-
-/// A further loss makes no difference to a workload whose lease cannot be renewed.
-fn lost_majority(status: &WorkloadStatus) -> Option<String> {
-    let relays = status.voters.iter().map(|voter| &voter.relay);
-    let silent: Vec<&String> = relays.filter(|relay| status.unreached.iter().any(|(node, _)| node == *relay)).collect();
-    if silent.is_empty() || silent.len() * 2 < status.voters.len() {
-        return None;
-    }
-    Some(format!(
-        "it cannot keep its lease without its voting relays {}, so it stops until they are back",
-        some(silent)
-    ))
-}
-
-/// The line names the replicas on those hosts, so that nobody takes it for an outage of the control plane alone.
-fn outage_line(status: &WorkloadStatus, verdict: &Verdict) -> String {
-    let replicas = match verdict.control_nodes.replicas.as_slice() {
-        [] => String::new(),
-        [node] => format!(", and so without its replica on {node},"),
-        nodes => format!(", and so without its replicas on {},", some(nodes)),
-    };
-    format!("without the hosts of all control nodes{replicas} {}", status.outcome_of_outage(verdict))
+pub(in crate::cli::workload) fn lines(status: &WorkloadStatus) -> Vec<String> {
+    postroad_admin::model::losses::lines(status)
 }
 
 /// Whether some loss would take the workload from its clients.
@@ -64,25 +18,6 @@ pub(super) fn has_outage(workload: &Workload) -> bool {
     let Some(status) = &workload.status else { return false };
     let Some(verdict) = &status.verdict else { return false };
     verdict.control_nodes.is_outage() || verdict.hosts.iter().chain(&verdict.sites).any(Forecast::is_outage)
-}
-
-/// Hosts with the same forecast share a line, since a workload may have hundreds of replicas.
-fn host_lines(status: &WorkloadStatus, verdict: &Verdict) -> Vec<String> {
-    let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
-    for forecast in &verdict.hosts {
-        let sentence = status.describe(forecast);
-        match groups.iter_mut().find(|(known, _)| *known == sentence) {
-            Some((_, places)) => places.push(forecast.place()),
-            None => groups.push((sentence, vec![forecast.place()])),
-        }
-    }
-    let mut lines = Vec::new();
-    for (sentence, places) in groups {
-        let which = if places.len() > 1 { "one of " } else { "" };
-        lines.push(format!("without {which}{} {sentence}", some(places)));
-    }
-    lines.push("it keeps running without any other single host".to_owned());
-    lines
 }
 
 /// Whether a replica could be lost with no node left to run it.

@@ -16,7 +16,7 @@ use postroad_cluster::{
     workload::{Mode, WorkloadKind, container::mount::MountKind},
 };
 
-use super::{Report, finding};
+use super::{Report, finding, has_no_failover};
 
 const UPDATE_GAP: &str = "AVAILABILITY_UPDATE_GAP";
 
@@ -62,7 +62,7 @@ pub(in crate::cli::workload) fn add_life(client: &Client, workload: &Workload, r
 }
 
 fn cost_of_renewal(workload: &Workload) -> Option<String> {
-    let has_lease = workload.spec.policy.mode().needs_lease() && !workload.has_no_failover();
+    let has_lease = workload.spec.policy.mode().needs_lease() && !has_no_failover(workload);
     let (why, _) = why_renewed(&workload.spec, has_lease)?;
     let has_data = has_mount(&workload.spec, MountKind::Data);
     let finished = if has_data { "" } else { ", finished services run again," };

@@ -46,9 +46,6 @@ pub(in crate::cli::workload) fn describe(status: &WorkloadStatus, style: Style, 
     if status.held_copies().next().is_some() {
         line("next", format!("Once you need none of them, free their room: postroad workload data {name} --release"));
     }
-    if let Some(restore) = &status.restore {
-        line("now", restore.summary());
-    }
     for cleanup in &status.cleanups {
         let node = &cleanup.node;
         if cleanup.is_half_restored {
@@ -103,6 +100,9 @@ pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl Fn
         line("backup", "off. To turn backups on: postroad backups set LOCATION --key-file FILE".to_owned());
     }
     describe(status, style, line);
+    if let Some(restore) = &status.restore {
+        line("now", restore.summary());
+    }
     if let Some(last) = &status.last_restore {
         line("restore", format!("{}: {}", relative_time(last.ended, now()), last.summary()));
     }

@@ -40,11 +40,18 @@ struct KeptDescriptor {
     key: String,
     /// The guard's own copy, which returns to the worker's unused descriptors when the guard is dropped.
     descriptor: OwnedFd,
+    is_claimed: bool,
 }
 
 impl Keeping {
     /// A guard that keeps nothing.
     pub(crate) const NOTHING: Self = Self(None);
+
+    /// Whether the supervisor has held the descriptor since an earlier worker, so that it was never closed.
+    #[doc(hidden)]
+    pub fn is_claimed(&self) -> bool {
+        self.0.as_ref().is_some_and(|kept| kept.is_claimed)
+    }
 
     /// Leaves the descriptor open in the supervisor, and in this process until it ends. Returns whether a supervisor
     /// holds it.
@@ -57,7 +64,7 @@ impl Keeping {
 
 impl Drop for Keeping {
     fn drop(&mut self) {
-        let Some(KeptDescriptor { id, key, descriptor }) = self.0.take() else { return };
+        let Some(KeptDescriptor { id, key, descriptor, .. }) = self.0.take() else { return };
         let Some(link) = link() else { return };
         let mut stock = lock(&link.stock);
         stock.unused.kept.insert(id, (key, descriptor));
@@ -82,7 +89,7 @@ pub(crate) fn claim(key: &str) -> io::Result<Option<(OwnedFd, Keeping)>> {
     // The copy is made first, so that the descriptor can still be claimed after an error.
     let copy = descriptor.try_clone()?;
     let Some((key, descriptor)) = unused.remove(&id) else { return Ok(None) };
-    let keeping = Keeping(Some(KeptDescriptor { id, key, descriptor }));
+    let keeping = Keeping(Some(KeptDescriptor { id, key, descriptor, is_claimed: true }));
     Ok(Some((copy, keeping)))
 }
 
@@ -94,7 +101,7 @@ pub(crate) fn keep(key: &str, descriptor: BorrowedFd<'_>) -> io::Result<Keeping>
     stock.last_id += 1;
     let id = stock.last_id;
     link.send(&Note::Keep { id, key: key.to_owned() }, &[descriptor])?;
-    Ok(Keeping(Some(KeptDescriptor { id, key: key.to_owned(), descriptor: copy })))
+    Ok(Keeping(Some(KeptDescriptor { id, key: key.to_owned(), descriptor: copy, is_claimed: false })))
 }
 
 /// The descriptor that an earlier worker had under this key, or else a new one from `make`.

@@ -25,6 +25,7 @@ use postroad_actors::ports::{
     replica::OutputFuture,
     services::ProjectEngine,
 };
+use postroad_api::types::adoptable::RunningContainer;
 use postroad_cluster::{
     id::Name,
     workload::{container::PinnedImage, lease::Epoch, preparer::VolumeClaims},
@@ -45,7 +46,7 @@ use super::{
     },
     early_checks::EarlyChecks,
     events::Events,
-    exec,
+    exec, foreign,
     images::{Credentials, Images},
     inspect::{self, CONTAINERS, NETWORKS},
     mounts::{
@@ -325,6 +326,10 @@ impl Engine for SystemEngine {
 
     fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>> {
         self.with(|shared| async move { describe(&shared.client, &shared.tool, query).await })
+    }
+
+    fn list_running(&self) -> EngineFuture<Vec<RunningContainer>> {
+        self.with(|shared| async move { foreign::list(&shared.client).await })
     }
 
     fn find_image(&self, reference: String) -> EngineFuture<Option<String>> {

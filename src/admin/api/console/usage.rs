@@ -1,0 +1,230 @@
+//! The handlers of a workload's last hour, and of each node's part of it. Every node samples its own counters. A control
+//! node asks for the parts while somebody views the page.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use postroad_actors::{context::NodeContext, control::service::ControlService};
+use postroad_api::{compat::is_unknown_request, endpoint};
+use postroad_cluster::{
+    id::{Name, NodeId},
+    state::ClusterState,
+    workload::ingress::Ingress,
+};
+use postroad_core::{collect::Collect, time::WallTime};
+use postroad_host::output::errors::Failure;
+
+use super::{lock, part_of, usage_cache::Viewed};
+use crate::{
+    api::{
+        ApiResult, ApiState, compat,
+        lookup::node_of,
+        request::{ApiRequest, data},
+        workload::find,
+    },
+    model::{
+        answers::Answer,
+        usage::{
+            INTERVAL, Usage,
+            history::{Part, Reading},
+            interval_of,
+            merge::{Contact, Contributor, Scope, merge},
+        },
+    },
+};
+
+/// The greatest age of the counters in a part. A reading opens two files of each replica, so viewers share it.
+const READING_AGE: Duration = Duration::from_millis(900);
+
+/// How often all other nodes are asked whether they have run or served a workload that is viewed. The cluster's state
+/// does not remember where a workload was.
+const SEARCH_INTERVAL: Duration = Duration::from_mins(5);
+
+/// A part that is older says nothing of the present. A round through 500 nodes takes less than half of this.
+const PART_AGE_MAX: Duration = Duration::from_secs(15);
+
+/// Asks a node for its part, and keeps that.
+async fn fetch(
+    context: Arc<NodeContext>,
+    service: Arc<ControlService>,
+    viewed: Arc<Viewed>,
+    node: NodeId,
+    path: String,
+) -> Answer<()> {
+    match part_of::<Part>(&service, node, path).await {
+        Ok(part) => {
+            let part = Arc::new(part.checked(context.wall()));
+            lock(&viewed.parts).insert(node, (context.now(), part));
+            Answer::Given(Arc::new(()))
+        }
+        Err(reason) if reason.starts_with(compat::NO_PAGE) => Answer::OlderRelease,
+        Err(reason) => Answer::Silent(reason),
+    }
+}
+
+fn workload_name(call: &ApiRequest) -> Result<Name, Failure> {
+    let name = call.parameter.parse::<Name>();
+    name.map_err(|error| Failure::usage(error.to_string()).hint("See all workloads: postroad workload list"))
+}
+
+impl ApiState {
+    /// Reads the counters at the start of each interval, for as long as the API runs.
+    pub(in crate::api) async fn sample_usage(&self) {
+        let context = self.context();
+        loop {
+            let reading_at = self.read_counters(Duration::ZERO);
+            self.cache.usage.forget_unviewed(context.now());
+            let remaining = interval_of(reading_at).after(INTERVAL).since(context.wall());
+            // The wall clock may have been set back since the reading.
+            tokio::time::sleep(remaining.min(INTERVAL)).await;
+        }
+    }
+
+    /// Reads the counters unless the last reading is younger than `age`, and returns the time of the reading.
+    fn read_counters(&self, age: Duration) -> WallTime {
+        // The lock is taken first, so that readings are recorded in their order.
+        let mut history = lock(&self.cache.usage.history);
+        let at = self.context().wall();
+        if let Some(last) = history.read_at()
+            && (last..last.after(age)).contains(&at)
+        {
+            return last;
+        }
+        let snapshot = self.context().snapshot();
+        let served = snapshot.iter().flat_map(|accepted| accepted.content.workloads.routes.keys());
+        let workloads = &self.node.components().workload;
+        history.record(Reading {
+            at,
+            served: served.cloned().collect_set(),
+            requests: workloads.routing.requests.counts(),
+            replicas: workloads.own(),
+        });
+        at
+    }
+
+    fn own_usage(&self, workload: &Name) -> Part {
+        self.read_counters(READING_AGE);
+        lock(&self.cache.usage.history).part(workload)
+    }
+
+    fn own_contributor(&self, part: Part) -> Contributor {
+        Contributor { node: self.context().name.to_string(), contact: Contact::Answers, part: Some(Arc::new(part)) }
+    }
+
+    pub(super) async fn node_usage_page(&self, call: &ApiRequest) -> ApiResult {
+        Ok(data(self.own_usage(&workload_name(call)?)))
+    }
+
+    /// The page, from any node.
+    pub(super) async fn usage_page(&self, call: &ApiRequest) -> ApiResult {
+        let Ok(consensus) = self.consensus() else { return self.usage_by_control(call).await };
+        let state = consensus.state();
+        let (workload, record) = find(&state, &call.parameter)?;
+        let filters = call.filters();
+        let on = match filters.get("on") {
+            "" => None,
+            text => Some(node_of(&state, text)?.1.name.as_str()),
+        };
+        let ingresses = record.spec.consumers.iter().filter(|(_, listen)| Ingress::is_http(listen));
+        let mut nodes = ingresses.map(|(node, _)| *node).collect_set();
+        let has_http = !nodes.is_empty();
+        nodes.extend(record.targets());
+        let contributors = self.contributors(&state, workload, nodes).await?;
+        let scope = Scope { now: self.context().wall(), made: record.made, on, has_http };
+        Ok(data(merge(&scope, &contributors)))
+    }
+
+    /// The page of a control node, or else this node's own part alone.
+    async fn usage_by_control(&self, call: &ApiRequest) -> ApiResult {
+        let workload = workload_name(call)?;
+        let filters = call.filters().only(&["on"]);
+        if !call.forwarded {
+            match self.of_control(&filters.address(&call.path)).await {
+                Some(Err(failure)) if is_unknown_request(&failure) => {}
+                Some(answer) => return answer,
+                None => {}
+            }
+        }
+        let on = Some(filters.get("on")).filter(|on| !on.is_empty());
+        let own = self.own_contributor(self.own_usage(&workload));
+        // Other nodes may have addresses of which this one does not know.
+        let scope = Scope { now: self.context().wall(), made: WallTime(0), on, has_http: true };
+        let only_from = Some(own.node.clone());
+        Ok(data(Usage { only_from, ..merge(&scope, &[own]) }))
+    }
+
+    /// The parts of the `present` nodes of a workload, and of all others that have one.
+    async fn contributors(
+        &self,
+        state: &ClusterState,
+        workload: &Name,
+        present: BTreeSet<NodeId>,
+    ) -> Result<Vec<Contributor>, Failure> {
+        let context = self.context();
+        let viewed = self.cache.usage.view(workload, context.now());
+        let with_former = || {
+            let mut parts = lock(&viewed.parts);
+            parts.retain(|node, (_, part)| present.contains(node) || part.is_of_use(context.wall()));
+            present.iter().chain(parts.keys()).copied().collect_set()
+        };
+        let answers = self.ask_for_parts(state, workload, &viewed, with_former()).await?;
+
+        let mut contributors = Vec::new();
+        let own = self.own_usage(workload);
+        if present.contains(&context.me) || own.is_of_use(context.wall()) {
+            contributors.push(self.own_contributor(own));
+        }
+        // The search may have found further nodes.
+        let mut others = with_former();
+        others.remove(&context.me);
+        for node in others {
+            let last = lock(&viewed.parts).get(&node).cloned();
+            let is_recent = last.as_ref().is_some_and(|(at, _)| context.now().duration_since(*at) < PART_AGE_MAX);
+            let contact = match answers.get(&node) {
+                Some(Answer::OlderRelease) => Contact::OlderRelease,
+                Some(Answer::Given(_)) | None if is_recent => Contact::Answers,
+                _ => Contact::Silent,
+            };
+            let name = state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string());
+            contributors.push(Contributor { node: name, contact, part: last.map(|(_, part)| part) });
+        }
+        Ok(contributors)
+    }
+
+    /// Asks `nodes`, and now and then the rest of the fleet. Parts that come late are on the next page.
+    async fn ask_for_parts(
+        &self,
+        state: &ClusterState,
+        workload: &Name,
+        viewed: &Arc<Viewed>,
+        nodes: BTreeSet<NodeId>,
+    ) -> Result<BTreeMap<NodeId, Answer<()>>, Failure> {
+        let context = self.context();
+        let service = self.service()?;
+        let path = endpoint::WORKLOAD_NODE_USAGE.pattern.path_with(workload.as_str());
+        let request =
+            |node: NodeId| fetch(Arc::clone(context), Arc::clone(service), Arc::clone(viewed), node, path.clone());
+        let now = context.now();
+        let is_search_due = lock(&viewed.searched).is_none_or(|at| now.duration_since(at) >= SEARCH_INTERVAL);
+        let rest = if is_search_due {
+            state.nodes.keys().copied().filter(|node| *node != context.me && !nodes.contains(node)).collect_set()
+        } else {
+            BTreeSet::new()
+        };
+        // The survey calls this only if it is free to begin a round. Otherwise the next page tries again.
+        let search_request = |node: NodeId| {
+            *lock(&viewed.searched) = Some(now);
+            request(node)
+        };
+        let search = async {
+            if !rest.is_empty() {
+                self.cache.usage.search.ask(context, rest, search_request).await;
+            }
+        };
+        let (answers, ()) = tokio::join!(viewed.survey.ask(context, nodes, request), search);
+        Ok(answers)
+    }
+}

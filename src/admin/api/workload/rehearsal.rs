@@ -1,0 +1,55 @@
+//! Tries the change of a workload on a copy of the cluster's state. Nothing is proposed, and the rules that judge the
+//! change are those that would judge its log entry.
+
+use postroad_actors::workload::status::RolloutStatus;
+use postroad_api::{endpoint, types::Workload};
+use postroad_cluster::{
+    command::{Action, Command, Outcome},
+    id::Version,
+    state::ClusterState,
+    workload::WorkloadAction,
+};
+use postroad_host::output::errors::Failure;
+
+use super::{described, find, named, stored};
+use crate::api::{ApiResult, ApiState, request::ApiRequest};
+
+impl ApiState {
+    /// Answers with the workload as it would be. It has no status, since no node has acted on the change.
+    pub(super) async fn workload_rehearse(&self, call: &ApiRequest) -> ApiResult {
+        let wanted = call.read(endpoint::WORKLOAD_REHEARSE)?;
+        if wanted.definition_base64.is_some() {
+            return Err(Failure::usage("a new definition cannot be rehearsed").hint("Leave definition_base64 out"));
+        }
+        let (state, warnings) = self.state().await?;
+        let (name, _) = find(&state, &call.parameter)?;
+        let spec = Box::new(stored(&state, wanted.spec)?);
+        let put = WorkloadAction::Put { name: name.clone(), spec, changed: Some(Version(wanted.changed)) };
+        let command = Command {
+            at: self.context().wall(),
+            proposer: self.context().me,
+            expected: None,
+            action: Action::Capability(put.into()),
+        };
+        let entry = state.version.0 + 1;
+        let mut tried = ClusterState::clone(&state);
+        if let Outcome::Refused(refusal) = tried.apply(entry, command) {
+            return Err(refusal.into());
+        }
+        let (_, record) = find(&tried, name.as_str())?;
+        let history = record.history();
+        let rollouts = history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| named(&tried, node)));
+        let workload = Workload {
+            name: name.clone(),
+            spec: described(&tried, &record.spec),
+            made: record.made,
+            changed: record.changed.0,
+            status: None,
+            certificates: Vec::new(),
+            rollouts: rollouts.collect(),
+            as_of: state.version.0,
+            entry: Some(entry),
+        };
+        Ok(endpoint::WORKLOAD_REHEARSE.answer(&workload).warn(warnings))
+    }
+}

@@ -1,0 +1,301 @@
+//! The last hour of a workload as five small charts. The pictures stretch with the page, so their texts are HTML.
+
+use std::{fmt::Write as _, time::Duration};
+
+use maud::{Markup, html};
+use postroad_actors::workload::routing::requests::REQUEST_BOUNDS_MS;
+use postroad_core::{collect::StableSort, time::WallTime};
+use postroad_host::output::format::{bytes, count, duration, time_of_day};
+
+use crate::model::usage::{INTERVAL, LATENCY_BEYOND_MS, POINTS, Point, SPAN, Usage};
+
+/// The height of a picture in its own units. Each point is one unit wide.
+const HEIGHT: u32 = 100;
+
+/// The newest deploys that are marked. More marks would hide the lines.
+const DEPLOYS_MAX: usize = 12;
+
+/// The nodes that a sentence names.
+const NAMED_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Metric {
+    Requests,
+    Errors,
+    Latency,
+    Cpu,
+    Memory,
+}
+
+impl Metric {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Requests => "Requests",
+            Self::Errors => "Errors",
+            Self::Latency => "Latency",
+            Self::Cpu => "CPU",
+            Self::Memory => "Memory",
+        }
+    }
+
+    /// What is measured, and of which placements.
+    fn caption(self, on: Option<&str>) -> String {
+        match (self, on) {
+            (Self::Requests, None) => "over HTTP".to_owned(),
+            (Self::Requests, Some(node)) => format!("answered by {node}"),
+            (Self::Errors, None) => "status 5xx".to_owned(),
+            (Self::Errors, Some(node)) => format!("status 5xx from {node}, without those of the ingress"),
+            (Self::Latency, None) => "of 95 % of the answers".to_owned(),
+            (Self::Latency, Some(_)) => "of 95 % of the answers, of all placements".to_owned(),
+            (Self::Cpu, None) => "100 % is one core".to_owned(),
+            (Self::Cpu, Some(node)) => format!("on {node}; 100 % is one core"),
+            (Self::Memory, None) => "of all replicas".to_owned(),
+            (Self::Memory, Some(node)) => format!("on {node}"),
+        }
+    }
+
+    fn value(self, point: &Point) -> Option<f64> {
+        match self {
+            Self::Requests => point.requests_per_second,
+            Self::Errors => point.errors_per_second,
+            Self::Latency => point.latency_ms.map(|ms| ms as f64),
+            Self::Cpu => point.cpu_percent,
+            Self::Memory => point.memory_bytes.map(|used| used as f64),
+        }
+    }
+
+    fn text(self, value: f64) -> String {
+        match self {
+            Self::Requests | Self::Errors if value > 0.0 && value < 1.0 => format!("{}/min", number(value * 60.0)),
+            Self::Requests | Self::Errors => format!("{}/s", number(value)),
+            Self::Latency if value as u64 >= LATENCY_BEYOND_MS => {
+                let last_bound = REQUEST_BOUNDS_MS[REQUEST_BOUNDS_MS.len() - 1];
+                format!("over {}", duration(Duration::from_millis(last_bound)))
+            }
+            Self::Latency => duration(Duration::from_millis(value as u64)),
+            Self::Cpu => format!("{} %", number(value)),
+            Self::Memory => bytes(value as u64),
+        }
+    }
+
+    /// The top of the scale: a round value, and not so low that an idle workload looks busy.
+    fn top(self, highest: f64) -> f64 {
+        match self {
+            Self::Requests | Self::Errors => round_up(highest.max(0.2)),
+            // A latency is a bound of the histogram, which is round.
+            Self::Latency => highest.max(10.0),
+            Self::Cpu => round_up(highest.max(10.0)),
+            Self::Memory => highest.log2().ceil().max(20.0).exp2(),
+        }
+    }
+}
+
+/// A number with one decimal where that matters.
+fn number(value: f64) -> String {
+    if value >= 9.95 {
+        return count(value.round() as u64);
+    }
+    format!("{value:.1}").trim_end_matches(".0").to_owned()
+}
+
+/// The next of 1, 2, 5, 10, 20 and so on.
+fn round_up(value: f64) -> f64 {
+    let power = 10_f64.powf(value.log10().floor());
+    let factor = [1.0, 2.0, 5.0].into_iter().find(|factor: &f64| *factor * power >= value);
+    factor.unwrap_or(10.0) * power
+}
+
+/// The charts. A deploy is its time and its revision.
+pub(crate) fn charts(usage: &Usage, deploys: &[(WallTime, u32)]) -> Markup {
+    let points = &usage.points[usage.points.len().saturating_sub(POINTS)..];
+    let start = points.first().map_or(usage.now, |point| point.at);
+    let mut deploys: Vec<(WallTime, u32)> = deploys.iter().copied().filter(|(at, _)| *at >= start).collect();
+    deploys.stable_sort();
+    let deploys = &deploys[deploys.len().saturating_sub(DEPLOYS_MAX)..];
+    let mut marks = String::new();
+    let mut listed = Vec::new();
+    for &(at, revision) in deploys {
+        let x = at.since(start).as_secs_f64() / INTERVAL.as_secs_f64();
+        // Writing into a string does not fail.
+        let _ = write!(marks, "M{:.1},0V{HEIGHT}", x.min(POINTS as f64));
+        listed.push(format!("revision {revision} at {}", time_of_day(at)));
+    }
+    let metrics: &[Metric] = if usage.has_http {
+        &[Metric::Requests, Metric::Errors, Metric::Latency, Metric::Cpu, Metric::Memory]
+    } else {
+        &[Metric::Cpu, Metric::Memory]
+    };
+    html! {
+        div class="usage-charts" {
+            @for metric in metrics {
+                (chart(*metric, points, usage.on.as_deref(), &marks))
+            }
+        }
+        @if !listed.is_empty() {
+            p class="note" { span class="usage-key" {} "Deploys: " (listed.join(", ")) "." }
+        }
+        @for note in notes(usage) {
+            p class="note" { (note) }
+        }
+    }
+}
+
+fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Markup {
+    let values: Vec<Option<f64>> = points.iter().map(|point| metric.value(point)).collect();
+    let highest = values.iter().flatten().copied().reduce(f64::max);
+    let top = metric.top(highest.unwrap_or(0.0));
+    let newest = points.last().copied().unwrap_or_default();
+    let present = match metric.value(&newest) {
+        // It is the bound of a bucket, and must not read like a measurement.
+        Some(value) if metric == Metric::Latency && (value as u64) < LATENCY_BEYOND_MS => {
+            format!("≤ {}", metric.text(value))
+        }
+        Some(value) => metric.text(value),
+        None if metric == Metric::Latency && newest.requests_per_second.is_some() => "no requests".to_owned(),
+        None => "no data".to_owned(),
+    };
+    let name = metric.name();
+    let alternative = match highest {
+        Some(highest) => format!("{name} in the last hour: at most {}, now {present}", metric.text(highest)),
+        None => format!("{name} in the last hour: no data"),
+    };
+    let has_errors = metric == Metric::Errors && highest.is_some_and(|highest| highest > 0.0);
+    let class = if has_errors { "usage-chart usage-failing" } else { "usage-chart" };
+    let (line, area) = outline(&values, top);
+    let view_box = format!("0 0 {POINTS} {HEIGHT}");
+    html! {
+        figure class=(class) {
+            figcaption { span { (name) } " " b { (present) } " " small { (metric.caption(on)) } }
+            div class="usage-scale" aria-hidden="true" { span { (metric.text(top)) } span { "0" } }
+            svg viewBox=(view_box) preserveAspectRatio="none" role="img" aria-label=(alternative) {
+                path class="area" d=(area) {}
+                path class="deploy" d=(marks) {}
+                path class="line" d=(line) {}
+            }
+            div class="usage-axis" aria-hidden="true" {
+                span { (duration(SPAN)) " ago" }
+                span { (duration(SPAN / 2)) }
+                span { "now" }
+            }
+        }
+    }
+}
+
+/// The paths of a line of steps and of the area below it. Both are interrupted where a value is missing.
+fn outline(values: &[Option<f64>], top: f64) -> (String, String) {
+    let y_of = |value: f64| HEIGHT - ((value / top).clamp(0.0, 1.0) * f64::from(HEIGHT)).round() as u32;
+    let levels: Vec<Option<u32>> = values.iter().map(|value| value.map(y_of)).collect();
+    let mut line = String::new();
+    let mut area = String::new();
+    let mut x = 0;
+    for stretch in levels.chunk_by(|left, right| left.is_some() == right.is_some()) {
+        if let Some(first) = stretch[0] {
+            let mut steps = String::new();
+            for step in stretch.chunk_by(|left, right| left == right) {
+                // Writing into a string does not fail.
+                let _ = write!(steps, "V{}h{}", step[0].unwrap_or(HEIGHT), step.len());
+            }
+            let _ = write!(line, "M{x},{first}{steps}");
+            let _ = write!(area, "M{x},{HEIGHT}{steps}V{HEIGHT}Z");
+        }
+        x += stretch.len();
+    }
+    (line, area)
+}
+
+/// What the charts lack, and why.
+fn notes(usage: &Usage) -> Vec<String> {
+    let mut notes = Vec::new();
+    if !usage.has_http {
+        notes.push("This workload has no HTTP address, so requests, errors and latency are not counted.".to_owned());
+    }
+    if let Some(node) = &usage.only_from {
+        notes.push(format!("The charts have only what {node} has counted, since it could not ask the other nodes."));
+    }
+    for (nodes, lacking) in [
+        (&usage.silent, "The charts lack the recent figures of nodes that do not answer"),
+        (&usage.outdated, "The charts lack the figures of nodes that run an older release"),
+        (&usage.restarted, "The charts lack what these nodes counted before their last start or reload"),
+    ] {
+        if nodes.is_empty() {
+            continue;
+        }
+        let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        notes.push(format!("{lacking}: {}{more}.", named.join(", ")));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn busy() -> Usage {
+        let point = |index: u64| Point {
+            at: WallTime(3_600_000 + index * 30_000),
+            requests_per_second: Some(index as f64),
+            errors_per_second: Some((index % 7) as f64),
+            latency_ms: Some(REQUEST_BOUNDS_MS[index as usize % 5]),
+            cpu_percent: Some((index % 50) as f64),
+            memory_bytes: Some(index << 20),
+        };
+        Usage { now: WallTime(7_190_000), has_http: true, points: (0..120).map(point).collect(), ..Usage::default() }
+    }
+
+    #[test]
+    fn a_line_has_gaps_and_stays_in_its_picture() {
+        for (values, expected) in [
+            (vec![], ""),
+            (vec![None, None], ""),
+            (vec![Some(0.0), Some(0.0), Some(5.0)], "M0,100V100h2V50h1"),
+            (vec![None, Some(10.0), None, None, Some(1.0)], "M1,0V0h1M4,90V90h1"),
+            (vec![Some(f64::MAX), Some(-1.0)], "M0,0V0h1V100h1"),
+        ] {
+            assert_eq!(outline(&values, 10.0).0, expected);
+        }
+    }
+
+    #[test]
+    fn values_and_scales_are_round() {
+        for (metric, value, text, top) in [
+            (Metric::Requests, 0.0, "0/s", "12/min"),
+            (Metric::Requests, 0.033, "2/min", "12/min"),
+            (Metric::Requests, 1_234.5, "1,235/s", "2,000/s"),
+            (Metric::Errors, 2.5, "2.5/s", "5/s"),
+            (Metric::Latency, 250.0, "250 ms", "250 ms"),
+            (Metric::Latency, 60_000.0, "over 30 s", "over 30 s"),
+            (Metric::Cpu, 130.0, "130 %", "200 %"),
+            (Metric::Memory, 0.0, "0 B", "1 MiB"),
+            (Metric::Memory, 104_857_600.0, "100 MiB", "128 MiB"),
+        ] {
+            assert_eq!(metric.text(value), text);
+            assert_eq!(metric.text(metric.top(value)), top, "{metric:?} {text}");
+        }
+    }
+
+    #[test]
+    fn five_small_charts_mark_the_deploys_of_the_hour() {
+        let page = charts(&busy(), &[(WallTime(5_400_000), 3), (WallTime(1_000), 2)]).into_string();
+        assert_eq!(page.matches("<svg").count(), 5);
+        assert_eq!(page.matches("d=\"M60.0,0V100\"").count(), 5);
+        assert!(page.contains("Deploys: revision 3 at 01:30:00 UTC."), "{page}");
+        assert!(page.contains("aria-label=\"Requests in the last hour: at most 119/s, now 119/s\""), "{page}");
+        assert!(page.len() < 12_000, "{}", page.len());
+    }
+
+    #[test]
+    fn what_is_missing_is_said() {
+        for (usage, pictures, expected) in [
+            (Usage { has_http: false, ..busy() }, 2, "has no HTTP address"),
+            (Usage { on: Some("a".to_owned()), ..busy() }, 5, "of all placements"),
+            (Usage { silent: vec!["<b>".to_owned()], ..busy() }, 5, "do not answer: &lt;b&gt;."),
+            (Usage { outdated: vec!["a".to_owned(); 11], ..busy() }, 5, "a, a and 3 more."),
+            (Usage::default(), 2, "CPU in the last hour: no data"),
+        ] {
+            let page = charts(&usage, &[]).into_string();
+            assert_eq!(page.matches("<svg").count(), pictures, "{expected}");
+            assert!(page.contains(expected), "{page}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The form of an operation as HTML, and the buttons that lead to it.
+
+use maud::{Markup, html};
+
+use crate::{
+    console::operate::{
+        catalog::Operation,
+        form::{Form, Values},
+        inputs::{Input, InputKind},
+    },
+    model::query::Query,
+};
+
+/// A button that opens the form of an operation for the subject `of`. It is a link, so it works without the script.
+pub(super) fn button(label: &str, operation: &Operation, of: &str) -> Markup {
+    let (path, query) = operation.form_of(of);
+    html! { a href=(query.address(&path)) { (label) } }
+}
+
+/// `nodes` are those that its inputs offer. `query` may fill inputs in, by their ids.
+pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -> Markup {
+    let operation = form.operation;
+    let (path, subject) = operation.form_of(&form.of);
+    let filled = query.address("");
+    let command = form.command(&Values::parse(filled.trim_start_matches('?'))).map(|words| words.line());
+    html! {
+        form.operation method="post" action=(subject.address(&path)) aria-labelledby="operation-title" {
+            h2 #operation-title { (operation.title) " " (form.of) }
+            p.muted { (form.description.about) }
+            input type="hidden" name="stamp" value=(form.stamp);
+            fieldset.inputs {
+                @for input in &form.description.inputs { (field(input, &values_of(form, input, query), nodes)) }
+            }
+            @if !operation.loss.is_empty() { p.warning { (operation.loss) } }
+            p.same { span.muted { "The same in a terminal" } code { (command.unwrap_or_default()) } }
+            div.rights hidden {
+                p { "This browser may only read. Open the address that " code { "postroad console --web" } " prints, or run the command above." }
+                label { "Or enter a token with the role operate " input type="password" autocomplete="off"; }
+            }
+            pre.output hidden tabindex="0" aria-label="Output" {}
+            div.question hidden role="alert" {
+                p {}
+                label { "Type " b {} " to continue " input type="text" autocomplete="off" autocapitalize="off" spellcheck="false"; }
+                p.buttons {
+                    button.danger type="button" value="confirm" { "Continue" }
+                    button type="button" value="decline" { "Do not" }
+                }
+            }
+            p.outcome role="status" {}
+            p.buttons.steps {
+                // Enter in an input presses the first button, which is the harmless one.
+                @if let Some(preview) = &operation.preview {
+                    button name="step" value="check" formnovalidate { (preview.label) }
+                }
+                button.main.danger[!operation.loss.is_empty()] name="step" value="run" { (operation.verb) }
+                button type="button" value="close" { "Close" }
+            }
+            noscript { p.warning { "This form needs JavaScript. Without it, run the command above." } }
+        }
+    }
+}
+
+fn values_of<'a>(form: &'a Form, input: &Input, query: &'a Query) -> Vec<&'a str> {
+    match (query.get(input.id), form.present.get(input.id)) {
+        ("", Some(present)) => present.iter().map(String::as_str).collect(),
+        ("", None) => Vec::new(),
+        (filled, _) => vec![filled],
+    }
+}
+
+fn field(input: &Input, values: &[&str], nodes: &[String]) -> Markup {
+    let name = input.flag.clone().unwrap_or_else(|| input.value_name.to_lowercase()).replace('-', " ");
+    let id = format!("input-{}", input.id);
+    let help = format!("help-{}", input.id);
+    let choice = |choices: &[String]| {
+        html! {
+            select id=(id) name=(input.id) required[input.is_required] aria-describedby=(help) {
+                @if values.is_empty() { option value="" { @if input.is_required { "choose one" } @else { "default" } } }
+                @for choice in present_first(values, choices) { option selected[values.contains(&choice)] { (choice) } }
+            }
+        }
+    };
+    html! {
+        div.field {
+            @if input.kind == InputKind::Nodes { span id=(id) { (name) } } @else { label for=(id) { (name) } }
+            @match &input.kind {
+                InputKind::Switch => {
+                    input id=(id) type="checkbox" name=(input.id) checked[!values.is_empty()] aria-describedby=(help);
+                }
+                InputKind::Choice(choices) => { (choice(choices)) }
+                InputKind::Node => { (choice(nodes)) }
+                InputKind::Nodes => { (ordered_nodes(input, &id, values, nodes)) }
+                InputKind::Text | InputKind::Words => {
+                    input id=(id) type="text" name=(input.id) value=(values.join(" ")) placeholder=(input.value_name)
+                        required[input.is_required] aria-describedby=(help) autocomplete="off" autocapitalize="off"
+                        spellcheck="false";
+                }
+            }
+            small id=(help) { (help_of(input)) }
+        }
+    }
+}
+
+/// The help of the command line, with the form's way of giving several values.
+fn help_of(input: &Input) -> String {
+    if input.kind == InputKind::Nodes && input.id == "on" {
+        return "The nodes that may run the workload, the preferred one first. With none ticked, any may. If the \
+                workload has data, a second node is its standby."
+            .to_owned();
+    }
+    let several = if input.kind == InputKind::Words { "put spaces between several" } else { "tick several" };
+    let mut help = input.help.replace("<https:", "https:").replace("org>", "org");
+    for repeated in ["can be repeated", "may be repeated", "Can be repeated"] {
+        help = help.replace(repeated, several);
+    }
+    help
+}
+
+/// The present values in their order, and then the other choices. A node that is down is among the present ones only.
+fn present_first<'a>(values: &[&'a str], choices: &'a [String]) -> Vec<&'a str> {
+    let others = choices.iter().map(String::as_str).filter(|choice| !values.contains(choice));
+    values.iter().copied().chain(others).collect()
+}
+
+/// A browser sends the ticked nodes in the order of the list, which its buttons change.
+fn ordered_nodes(input: &Input, label: &str, values: &[&str], nodes: &[String]) -> Markup {
+    html! {
+        div role="group" aria-labelledby=(label) {
+            // Without it, a list without a tick would not be sent at all.
+            input type="hidden" name=(input.id) value="";
+            ol.order {
+                @for node in present_first(values, nodes) {
+                    li {
+                        label { input type="checkbox" name=(input.id) value=(node) checked[values.contains(&node)]; " " (node) }
+                        button type="button" value="up" aria-label={ "Move " (node) " up" } { "↑" }
+                        button type="button" value="down" aria-label={ "Move " (node) " down" } { "↓" }
+                    }
+                }
+            }
+        }
+    }
+}

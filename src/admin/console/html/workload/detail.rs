@@ -1,0 +1,296 @@
+//! The page of one workload: first whether it runs and where it is reached, then why, and last what it can return to.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use postroad_api::status::workload::{WorkloadState, WorkloadStatus};
+use postroad_cluster::{printable::some, workload::container::ContainerKind};
+use postroad_core::{collect::Collect as _, time::WallTime};
+use postroad_host::output::{errors::Failure, format};
+
+use super::{buttons, progress};
+use crate::{
+    api::types::{Workload, WorkloadHistory, WorkloadPage, WorkloadRevision},
+    console::{
+        grid::{
+            self, Cell,
+            workload::placements::{self, actor},
+        },
+        html::{
+            logs,
+            operation::button,
+            table::{body, parts},
+        },
+        operate::catalog,
+    },
+    model::{losses, query::Query, survival},
+};
+
+/// The ingress actors that are linked. Every node of a large fleet may serve a URL.
+const INGRESSES_SHOWN: usize = 3;
+
+/// The whole page. `leader` is the node whose planner decides, if one is known.
+pub(in crate::console) fn render(
+    workload: &Workload,
+    leader: Option<&str>,
+    history: Result<&WorkloadHistory, &Failure>,
+    charts: Result<&Markup, &Failure>,
+    query: &Query,
+) -> Markup {
+    let name = workload.name.as_str();
+    let now = time_of(history.ok());
+    let replicas = workload.status.iter().flat_map(|status| &status.replicas);
+    let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
+    let nodes = choices("Placement", "on", nodes_with_output(workload), name, query);
+    html! {
+        (top(workload, leader, history.ok(), query))
+        section #charts {
+            h2 { "The last hour" }
+            (nodes)
+            @match charts {
+                Ok(charts) => { (charts) }
+                Err(failure) => { (unknown(failure)) }
+            }
+        }
+        section #logs {
+            h2 { "Logs" }
+            div { (nodes) (choices("Service", "service", services(workload), name, query)) }
+            (logs::pane(name, &running, query))
+        }
+        @if let Some(status) = &workload.status { (copies(status, leader, now, query)) }
+        section #revisions {
+            h2 { "Revisions" small { a href={ "/rollouts/" (name) } { "and their rollouts" } } }
+            @match history {
+                Ok(history) => { (body(&revisions(history), query)) }
+                Err(failure) => { (unknown(failure)) }
+            }
+            (deciders(planner(leader).into_iter().collect(), query))
+        }
+    }
+}
+
+/// The parts above the charts.
+pub(super) fn top(
+    workload: &Workload,
+    leader: Option<&str>,
+    history: Option<&WorkloadHistory>,
+    query: &Query,
+) -> Markup {
+    let name = workload.name.as_str();
+    let Some(status) = &workload.status else {
+        return html! { section #summary { h1 { (name) } p.muted { "Its state is not known yet." } } };
+    };
+    let now = time_of(history);
+    let state = grid::workload::state(status.state);
+    let operations = progress::operations(&workload.spec, status, now);
+    html! {
+        section #summary {
+            div.head {
+                h1 { (name) small { (status.kind.map_or("process", ContainerKind::as_str)) } }
+                p.state {
+                    (parts(&state.named(status.state.as_str()), query))
+                    small { (status.serving().count()) " of " (format::plural(status.wanted.into(), "replica")) }
+                }
+                p.offered {
+                    @for (label, operation) in buttons::offered(workload, status, history) {
+                        (button(label, &operation, name))
+                    }
+                }
+            }
+            @if let Some(reason) = &status.reason { p.reason.(state.class()) { (reason) } }
+            (addresses(status, query))
+        }
+        section #survival {
+            h2 { "What it survives" }
+            ul { @for line in survives(status) { li { (line) } } }
+        }
+        // It stays while empty. Otherwise the script would move the sections below, and the log would scroll back.
+        section #progress hidden[operations.is_empty()] {
+            @for block in &operations { div.now { (block) } }
+            (deciders(planner(leader).into_iter().collect(), query))
+        }
+        section #placements {
+            h2 { "Where it runs" }
+            (body(&placements::placements(status, now), query))
+            details.note data-keep="votes" {
+                summary { "Eligible nodes, epochs and votes" }
+                div.columns {
+                    div { (body(&placements::candidates(status), query)) }
+                    div { (body(&placements::votes(status), query)) }
+                }
+            }
+            (deciders(planner(leader).into_iter().collect(), query))
+        }
+    }
+}
+
+/// The cluster's clock is preferred, since the console may run on another machine.
+fn time_of(history: Option<&WorkloadHistory>) -> WallTime {
+    history.map_or_else(format::now, |history| history.now)
+}
+
+fn unknown(failure: &Failure) -> Markup {
+    html! { p.empty { "Unknown: " (failure.message) } }
+}
+
+fn planner(leader: Option<&str>) -> Option<Cell> {
+    leader.map(|leader| actor_on("planner", "planner", leader))
+}
+
+fn actor_on(kind: &str, path: &str, node: &str) -> Cell {
+    actor(&format!("{kind} on {node}"), path, node)
+}
+
+/// The line that ends a part, with the actors that decide it.
+fn deciders(actors: Vec<Cell>, query: &Query) -> Markup {
+    let all = actors.into_iter().reduce(|all, actor| all.and(", ").and(actor));
+    html! { @if let Some(all) = &all { p.note.deciders { "Actors: " (parts(all, query)) } } }
+}
+
+/// Whether a browser can open an address. No other scheme becomes a link, since the text comes from another node.
+fn is_link(address: &str) -> bool {
+    (address.starts_with("http://") || address.starts_with("https://")) && !address.contains('*')
+}
+
+fn addresses(status: &WorkloadStatus, query: &Query) -> Markup {
+    let urls = status.addresses.iter().filter(|(address, _)| address.contains("://"));
+    let ingresses: BTreeSet<&String> = urls.flat_map(|(_, nodes)| nodes).collect_set();
+    let actors = ingresses.into_iter().take(INGRESSES_SHOWN).map(|node| actor_on("ingress", "ingress", node));
+    html! {
+        ul.addresses {
+            @for (address, nodes) in &status.addresses {
+                li {
+                    @if is_link(address) { a href=(address) rel="noreferrer" { (address) } } @else { (address) }
+                    @if !nodes.is_empty() { small { " on " (some(nodes)) } }
+                }
+            }
+            @if status.addresses.is_empty() { li.muted { "It has no address." } }
+            @for (node, why) in &status.closed { li.warn { "Not on " (node) " now: " (why) } }
+        }
+        (deciders(actors.collect(), query))
+    }
+}
+
+fn survives(status: &WorkloadStatus) -> Vec<String> {
+    let lines = losses::lines(status);
+    if !lines.is_empty() {
+        return lines;
+    }
+    let why = match status.state {
+        WorkloadState::Unknown => survival::UNKNOWN,
+        _ => "That is known once it runs.",
+    };
+    vec![why.to_owned()]
+}
+
+/// The nodes that run it, and those that may have run it before. The cause of a failover is in the log of the latter.
+fn nodes_with_output(workload: &Workload) -> BTreeSet<&str> {
+    let mut nodes: Vec<&String> = workload.spec.on.iter().collect();
+    if let Some(status) = &workload.status {
+        let failed = status.candidates.iter().filter(|candidate| candidate.failure.is_some());
+        nodes.extend(failed.map(|candidate| &candidate.node));
+        nodes.extend(status.replicas.iter().map(|replica| &replica.node));
+        nodes.extend(status.killed.iter().map(|kill| &kill.node));
+        nodes.extend(&status.ran_last);
+    }
+    nodes.into_iter().map(String::as_str).collect_set()
+}
+
+fn services(workload: &Workload) -> BTreeSet<&str> {
+    let project = workload.spec.containers.iter().filter(|containers| containers.kind == ContainerKind::Compose);
+    project.flat_map(|project| project.images.keys()).map(String::as_str).collect_set()
+}
+
+/// A row of links that each set `key` in the page's query. It is left out if there is nothing to choose.
+fn choices<'a>(label: &str, key: &str, mut values: BTreeSet<&'a str>, workload: &str, query: &'a Query) -> Markup {
+    let chosen = query.get(key);
+    if !chosen.is_empty() {
+        values.insert(chosen);
+    } else if values.len() < 2 {
+        return Markup::default();
+    }
+    let path = format!("/workloads/{workload}");
+    html! {
+        nav.choices aria-label=(label) {
+            span { (label) }
+            @for value in std::iter::once("").chain(values) {
+                a href=(query.with(key, value).address(&path)) aria-current=[(value == chosen).then_some("true")] {
+                    @if value.is_empty() { "all" } @else { (value) }
+                }
+            }
+        }
+    }
+}
+
+fn copies(status: &WorkloadStatus, leader: Option<&str>, now: WallTime, query: &Query) -> Markup {
+    if !status.has_data && status.backup.is_none() {
+        return Markup::default();
+    }
+    let columns = ["owner", "standby", "age of the copy", "size", "last pause", "sending"];
+    let page = WorkloadPage { now, workloads: vec![status.clone()] };
+    let standby = grid::data::data(&page).map(|grid| grid.select(&columns));
+    html! {
+        section #copies {
+            h2 { "Copies and backups" }
+            @if let Some(standby) = &standby {
+                (body(standby, query))
+                h3 { "Moments to which its data can return" }
+            }
+            (body(&grid::backups::moments(status, now), query))
+            p { (deletions(status, query)) }
+            (deciders(actors_of_data(status, leader), query))
+        }
+    }
+}
+
+/// The buttons that delete what a promotion or a restore has set aside.
+fn deletions(status: &WorkloadStatus, query: &Query) -> Markup {
+    let name = status.name.as_str();
+    let mut buttons = Cell::default();
+    for replaced in status.data.iter().flat_map(|data| &data.replaced) {
+        let label = format!("Discard the old data on {}", replaced.node);
+        buttons = buttons.and(grid::button_with(&label, &catalog::DISCARD_DATA, name, &[("discard", &replaced.node)]));
+    }
+    if status.kept_copies.iter().any(|copy| copy.kind.is_held()) {
+        buttons = buttons.and(grid::button("Delete the held copies", &catalog::RELEASE_COPIES, name));
+    }
+    parts(&buttons, query)
+}
+
+fn actors_of_data(status: &WorkloadStatus, leader: Option<&str>) -> Vec<Cell> {
+    let name = &status.name;
+    let mut actors = Vec::new();
+    if let Some(data) = &status.data {
+        for node in std::iter::once(&data.owner).chain(&data.standby) {
+            actors.push(actor_on("custodian", &format!("custodians/{name}"), node));
+        }
+    }
+    if let Some(backup) = &status.backup {
+        if let Some(host) = &backup.host {
+            actors.push(actor_on("archivist", &format!("archivists/{name}"), host));
+        }
+        if let Some(leader) = leader {
+            actors.push(actor_on("backups", "backups", leader));
+        }
+    }
+    actors
+}
+
+fn revisions(history: &WorkloadHistory) -> grid::Grid {
+    let change = |revision: &WorkloadRevision| grid::rollout::describe_revision(history, revision);
+    grid::rollout::revisions(history, "runs", change).class("traffic")
+}
+
+/// When each revision began to replace another one, in a rollout or in a rollback.
+pub(in crate::console) fn deploys(workload: &Workload) -> Vec<(WallTime, u32)> {
+    let mut deploys = Vec::new();
+    for rollout in &workload.rollouts {
+        if !rollout.is_manual_rollback {
+            deploys.push((rollout.began, rollout.revision));
+        }
+        if let Some(began) = rollout.rollback_began {
+            deploys.push((began, rollout.target()));
+        }
+    }
+    deploys
+}

@@ -1,0 +1,154 @@
+//! Tests of the page of one workload.
+
+use maud::Markup;
+use postroad_core::time::WallTime;
+use postroad_host::output::errors::Failure;
+use serde_json::{Value, json};
+
+use super::{buttons, detail};
+use crate::{
+    api::types::{Workload, WorkloadHistory},
+    console::html::page_at,
+    model::query::Query,
+};
+
+fn replica(node: &str) -> Value {
+    json!({ "node": node, "epoch": 7, "since": 0, "is_old": false, "revision": 3, "usage": { "starts": 1 } })
+}
+
+fn rollout(state: &str) -> Value {
+    json!({
+        "id": 9, "state": state, "revision": 3, "fallback": 1, "is_manual_rollback": false, "began": 10, "since": 10,
+        "has_failed": false, "is_dismissed": false,
+    })
+}
+
+/// A workload that runs on `a` and could run on `b`, with these fields of its status replaced.
+fn shop(changes: &Value) -> Workload {
+    let mut status = json!({
+        "name": "shop", "state": "running", "copies": [replica("a")], "wanted": 1, "failover": "fast",
+        "candidates": [{ "node": "a" }, { "node": "b" }], "voters": [],
+    });
+    status.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    serde_json::from_value(json!({ "name": "shop", "spec": {}, "made": 0, "changed": 1, "status": status })).unwrap()
+}
+
+/// Revision 3 is the current one, and revision 2 was never proven.
+fn history() -> WorkloadHistory {
+    let history = json!({
+        "name": "shop", "now": 60_000, "current": 3, "rollback_target": 1, "rollouts": [],
+        "revisions": [
+            { "number": 1, "made": 0, "proven": 1, "spec": {} },
+            { "number": 2, "made": 0, "spec": {} },
+            { "number": 3, "made": 0, "proven": 1, "spec": {} },
+        ],
+    });
+    serde_json::from_value(history).unwrap()
+}
+
+fn page(changes: &Value, query: &Query) -> String {
+    detail::render(&shop(changes), Some("ams"), Ok(&history()), Ok(&Markup::default()), query).into_string()
+}
+
+#[test]
+fn the_list_and_one_workload_are_different_pages() {
+    for (path, expected) in
+        [("/workloads", "/workloads"), ("/workloads/", "/workloads"), ("/workloads/shop", "/workloads/NAME")]
+    {
+        assert_eq!(page_at(path).unwrap().path, expected, "{path}");
+    }
+}
+
+#[test]
+fn only_the_buttons_that_fit_are_offered() {
+    for (changes, expected) in [
+        (json!({}), "Restart, Stop, Move, Availability, Disable failover"),
+        (json!({ "state": "stopped" }), "Start, Availability, Disable failover"),
+        (json!({ "only_node": "a", "candidates": [{ "node": "a" }] }), "Restart, Stop, Availability"),
+        (
+            json!({ "state": "down", "data": { "owner": "a", "unreachable": ["a"] } }),
+            "Promote, Retry, Restart, Stop, Move, Availability, Disable failover",
+        ),
+        (
+            json!({ "data": { "owner": "a", "change": { "cause": "move" } }, "backup": {} }),
+            "Give up the move, Restart, Stop, Availability, Disable failover",
+        ),
+        (json!({ "restore": {}, "backup": {} }), "Give up the restore, Restart, Stop, Availability, Disable failover"),
+        (
+            json!({ "kept_copies": [{ "kind": "before-restore" }] }),
+            "Restart, Stop, Move, Restore, Undo the restore, Availability, Disable failover",
+        ),
+    ] {
+        let workload = shop(&changes);
+        let offered = buttons::offered(&workload, workload.status.as_ref().unwrap(), None);
+        let labels: Vec<&str> = offered.iter().map(|(label, _)| *label).collect();
+        assert_eq!(labels.join(", "), expected, "{changes}");
+    }
+}
+
+#[test]
+fn the_page_has_what_the_status_calls_for() {
+    let verdict =
+        json!({ "hosts": [{ "name": "a", "outcome": "taken-over", "successors": ["b"], "after_seconds": 8 }] });
+    for (changes, expected) in [
+        (json!({}), "href=\"/actor/node/planner?node=ams\""),
+        (json!({}), "href=\"/actor/node/placements/shop?node=a\""),
+        (json!({ "voters": [{ "relay": "r" }] }), "href=\"/actor/node/claimants/shop?node=a\""),
+        (json!({ "verdict": verdict }), "without a it moves to b after about 8 s"),
+        (json!({ "addresses": [["https://shop.org", ["a"]]] }), "<a href=\"https://shop.org\""),
+        (json!({ "rollout": rollout("proving") }), "aria-current=\"step\">Prove revision 3"),
+        (json!({ "rollout": rollout("replacing"), "wanted": 2 }), "aria-current=\"step\">Replace the other"),
+        (json!({ "data": { "owner": "a", "change": { "step": "stopping" } } }), "aria-current=\"step\">Stop it on a"),
+        (json!({ "has_data": true, "kept_copies": [{ "kind": "before-restore" }] }), "/do/workload/release?of=shop"),
+        (json!({ "ran_last": ["b"] }), "href=\"/workloads/shop?on=b\""),
+        (json!({ "has_data": true, "kept_copies": [{ "id": "1-4" }] }), "/do/workload/restore?at=1-4&amp;of=shop"),
+        (json!({ "backup": { "last": { "snapshot": "0123456789" } } }), "/do/workload/restore?at=01234567&amp;"),
+    ] {
+        let page = page(&changes, &Query::default());
+        assert!(page.contains(expected), "{expected} is not in {page}");
+    }
+}
+
+#[test]
+fn only_another_proven_revision_can_be_rolled_back_to() {
+    let page = page(&json!({}), &Query::default());
+    assert_eq!(page.matches("Roll back to this").count(), 1, "{page}");
+    assert!(page.contains("/do/workload/rollback?of=shop&amp;revision=1"), "{page}");
+}
+
+#[test]
+fn a_part_that_fails_leaves_the_rest() {
+    let failure = Failure::unreachable("no answer");
+    let page = detail::render(&shop(&json!({})), None, Err(&failure), Err(&failure), &Query::default()).into_string();
+    assert_eq!(page.matches("Unknown: no answer").count(), 2, "{page}");
+    assert!(page.contains("revision 3 is healthy") && page.contains("data-logs=\"/logs/shop\""), "{page}");
+}
+
+#[test]
+fn hostile_text_stays_text() {
+    const TEXT: &str = "\"><i>";
+    let mut hostile = replica(TEXT);
+    hostile["obstacle"] = json!(TEXT);
+    hostile["services"] = json!([{ "name": TEXT, "state": TEXT }]);
+    let changes = json!({
+        "reason": TEXT, "copies": [hostile], "has_data": true, "kept_copies": [{ "id": TEXT }],
+        "addresses": [["javascript://x/%0Aalert(1)", [TEXT]], [format!("https://{TEXT}"), []]],
+        "data": { "owner": TEXT, "change": { "to": TEXT, "step": "copying", "waits_for": TEXT } },
+        "voters": [{ "relay": TEXT, "obstacle": TEXT }],
+    });
+    let page = page(&changes, &Query::default().with("on", TEXT).with("service", TEXT));
+    assert!(!page.contains("<i>") && !page.contains("href=\"javascript"), "{page}");
+    assert!(page.contains("&quot;&gt;&lt;i&gt;"), "{page}");
+}
+
+#[test]
+fn a_rollback_is_marked_with_the_revision_that_returns() {
+    for (is_manual, expected) in [(false, vec![(WallTime(10), 3), (WallTime(20), 1)]), (true, vec![(WallTime(20), 1)])]
+    {
+        let mut rolled_back = rollout("rolled-back");
+        rolled_back["rollback_began"] = json!(20);
+        rolled_back["is_manual_rollback"] = json!(is_manual);
+        let rollouts = vec![serde_json::from_value(rolled_back).unwrap()];
+        assert_eq!(detail::deploys(&Workload { rollouts, ..shop(&json!({})) }), expected);
+    }
+}

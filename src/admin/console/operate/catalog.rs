@@ -1,0 +1,342 @@
+//! The operations of the console. A browser can run no other command, and give no other argument.
+
+use crate::model::query::Query;
+
+/// What an operation acts on. Its name is the first argument of the command, and `of` in the address of the form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Workload,
+    /// A node, which may be a relay.
+    Node,
+    Link,
+    Server,
+    /// The latest update, which has no name.
+    Update,
+    Nothing,
+}
+
+impl Subject {
+    pub(crate) const fn has_name(self) -> bool {
+        !matches!(self, Self::Update | Self::Nothing)
+    }
+}
+
+/// A command that changes nothing, and that a form offers beside its own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Preview {
+    /// The text of its button.
+    pub(crate) label: &'static str,
+    pub(crate) command: &'static str,
+    /// The flags that it always has.
+    pub(crate) flags: &'static [&'static str],
+    /// The fields of the form that it takes.
+    pub(crate) fields: &'static [&'static str],
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Operation {
+    /// Its path below `/do/`.
+    pub(crate) id: &'static str,
+    /// The heading of its form, which the subject's name follows.
+    pub(crate) title: &'static str,
+    /// The text of the button that runs it.
+    pub(crate) verb: &'static str,
+    pub(crate) command: &'static str,
+    /// The flags that it always has.
+    pub(crate) flags: &'static [&'static str],
+    pub(crate) subject: Subject,
+    /// The arguments that its form has, by their ids on the command line.
+    pub(crate) fields: &'static [&'static str],
+    /// The fields that the form needs although the command can do without them.
+    pub(crate) needs: &'static [&'static str],
+    /// What the form warns of. It is empty if nothing is lost, or if the command names the loss itself and asks.
+    pub(crate) loss: &'static str,
+    pub(crate) preview: Option<Preview>,
+    /// Whether its fields are a workload's options, which the form shows with their present values.
+    pub(crate) edits_workload: bool,
+    /// Whether it has ended only once the relay in its field `name` is ready.
+    pub(crate) awaits_relay: bool,
+}
+
+impl Operation {
+    const fn new(id: &'static str, title: &'static str, command: &'static str, subject: Subject) -> Self {
+        Self {
+            id,
+            title,
+            verb: title,
+            command,
+            flags: &[],
+            subject,
+            fields: &[],
+            needs: &[],
+            loss: "",
+            preview: None,
+            edits_workload: false,
+            awaits_relay: false,
+        }
+    }
+
+    /// The path and the query of its form for the subject `of`. Further pairs of the query fill in fields.
+    pub(crate) fn form_of(&self, of: &str) -> (String, Query) {
+        (format!("/do/{}", self.id), Query::default().with("of", of))
+    }
+}
+
+/// The operation whose form is at this path.
+pub(crate) fn operation_at(path: &str) -> Option<&'static Operation> {
+    let id = path.strip_prefix("/do/")?;
+    OPERATIONS.iter().find(|operation| operation.id == id)
+}
+
+pub(crate) const START: Operation = Operation::new("workload/start", "Start", "workload start", Subject::Workload);
+
+pub(crate) const STOP: Operation = Operation {
+    loss: "Its addresses answer no more until you start it again. Its data stays.",
+    ..Operation::new("workload/stop", "Stop", "workload stop", Subject::Workload)
+};
+
+pub(crate) const RESTART: Operation = Operation {
+    loss: "A workload with one replica may be down until its program has started again.",
+    ..Operation::new("workload/restart", "Restart", "workload restart", Subject::Workload)
+};
+
+pub(crate) const RETRY: Operation = Operation::new("workload/retry", "Retry", "workload retry", Subject::Workload);
+
+pub(crate) const ROLL_BACK: Operation = Operation {
+    fields: &["revision"],
+    loss: "The present revision is replaced. Its data, and any migration that it has run, stay as they are.",
+    preview: Some(Preview { label: "List the revisions", command: "workload history", flags: &[], fields: &[] }),
+    ..Operation::new("workload/rollback", "Roll back", "workload rollback", Subject::Workload)
+};
+
+/// After an automatic rollback, the same command only ends the alert.
+pub(crate) const ACCEPT_ROLLBACK: Operation = Operation {
+    verb: "Accept",
+    ..Operation::new("workload/accept-rollback", "Accept the rollback of", "workload rollback", Subject::Workload)
+};
+
+pub(crate) const MOVE: Operation = Operation {
+    fields: &["to"],
+    needs: &["to"],
+    loss: "In strict mode, the workload is down between its stop on one node and its start on the other.",
+    ..Operation::new("workload/move", "Move", "workload move", Subject::Workload)
+};
+
+pub(crate) const CANCEL_MOVE: Operation = Operation {
+    flags: &["--cancel"],
+    verb: "Give it up",
+    ..Operation::new("workload/cancel-move", "Give up the move of", "workload move", Subject::Workload)
+};
+
+pub(crate) const PROMOTE: Operation = Operation {
+    fields: &["to"],
+    verb: "Promote",
+    ..Operation::new("workload/promote", "Promote the standby of", "workload promote", Subject::Workload)
+};
+
+pub(crate) const RESTORE: Operation = Operation {
+    fields: &["at"],
+    needs: &["at"],
+    preview: Some(Preview { label: "List the moments", command: "workload restore", flags: &[], fields: &[] }),
+    ..Operation::new("workload/restore", "Restore", "workload restore", Subject::Workload)
+};
+
+pub(crate) const UNDO_RESTORE: Operation = Operation {
+    flags: &["--undo"],
+    verb: "Undo it",
+    ..Operation::new("workload/undo-restore", "Undo the restore of", "workload restore", Subject::Workload)
+};
+
+pub(crate) const CANCEL_RESTORE: Operation = Operation {
+    flags: &["--cancel"],
+    verb: "Give it up",
+    ..Operation::new("workload/cancel-restore", "Give up the restore of", "workload restore", Subject::Workload)
+};
+
+pub(crate) const DISCARD_DATA: Operation = Operation {
+    fields: &["discard"],
+    needs: &["discard"],
+    verb: "Discard",
+    ..Operation::new("workload/discard", "Discard old data of", "workload data", Subject::Workload)
+};
+
+pub(crate) const RELEASE_COPIES: Operation = Operation {
+    flags: &["--release"],
+    verb: "Delete them",
+    ..Operation::new("workload/release", "Delete the held copies of", "workload data", Subject::Workload)
+};
+
+const AVAILABILITY_FIELDS: &[&str] = &[
+    "mode",
+    "replicas",
+    "on",
+    "unordered",
+    "failover",
+    "failback",
+    "replace-after",
+    "max-unavailable",
+    "surge",
+    "drain",
+    "prove-after",
+];
+
+pub(crate) const AVAILABILITY: Operation = Operation {
+    fields: AVAILABILITY_FIELDS,
+    verb: "Save",
+    preview: Some(Preview {
+        label: "Check",
+        command: "workload set",
+        flags: &["--dry-run"],
+        fields: AVAILABILITY_FIELDS,
+    }),
+    edits_workload: true,
+    ..Operation::new("workload/availability", "Availability of", "workload set", Subject::Workload)
+};
+
+pub(crate) const ADOPT: Operation = Operation {
+    fields: &["workload", "project", "container", "host", "service", "port", "url"],
+    verb: "Adopt",
+    preview: Some(Preview {
+        label: "Check",
+        command: "workload check",
+        flags: &[],
+        fields: &["workload", "project", "container", "host"],
+    }),
+    ..Operation::new("workload/adopt", "Adopt a container or a project", "workload adopt", Subject::Nothing)
+};
+
+pub(crate) const DISABLE: Operation = Operation {
+    fields: &["on"],
+    needs: &["on"],
+    verb: "Disable",
+    loss: "It no longer outlives its node. On the node of an adopted original, that is given back, and the workload is \
+           removed.",
+    ..Operation::new("workload/disable", "Disable the failover of", "workload disable", Subject::Workload)
+};
+
+pub(crate) const DRAIN_NODE: Operation = Operation {
+    verb: "Drain",
+    loss: "Each workload in strict mode is down briefly while it moves.",
+    ..Operation::new("node/drain", "Drain the workloads of", "node drain", Subject::Node)
+};
+
+pub(crate) const RESUME_NODE: Operation =
+    Operation { verb: "Resume", ..Operation::new("node/resume", "Allow workloads on", "node resume", Subject::Node) };
+
+pub(crate) const STEP_DOWN: Operation =
+    Operation::new("control/step-down", "Change the leader", "control step-down", Subject::Nothing);
+
+pub(crate) const ADD_RELAY: Operation = Operation {
+    fields: &["name", "advertise"],
+    verb: "Invite",
+    awaits_relay: true,
+    ..Operation::new("relay/add", "Add a relay", "relay add", Subject::Nothing)
+};
+
+pub(crate) const DRAIN_RELAY: Operation =
+    Operation { verb: "Drain", ..Operation::new("relay/drain", "Drain the relay", "relay drain", Subject::Node) };
+
+pub(crate) const RESUME_RELAY: Operation =
+    Operation { verb: "Resume", ..Operation::new("relay/resume", "Resume the relay", "relay resume", Subject::Node) };
+
+pub(crate) const REMOVE_RELAY: Operation =
+    Operation { verb: "Remove", ..Operation::new("relay/remove", "Remove the relay", "relay remove", Subject::Node) };
+
+pub(crate) const RE_ENROL_RELAY: Operation = Operation {
+    fields: &["from", "force"],
+    loss: "The relay's present key is no longer valid once the printed command has run on its host.",
+    ..Operation::new("relay/re-enroll", "Re-enrol", "relay re-enroll", Subject::Node)
+};
+
+pub(crate) const RENEW_RELAY: Operation = Operation {
+    verb: "Renew",
+    ..Operation::new("relay/renew-certificate", "Renew the certificate of", "relay renew-certificate", Subject::Node)
+};
+
+pub(crate) const DISCONNECT_RELAY: Operation = Operation {
+    verb: "Disconnect",
+    ..Operation::new("relay/force-disconnect", "Disconnect the flows of", "relay force-disconnect", Subject::Node)
+};
+
+pub(crate) const REBALANCE: Operation = Operation {
+    verb: "Rebalance",
+    preview: Some(Preview { label: "Check", command: "relay rebalance", flags: &["--dry-run"], fields: &[] }),
+    ..Operation::new("relay/rebalance", "Rebalance the relays", "relay rebalance", Subject::Nothing)
+};
+
+pub(crate) const PAUSE_UPDATE: Operation =
+    Operation { verb: "Pause", ..Operation::new("update/pause", "Pause the update", "update pause", Subject::Update) };
+
+pub(crate) const RETRY_UPDATE: Operation = Operation {
+    fields: &["skip", "force"],
+    verb: "Retry",
+    ..Operation::new("update/retry", "Retry the update", "update retry", Subject::Update)
+};
+
+pub(crate) const ABANDON_UPDATE: Operation = Operation {
+    verb: "Abandon",
+    ..Operation::new("update/abandon", "Abandon the update", "update abandon", Subject::Update)
+};
+
+pub(crate) const MARK_CHECKER: Operation = Operation {
+    flags: &["--checker"],
+    verb: "Mark it",
+    loss: "A server that no checker reaches counts as blocked, and is taken out of its routes.",
+    ..Operation::new("server/checker", "Mark as a checker:", "health server set", Subject::Server)
+};
+
+pub(crate) const UNMARK_CHECKER: Operation = Operation {
+    flags: &["--no-checker"],
+    verb: "Unmark it",
+    ..Operation::new("server/no-checker", "Unmark the checker", "health server set", Subject::Server)
+};
+
+pub(crate) const ADD_LINK: Operation = Operation {
+    fields: &["name", "from", "to", "spread"],
+    verb: "Add",
+    ..Operation::new("link/add", "Add a link", "link add", Subject::Nothing)
+};
+
+pub(crate) const REMOVE_LINK: Operation = Operation {
+    verb: "Remove",
+    loss: "Its open connections are closed, and its nodes stop listening.",
+    ..Operation::new("link/remove", "Remove the link", "link remove", Subject::Link)
+};
+
+pub(crate) static OPERATIONS: &[Operation] = &[
+    START,
+    STOP,
+    RESTART,
+    RETRY,
+    ROLL_BACK,
+    ACCEPT_ROLLBACK,
+    MOVE,
+    CANCEL_MOVE,
+    PROMOTE,
+    RESTORE,
+    UNDO_RESTORE,
+    CANCEL_RESTORE,
+    DISCARD_DATA,
+    RELEASE_COPIES,
+    AVAILABILITY,
+    ADOPT,
+    DISABLE,
+    DRAIN_NODE,
+    RESUME_NODE,
+    STEP_DOWN,
+    ADD_RELAY,
+    DRAIN_RELAY,
+    RESUME_RELAY,
+    REMOVE_RELAY,
+    RE_ENROL_RELAY,
+    RENEW_RELAY,
+    DISCONNECT_RELAY,
+    REBALANCE,
+    PAUSE_UPDATE,
+    RETRY_UPDATE,
+    ABANDON_UPDATE,
+    MARK_CHECKER,
+    UNMARK_CHECKER,
+    ADD_LINK,
+    REMOVE_LINK,
+];

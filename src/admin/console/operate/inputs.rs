@@ -1,0 +1,155 @@
+//! The inputs of each form, as the command line defines them. The options of workloads and links reach it from their
+//! tables, so a form has the same choices and the same help as its command.
+
+use std::{collections::BTreeMap, sync::OnceLock, thread};
+
+use clap::{Arg, ArgAction, Command};
+use postroad_host::output::errors::Failure;
+
+use super::catalog::{OPERATIONS, Operation};
+
+/// Makes the definition of the command line, which only the program's top knows.
+static COMMAND_LINE: OnceLock<fn() -> Command> = OnceLock::new();
+
+/// By the id of the operation. It is filled for the first form, so a console that nobody operates holds none of it.
+static DESCRIPTIONS: OnceLock<BTreeMap<&'static str, Description>> = OnceLock::new();
+
+/// That of a main thread, on which the definition is otherwise made. Without optimization it overflows a smaller one.
+const STACK_BYTES: usize = 8 << 20;
+
+/// What the command line says about an operation.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Description {
+    pub(crate) about: String,
+    pub(crate) inputs: Vec<Input>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Input {
+    pub(crate) id: &'static str,
+    /// Nothing for a positional argument.
+    pub(crate) flag: Option<String>,
+    pub(crate) value_name: String,
+    pub(crate) help: String,
+    pub(crate) kind: InputKind,
+    pub(crate) is_required: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum InputKind {
+    #[default]
+    Text,
+    Switch,
+    Choice(Vec<String>),
+    Node,
+    /// Nodes in an order.
+    Nodes,
+    /// Values with spaces between them.
+    Words,
+}
+
+/// Tells the console that this program has the commands of Postroad. Until then, it runs none.
+pub fn describe_commands_by(command_line: fn() -> Command) {
+    COMMAND_LINE.get_or_init(|| command_line);
+}
+
+pub(super) fn check_program() -> Result<fn() -> Command, Failure> {
+    COMMAND_LINE.get().copied().ok_or_else(|| {
+        Failure::refused("CONSOLE_READ_ONLY", "the program that serves this console has no commands")
+            .hint("Use the console of a node that postroad runs")
+    })
+}
+
+pub(crate) fn describe(operation: &Operation) -> Result<&'static Description, Failure> {
+    let descriptions = if let Some(descriptions) = DESCRIPTIONS.get() {
+        descriptions
+    } else {
+        let described = describe_all(check_program()?)?;
+        DESCRIPTIONS.get_or_init(|| described)
+    };
+    descriptions.get(operation.id).ok_or_else(|| Failure::usage(format!("there is no command {}", operation.command)))
+}
+
+fn describe_all(command_line: fn() -> Command) -> Result<BTreeMap<&'static str, Description>, Failure> {
+    let work = move || {
+        let root = command_line();
+        let mut descriptions = BTreeMap::new();
+        for operation in OPERATIONS {
+            if let Some(command) = find_command(&root, operation.command) {
+                descriptions.insert(operation.id, description(operation, command));
+            }
+        }
+        descriptions
+    };
+    let spawned = thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
+    let described = spawned.ok().and_then(|thread| thread.join().ok());
+    described.ok_or_else(|| Failure::failed("NO_RUNTIME", "could not read the definitions of the commands"))
+}
+
+fn find_command<'a>(root: &'a Command, words: &str) -> Option<&'a Command> {
+    words.split(' ').try_fold(root, |command, word| command.find_subcommand(word))
+}
+
+fn find_argument<'a>(command: &'a Command, id: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|argument| argument.get_id() == id)
+}
+
+fn find_flag<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|argument| argument.get_long() == flag.strip_prefix("--"))
+}
+
+fn description(operation: &Operation, command: &Command) -> Description {
+    // A flag that the operation always has says best what it does.
+    let of_flag = operation.flags.first().and_then(|flag| find_flag(command, flag)?.get_help());
+    let about = of_flag.or(command.get_about()).map(ToString::to_string).unwrap_or_default();
+    let mut inputs = Vec::new();
+    for id in operation.fields {
+        let Some(argument) = find_argument(command, id) else { continue };
+        let value_name = argument.get_value_names().and_then(<[_]>::first).map(ToString::to_string).unwrap_or_default();
+        inputs.push(Input {
+            id,
+            flag: argument.get_long().map(str::to_owned),
+            help: argument.get_help().map(ToString::to_string).unwrap_or_default(),
+            kind: kind(argument, &value_name),
+            is_required: argument.is_required_set() || operation.needs.contains(id),
+            value_name,
+        });
+    }
+    Description { about, inputs }
+}
+
+fn kind(argument: &Arg, value_name: &str) -> InputKind {
+    let mut choices = Vec::new();
+    for value in argument.get_possible_values() {
+        if !value.is_hide_set() {
+            choices.push(value.get_name().to_owned());
+        }
+    }
+    match (argument.get_action(), value_name) {
+        (ArgAction::SetTrue, _) => InputKind::Switch,
+        (ArgAction::Append, "NODE") => InputKind::Nodes,
+        (ArgAction::Append, _) => InputKind::Words,
+        (_, "NODE") => InputKind::Node,
+        _ if choices.is_empty() => InputKind::Text,
+        _ => InputKind::Choice(choices),
+    }
+}
+
+/// The commands, flags and arguments that the operations name and this command line lacks.
+pub fn missing_arguments(root: &Command) -> Vec<String> {
+    let mut missing = Vec::new();
+    for operation in OPERATIONS {
+        let own = (operation.command, operation.flags, operation.fields);
+        let preview = operation.preview.map(|preview| (preview.command, preview.flags, preview.fields));
+        for (words, flags, fields) in [own].into_iter().chain(preview) {
+            let Some(command) = find_command(root, words) else {
+                missing.push(words.to_owned());
+                continue;
+            };
+            let flags = flags.iter().filter(|flag| find_flag(command, flag).is_none());
+            let fields = fields.iter().filter(|id| find_argument(command, id).is_none());
+            missing.extend(flags.chain(fields).map(|name| format!("{words}: {name}")));
+        }
+    }
+    missing
+}

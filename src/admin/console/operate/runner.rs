@@ -1,0 +1,233 @@
+//! Runs a command of this program as a process, and passes its lines and its questions on. As a process, the command
+//! is exactly that of the command line, and cannot hold up or crash the node.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    io,
+    os::{fd::OwnedFd, unix::net::UnixStream as StdStream},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use postroad_api::envelope;
+use postroad_client::ssh::sudo;
+use postroad_cluster::{id::Name, printable::plain_line};
+use postroad_host::output::{errors::Failure, result::Output};
+use postroad_runtime::locks::lock;
+use serde::Serialize;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::UnixStream,
+    process::{Child, Command},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    time::timeout,
+};
+
+use super::{
+    dialogue::{self, Introduction, Question},
+    form::Words,
+    inputs::check_program,
+};
+
+/// This program, even if an update has replaced its file.
+const OWN_PROGRAM: &str = "/proc/self/exe";
+
+/// The commands that run at a time: a few operators, each with a log and a form. Each is a process of some megabytes.
+const PROCESSES_MAX: usize = 16;
+
+/// A longer line is passed on in parts.
+const LINE_BYTES_MAX: u64 = 16 << 10;
+
+/// How long a question waits. What it says gets old, so no answer counts as a refusal.
+const ANSWER_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// How long a browser may leave its lines unread before the command goes on without it.
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long the rest of the output is awaited once the command has ended. ssh's shared connection may hold it open.
+const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How long a command may take whose result is part of a page.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What the browser learns of a command, as one line of JSON each.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Event {
+    Line(String),
+    Question {
+        id: u64,
+        text: String,
+        word: String,
+    },
+    /// What is awaited after the command.
+    Waiting(String),
+    Ended {
+        is_done: bool,
+        text: String,
+    },
+}
+
+/// Runs the commands of one console.
+#[derive(Debug)]
+pub(crate) struct Runner {
+    /// The flags by which a command reaches the console's cluster.
+    flags: Vec<OsString>,
+    places: Arc<Semaphore>,
+    last_question: AtomicU64,
+    /// The open questions, each with the operator who may answer it.
+    questions: Mutex<BTreeMap<u64, (Name, oneshot::Sender<String>)>>,
+}
+
+/// A command that has started. It is killed when this is dropped.
+pub(crate) struct Process {
+    child: Child,
+    /// Its input, and both its outputs in their order.
+    stream: BufReader<UnixStream>,
+    /// The part of a line that was read so far.
+    line: Vec<u8>,
+    _place: OwnedSemaphorePermit,
+}
+
+fn not_started(error: &io::Error) -> Failure {
+    Failure::failed("NO_RUNTIME", format!("could not start the command: {error}")).hint("Run it in a terminal")
+}
+
+impl Runner {
+    pub(crate) fn new(flags: Vec<OsString>) -> Self {
+        let places = Arc::new(Semaphore::new(PROCESSES_MAX));
+        Self { flags, places, last_question: AtomicU64::new(0), questions: Mutex::default() }
+    }
+
+    /// Starts a command.
+    pub(crate) async fn start(&self, words: &Words) -> Result<Process, Failure> {
+        check_program()?;
+        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
+            Failure::refused("CONSOLE_FULL", format!("the console runs {PROCESSES_MAX} commands and logs already"))
+                .hint("Close some of its pages")
+        })?;
+        let (child, stream) = self.spawn(words).await.map_err(|error| not_started(&error))?;
+        Ok(Process { child, stream: BufReader::new(stream), line: Vec::new(), _place: place })
+    }
+
+    async fn spawn(&self, words: &Words) -> io::Result<(Child, UnixStream)> {
+        let (ours, theirs) = StdStream::pair()?;
+        let theirs = OwnedFd::from(theirs);
+        let mut command = Command::new(OWN_PROGRAM);
+        command.arg0("postroad").args(&self.flags).args(&words.0).kill_on_drop(true);
+        // The flags alone say where requests go.
+        command.env(dialogue::VARIABLE, std::process::id().to_string()).env_remove("POSTROAD_CONTEXT");
+        let child = command.stdin(theirs.try_clone()?).stdout(theirs.try_clone()?).stderr(theirs).spawn()?;
+        ours.set_nonblocking(true)?;
+        let mut stream = UnixStream::from_std(ours)?;
+        let mut introduction = serde_json::to_vec(&Introduction { sudo_passwords: sudo::accepted_passwords() })?;
+        introduction.push(b'\n');
+        stream.write_all(&introduction).await?;
+        Ok((child, stream))
+    }
+
+    /// The result of a command that only reads.
+    pub(crate) async fn result(&self, mut words: Words) -> Result<Output, Failure> {
+        words.0.push("--json".to_owned());
+        let mut process = self.start(&words).await?;
+        let read = async {
+            // The result is the last line, after any progress.
+            let mut last = String::new();
+            while let Some(line) = process.next_line(envelope::BYTES_MAX as u64).await {
+                last = line;
+            }
+            last
+        };
+        let late = |_| Failure::timed_out(format!("{} has not answered in time", words.line()));
+        envelope::parse(200, timeout(RESULT_TIMEOUT, read).await.map_err(late)?.as_bytes())
+    }
+
+    /// Passes a command's lines and questions on until it ends, and returns its exit status. The command goes on if the
+    /// browser leaves, because some have steps of their own after the cluster's.
+    pub(crate) async fn follow(&self, mut process: Process, by: &Name, events: &mpsc::Sender<Event>) -> Option<i32> {
+        let mut is_read = true;
+        while let Some(line) = process.next_line(LINE_BYTES_MAX).await {
+            if let Some(question) = Question::parse(&line) {
+                let answer = self.ask(question, by, events).await.unwrap_or_default();
+                // A command that has ended meanwhile says so by its exit status.
+                let _ = process.stream.write_all(format!("{answer}\n").as_bytes()).await;
+            } else if is_read {
+                let event = Event::Line(plain_line(&line).into_owned());
+                is_read = events.send_timeout(event, BROWSER_TIMEOUT).await.is_ok();
+            }
+        }
+        process.child.wait().await.ok()?.code()
+    }
+
+    async fn ask(&self, question: Question, by: &Name, events: &mpsc::Sender<Event>) -> Option<String> {
+        let id = self.last_question.fetch_add(1, Ordering::Relaxed) + 1;
+        let (sender, answer) = oneshot::channel();
+        lock(&self.questions).insert(id, (by.clone(), sender));
+        let asked = async {
+            events.send(Event::Question { id, text: question.text, word: question.word }).await.ok()?;
+            tokio::select! {
+                biased;
+                () = events.closed() => None,
+                answer = answer => answer.ok(),
+            }
+        };
+        let answer = timeout(ANSWER_TIMEOUT, asked).await;
+        lock(&self.questions).remove(&id);
+        answer.ok()?
+    }
+
+    /// Gives a command the answer to its question.
+    pub(crate) fn answer(&self, id: u64, by: &Name, answer: &str) -> Result<(), Failure> {
+        let mut questions = lock(&self.questions);
+        let is_theirs = questions.get(&id).is_some_and(|(asked, _)| asked == by);
+        // One line only, so that it cannot answer the next question too.
+        let line = answer.lines().next().unwrap_or_default().to_owned();
+        if is_theirs
+            && let Some((_, sender)) = questions.remove(&id)
+            && sender.send(line).is_ok()
+        {
+            return Ok(());
+        }
+        Err(Failure::refused("PLAN_STALE", "this question is no longer open").hint("Open the form again"))
+    }
+}
+
+impl Process {
+    /// Passes the lines of a command on that never ends by itself, until the browser leaves.
+    pub(crate) async fn relay_lines(mut self, events: &mpsc::Sender<Event>) {
+        let relayed = async {
+            while let Some(line) = self.next_line(LINE_BYTES_MAX).await {
+                if events.send(Event::Line(plain_line(&line).into_owned())).await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = events.closed() => {}
+            () = relayed => {}
+        }
+    }
+
+    /// The next line without its end, or nothing once the command has ended and all was read.
+    async fn next_line(&mut self, bytes_max: u64) -> Option<String> {
+        let mut limited = (&mut self.stream).take(bytes_max);
+        let mut reading = Box::pin(limited.read_until(b'\n', &mut self.line));
+        // After an error or the timeout, what was read before is still in `line`.
+        tokio::select! {
+            biased;
+            _ = &mut reading => {}
+            _ = self.child.wait() => drop(timeout(LAST_LINE_TIMEOUT, &mut reading).await),
+        }
+        drop(reading);
+        let line = std::mem::take(&mut self.line);
+        if line.is_empty() {
+            return None;
+        }
+        Some(String::from_utf8_lossy(&line).trim_end_matches(['\n', '\r']).to_owned())
+    }
+}

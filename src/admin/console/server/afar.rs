@@ -1,0 +1,41 @@
+//! The console that `console --web` serves on an operator's machine.
+
+use std::{ffi::OsString, io, sync::Arc};
+
+use postroad_client::Client;
+use postroad_cluster::id::Name;
+use tokio::{net::TcpListener, sync::Semaphore};
+
+use super::{
+    Console,
+    source::{AfarSide, Source},
+};
+use crate::console::{
+    listener::TlsListener,
+    sessions::{hash, new_secret},
+};
+
+/// Each needs an ssh session. sshd allows ten on one login, and the commands share that login.
+const REQUESTS_MAX: usize = 4;
+
+/// What such a console is made of.
+pub struct Afar {
+    pub client: Client,
+    /// The flags by which a command reaches the same hosts.
+    pub flags: Vec<OsString>,
+    pub user: Name,
+    /// Where the node's own console is passed through.
+    pub node_url: String,
+}
+
+impl Afar {
+    /// Returns the key by which a browser operates, and the work of serving. The key is valid while that work runs.
+    pub fn serve(self, listener: TcpListener) -> (String, impl Future<Output = io::Result<()>>) {
+        let Self { client, flags, user, node_url } = self;
+        let key = new_secret();
+        let side = AfarSide { client, requests: Semaphore::new(REQUESTS_MAX), user, key_hash: hash(&key), node_url };
+        let console = Console::new(Source::Afar(Arc::new(side)), flags);
+        let door = TlsListener::new(listener, Arc::clone(&console.gate), None);
+        (key, console.serve(door))
+    }
+}

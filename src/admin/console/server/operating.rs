@@ -1,0 +1,279 @@
+//! What operators ask of the console: operations, answers to their questions, logs, and what could be adopted.
+//!
+//! Each is a POST, so that the browser names its origin. The script adds the operator's key to it, and there is no cookie:
+//! a browser would send that to every port of the machine.
+
+use std::{convert::Infallible, time::Duration};
+
+use axum::{
+    body::{Body, to_bytes},
+    http::StatusCode,
+    response::Response,
+};
+use futures_util::stream;
+use postroad_api::status::relays::RelayState;
+use postroad_cluster::{id::Name, limits::REASON_BYTES_MAX, printable::shortened};
+use postroad_host::{
+    api::exchange::status_of,
+    output::{errors::Failure, format::now},
+};
+use serde_json::{Value, json};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+
+use super::{Console, acting::FORM_BYTES_MAX, plain, source::Source};
+use crate::{
+    console::{
+        actions::ConsoleAuditEntry,
+        html::{self, Frame},
+        operate::{
+            catalog::{Operation, operation_at},
+            form::{Form, Values, Words},
+            runner::{Event, Process},
+        },
+        page::read,
+    },
+    model::{overview::Overview, query::Query},
+};
+
+/// The events that wait for a browser. The command waits while it is full.
+const EVENTS_MAX: usize = 256;
+
+/// How long an operation is followed. It is more than the largest move of data should take, and the cluster goes on.
+const FOLLOW_TIMEOUT: Duration = Duration::from_hours(12);
+
+/// How long a new relay is awaited: as long as its invitation is valid.
+const RELAY_TIMEOUT: Duration = Duration::from_hours(1);
+
+const RELAY_CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The lines of each node with which a log begins.
+const LOG_LINES: &str = "1000";
+
+/// Whether a POST to this path is an operator's request.
+pub(super) fn takes(path: &str) -> bool {
+    let is_known = matches!(path, "/operator" | "/answer" | "/adoptable");
+    is_known || path.starts_with("/logs/") || operation_at(path).is_some()
+}
+
+/// It is never 401, at which a browser would ask for a password.
+pub(super) fn refusal(failure: &Failure) -> Response {
+    let status = match &*failure.code {
+        "TOKEN_MISSING" | "TOKEN_WRONG" | "CROSS_SITE" => StatusCode::FORBIDDEN,
+        "TOKEN_RATE_LIMITED" => StatusCode::TOO_MANY_REQUESTS,
+        _ => status_of(failure),
+    };
+    plain(status, "application/json", failure.envelope().to_string())
+}
+
+fn data(value: &Value) -> Response {
+    plain(StatusCode::OK, "application/json", json!({ "data": value }).to_string())
+}
+
+/// Runs `work` beside the request, and answers with its events as they come.
+fn events_of<F: Future<Output = ()> + Send + 'static>(work: impl FnOnce(mpsc::Sender<Event>) -> F) -> Response {
+    let (sender, mut events) = mpsc::channel(EVENTS_MAX);
+    tokio::spawn(work(sender));
+    let lines = stream::poll_fn(move |context| {
+        events.poll_recv(context).map(|event| event.map(|event| Ok::<_, Infallible>(format!("{}\n", json!(event)))))
+    });
+    plain(StatusCode::OK, "application/x-ndjson", Body::from_stream(lines))
+}
+
+impl Console {
+    /// The page with the form of an operation. Readers get it too, since it shows the command that does the same.
+    pub(super) async fn form_page(&self, operation: &'static Operation, path: &str, query: &Query) -> Response {
+        let _permit = self.answered.acquire().await;
+        let overview: Option<Overview> = self.source.model("/api/console/overview").await.ok();
+        let frame = Frame::new(overview.as_ref(), self.source.node(overview.as_ref()), path, query);
+        let (status, main) = match self.source.form(operation, query.get("of")).await {
+            Ok(form) => {
+                let nodes = self.source.nodes_for(&form, overview.as_ref()).await;
+                (StatusCode::OK, html::operation::render(&form, &nodes, query))
+            }
+            Err(failure) => (status_of(&failure), html::failure(&failure)),
+        };
+        let page = html::page(&Frame { still: true, ..frame }, operation.verb, &main);
+        plain(status, "text/html; charset=utf-8", page.into_string())
+    }
+
+    /// Answers a request that [`takes`] has accepted. `ours` says whether a page of this console has sent it.
+    pub(super) async fn operate(
+        self,
+        ours: bool,
+        authorization: &str,
+        path: &str,
+        query: &Query,
+        body: Body,
+    ) -> Response {
+        if !ours {
+            let message = "the request was not sent by a page of this console";
+            return refusal(&Failure::refused("CROSS_SITE", message).hint("Use the buttons on its pages"));
+        }
+        let authorization = authorization.to_owned();
+        let path = path.to_owned();
+        let query = query.clone();
+        // A request is dropped when its browser leaves. The audit would then name a command that has never started.
+        let work = tokio::spawn(async move { Box::pin(self.operated(&authorization, &path, &query, body)).await });
+        let answer = work.await.unwrap_or_else(|_| Err(Failure::failed("NO_RUNTIME", "the request was interrupted")));
+        answer.unwrap_or_else(|failure| refusal(&failure))
+    }
+
+    async fn operated(self, authorization: &str, path: &str, query: &Query, body: Body) -> Result<Response, Failure> {
+        let too_long = |_| Failure::usage(format!("a form has at most {FORM_BYTES_MAX} bytes"));
+        let body = to_bytes(body, FORM_BYTES_MAX).await.map_err(too_long)?;
+        let values = Values::parse(&String::from_utf8_lossy(&body));
+        let operation = operation_at(path);
+        if let Some(operation) = operation
+            && values.get("step") == "show"
+        {
+            let _permit = self.answered.acquire().await;
+            let form = self.source.form(operation, query.get("of")).await?;
+            return Ok(data(&json!({ "command": form.command(&values)?.line() })));
+        }
+        let operator = self.source.operator(authorization).await;
+        // Every page asks this, so being a reader is no error.
+        if path == "/operator" {
+            return Ok(data(&json!({ "operator": operator.ok() })));
+        }
+        let operator = operator?;
+        if let Some(operation) = operation {
+            let form = self.source.form(operation, query.get("of")).await?;
+            return self.run(operator, &form, &values).await;
+        }
+        if let Some(workload) = path.strip_prefix("/logs/") {
+            return self.logs(workload, query).await;
+        }
+        if path == "/answer" {
+            let id = values.get("id").parse().map_err(|_| Failure::usage("the answer names no question"))?;
+            self.runner.answer(id, &operator, values.get("answer"))?;
+            return Ok(data(&Value::Null));
+        }
+        let table = match self.runner.result(Words::of_command("workload list --adoptable")).await {
+            Ok(found) => html::adoptable::render(&read(&found)?, &found.warnings),
+            // A fleet without containers is no error of the request.
+            Err(failure) => maud::html! { p.empty { "None is known: " (failure.message) } },
+        };
+        Ok(plain(StatusCode::OK, "text/html; charset=utf-8", table.into_string()))
+    }
+
+    async fn logs(&self, workload: &str, query: &Query) -> Result<Response, Failure> {
+        let mut words = Words::of_command("workload logs --follow");
+        words.push_positional(workload)?;
+        words.push_flag("lines", LOG_LINES);
+        for flag in ["on", "service"] {
+            if !query.get(flag).is_empty() {
+                words.push_flag(flag, query.get(flag));
+            }
+        }
+        let process = self.runner.start(&words).await?;
+        Ok(events_of(|events| async move { process.relay_lines(&events).await }))
+    }
+
+    /// Runs the command of a form, or the one that previews it.
+    async fn run(self, operator: Name, form: &Form, values: &Values) -> Result<Response, Failure> {
+        form.check_stamp(values)?;
+        let operation = form.operation;
+        match (values.get("step"), &operation.preview) {
+            ("check", Some(preview)) => {
+                let process = self.runner.start(&form.preview(preview, values)?).await?;
+                Ok(events_of(|events| async move {
+                    let status = self.follow_command(process, &operator, &events).await;
+                    let text = "Nothing was changed.".to_owned();
+                    let _ = events.send(Event::Ended { is_done: status == Some(0), text }).await;
+                }))
+            }
+            ("run", _) => {
+                let words = form.command(values)?;
+                let entry = self.audit_first(&operator, operation, &words).await?;
+                let process = self.runner.start(&words).await?;
+                let relay = operation.awaits_relay.then(|| values.get("name").to_owned());
+                Ok(events_of(|events| async move {
+                    let status = self.follow_command(process, &operator, &events).await;
+                    self.audit_outcome(entry, status);
+                    let ended = match relay {
+                        Some(relay) if status == Some(0) => self.await_relay(&relay, &events).await,
+                        _ => ending(status),
+                    };
+                    // The browser may have left.
+                    let _ = events.send(ended).await;
+                }))
+            }
+            _ => Err(Failure::usage("the form names no step that this operation has").hint("Use one of its buttons")),
+        }
+    }
+
+    async fn follow_command(&self, process: Process, operator: &Name, events: &mpsc::Sender<Event>) -> Option<i32> {
+        timeout(FOLLOW_TIMEOUT, self.runner.follow(process, operator, events)).await.ok()?
+    }
+
+    /// On a node, has the cluster's audit name the operator before anything is done. A command over ssh names its user
+    /// itself.
+    async fn audit_first(&self, by: &Name, operation: &Operation, words: &Words) -> Result<ConsoleAuditEntry, Failure> {
+        let entry = ConsoleAuditEntry {
+            at: now(),
+            by: by.to_string(),
+            action: shortened(&words.line(), REASON_BYTES_MAX),
+            reason: format!("the button \"{}\" was pressed", operation.verb),
+            outcome: String::new(),
+            trace: None,
+        };
+        if let Source::Node(node) = &self.source {
+            node.api.note(by, &entry.action, &entry.reason).await?;
+        }
+        Ok(entry)
+    }
+
+    fn audit_outcome(&self, entry: ConsoleAuditEntry, status: Option<i32>) {
+        let Source::Node(node) = &self.source else { return };
+        let outcome = match status {
+            Some(0) => "done".to_owned(),
+            Some(status) => format!("exit status {status}"),
+            None => "interrupted".to_owned(),
+        };
+        if let Err(failure) = node.actions.note(&ConsoleAuditEntry { outcome, ..entry }) {
+            tracing::warn!(code = %failure.code, "{failure}");
+        }
+    }
+
+    /// Tells the browser how far a new relay has come, until it is ready.
+    async fn await_relay(&self, name: &str, events: &mpsc::Sender<Event>) -> Event {
+        let watched = async {
+            while let Some(waiting) = self.relay_obstacle(name).await {
+                if events.send(Event::Waiting(waiting)).await.is_err() {
+                    return false;
+                }
+                sleep(RELAY_CHECK_EVERY).await;
+            }
+            true
+        };
+        if timeout(RELAY_TIMEOUT, watched).await == Ok(true) {
+            return Event::Ended { is_done: true, text: format!("The relay {name} is ready.") };
+        }
+        Event::Ended { is_done: false, text: format!("{name} is not ready. See why: postroad relay show {name}") }
+    }
+
+    /// Why a relay is not ready.
+    async fn relay_obstacle(&self, name: &str) -> Option<String> {
+        let overview = match self.source.model::<Overview>("/api/console/overview").await {
+            Ok(overview) => overview,
+            Err(failure) => return Some(format!("The state of {name} is unknown: {}", failure.message)),
+        };
+        match overview.relays.list.iter().find(|relay| relay.name == name) {
+            None => Some(format!("Waiting until the command has run on the host of {name}.")),
+            Some(relay) if relay.state == RelayState::Ready => None,
+            Some(relay) => Some(format!("{name} has joined. Waiting until other nodes reach {}.", relay.address)),
+        }
+    }
+}
+
+fn ending(status: Option<i32>) -> Event {
+    let text = match status {
+        Some(0) => "Done.",
+        Some(_) => "It was not done. The lines above say why.",
+        None => "The command was interrupted. What the cluster has accepted goes on.",
+    };
+    Event::Ended { is_done: status == Some(0), text: text.to_owned() }
+}

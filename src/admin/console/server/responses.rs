@@ -1,0 +1,27 @@
+//! The simple kinds of responses.
+
+use axum::{
+    body::Body,
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+
+pub fn plain(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> Response {
+    (status, [(header::CONTENT_TYPE, HeaderValue::from_static(kind))], body.into()).into_response()
+}
+
+/// Redirects the browser to another address.
+pub(super) fn to(address: &str) -> Response {
+    let mut response = plain(StatusCode::SEE_OTHER, "text/plain", "elsewhere");
+    if let Ok(address) = HeaderValue::from_str(address) {
+        response.headers_mut().insert(header::LOCATION, address);
+    }
+    response
+}
+
+/// A file of the console itself, which a browser may keep for a minute.
+pub(super) fn kept(kind: &'static str, body: &'static str) -> Response {
+    let mut response = plain(StatusCode::OK, kind, body);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"));
+    response
+}

@@ -1,0 +1,101 @@
+//! Reads what a form acts on: its present values, and the stamp by which a stale form is known.
+
+use std::collections::BTreeMap;
+
+use postroad_api::{
+    endpoint,
+    status::workload::WorkloadStatus,
+    types::{Workload, hosts::HostPage},
+};
+use postroad_cluster::id::Name;
+use postroad_host::output::{errors::Failure, result::Output};
+use serde_json::{Value, json};
+
+use super::source::Source;
+use crate::{
+    console::{
+        operate::{
+            catalog::{self, Operation, Subject},
+            form::{Form, present_values},
+            inputs::describe,
+        },
+        page::read,
+        sessions::hash,
+    },
+    model::overview::Overview,
+};
+
+impl Source {
+    /// The form of an operation for the subject `of`, as that is now.
+    pub(super) async fn form(&self, operation: &'static Operation, of: &str) -> Result<Form, Failure> {
+        let description = describe(operation)?;
+        let of = if operation.subject.has_name() { check_name(of)? } else { "" };
+        let (address, fields) = state_of(operation.subject, of);
+        let state = match address {
+            Some(address) => self.get(&address).await?,
+            None => Output::default(),
+        };
+        let stamped: Vec<Option<&Value>> = fields.iter().map(|pointer| state.data.pointer(pointer)).collect();
+        let mut form = Form {
+            operation,
+            description,
+            of: of.to_owned(),
+            stamp: hash(&json!(stamped).to_string()),
+            present: BTreeMap::new(),
+        };
+        if operation.edits_workload {
+            form.present = present_values(&read::<Workload>(&state)?.spec, operation.fields);
+        }
+        Ok(form)
+    }
+
+    /// The nodes that a form offers.
+    pub(super) async fn nodes_for(&self, form: &Form, overview: Option<&Overview>) -> Vec<String> {
+        if form.operation.edits_workload {
+            if let Ok(page) = self.model::<HostPage>(&endpoint::HOST_LIST.request().call.address()).await {
+                return page.hosts.into_iter().filter(|host| host.takes_workloads).map(|host| host.node).collect();
+            }
+        } else if form.operation.subject == Subject::Workload
+            && let Ok(workload) = self.model::<Workload>(&endpoint::WORKLOAD_SHOW.pattern.path_with(&form.of)).await
+            && let Some(status) = workload.status
+        {
+            return nodes_of_workload(form.operation, &status);
+        }
+        overview.iter().flat_map(|overview| &overview.cards).map(|card| card.name.clone()).collect()
+    }
+}
+
+/// The nodes that may run a workload, and that of its original. It does not move to where it is.
+fn nodes_of_workload(operation: &Operation, status: &WorkloadStatus) -> Vec<String> {
+    let mut nodes: Vec<String> = status.candidates.iter().map(|candidate| candidate.node.clone()).collect();
+    if operation.id == catalog::MOVE.id {
+        nodes.retain(|node| status.replicas.iter().all(|replica| replica.node != *node));
+    } else if operation.id == catalog::DISABLE.id
+        && let Some(original) = &status.original
+        && !nodes.contains(&original.node)
+    {
+        nodes.push(original.node.clone());
+    }
+    nodes
+}
+
+/// A name goes into a path of the API, where it must not select another route.
+fn check_name(name: &str) -> Result<&str, Failure> {
+    match name.parse::<Name>() {
+        Ok(_) => Ok(name),
+        Err(error) => Err(Failure::usage(format!("the address of this form names nothing to act on: {error}"))
+            .hint("Open the form by its button on the page")),
+    }
+}
+
+/// The page that shows a subject, and the fields of it that a form was made for.
+fn state_of(subject: Subject, name: &str) -> (Option<String>, &'static [&'static str]) {
+    match subject {
+        Subject::Workload => (Some(endpoint::WORKLOAD_SHOW.pattern.path_with(name)), &["/made", "/changed"]),
+        Subject::Node => (Some(endpoint::NODE_SHOW.pattern.path_with(name)), &["/id"]),
+        Subject::Link => (Some(endpoint::LINK_SHOW.pattern.path_with(name)), &["/id", "/generation", "/to"]),
+        Subject::Server => (Some(endpoint::SERVER_SHOW.pattern.path_with(name)), &["/made", "/changed"]),
+        Subject::Update => (Some(endpoint::UPDATE_PAGE.pattern.path_with("")), &["/run/id", "/run/is_restore"]),
+        Subject::Nothing => (None, &[]),
+    }
+}

@@ -1,0 +1,34 @@
+//! The page of one workload, which is made of several answers.
+
+use maud::Markup;
+use postroad_api::endpoint;
+use postroad_host::output::{errors::Failure, result::Output};
+
+use super::Console;
+use crate::{
+    api::types::{Workload, WorkloadHistory},
+    console::{chart, html::workload::detail, page::read},
+    model::{overview::Overview, query::Query, usage::Usage},
+};
+
+impl Console {
+    /// `output` is the workload, as `workload show` gets it.
+    pub(super) async fn workload_page(
+        &self,
+        output: &Output,
+        overview: Option<&Overview>,
+        query: &Query,
+    ) -> Result<(String, Markup), Failure> {
+        let workload: Workload = read(output)?;
+        let name = workload.name.as_str();
+        let history_address = endpoint::WORKLOAD_HISTORY.pattern.path_with(name);
+        let usage_address = query.only(&["on"]).address(&format!("/api/console/workloads/{name}/usage"));
+        let (history, usage) =
+            tokio::join!(self.part::<WorkloadHistory>(&history_address), self.part::<Usage>(&usage_address));
+        let charts = usage.map(|usage| chart::usage::charts(&usage, &detail::deploys(&workload)));
+        let leader = overview.and_then(|overview| overview.cards.iter().find(|card| card.leads));
+        let leader = leader.map(|card| card.name.as_str());
+        let main = detail::render(&workload, leader, history.as_ref(), charts.as_ref(), query);
+        Ok((name.to_owned(), main))
+    }
+}

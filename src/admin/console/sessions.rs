@@ -1,0 +1,144 @@
+//! The keys that `console --web` makes on a node's own host. Each lets a browser operate for some hours.
+//!
+//! They are in a file, so that they outlast a reload. Whoever may write it can also reach the API's socket.
+
+use std::{
+    fs::{self, OpenOptions},
+    io::{self, Read as _, Write as _},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use postroad_cluster::id::Name;
+use postroad_core::{
+    recording::RecordingFile,
+    time::{Entropy as _, WallTime},
+};
+use postroad_host::{output::errors::Failure, system::entropy::SystemEntropy};
+
+/// A working day, so that a key in a forgotten terminal is of no use the next morning.
+pub const LIFETIME: Duration = Duration::from_hours(12);
+
+/// A new session ends the oldest of so many.
+const SESSIONS_MAX: usize = 64;
+
+/// More than that many sessions need.
+const FILE_BYTES_MAX: u64 = 16 << 10;
+
+/// A new token or key.
+pub(super) fn new_secret() -> String {
+    let mut bytes = [0; 24];
+    SystemEntropy.fill(&mut bytes);
+    RecordingFile::to_hex(&bytes)
+}
+
+/// The hash that is kept of a token or a key: 192 random bits need no salt.
+pub(super) fn hash(secret: &str) -> String {
+    RecordingFile::to_hex(&postroad_trust::sha256(&[b"postroad console token", secret.as_bytes()]))
+}
+
+struct Session {
+    user: Name,
+    expires: WallTime,
+    hash: String,
+}
+
+impl Session {
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split(' ');
+        let user = words.next()?.parse().ok()?;
+        let expires = WallTime(words.next()?.parse().ok()?);
+        Some(Self { user, expires, hash: words.next()?.to_owned() })
+    }
+
+    fn line(&self) -> String {
+        format!("{} {} {}\n", self.user, self.expires.0, self.hash)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Sessions(PathBuf);
+
+impl Sessions {
+    /// Those of the node with this data directory.
+    pub fn within(data: &Path) -> Self {
+        Self(data.join("console.sessions"))
+    }
+
+    /// Makes a key for this user, and keeps its hash.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn begin(&self, user: &Name, now: WallTime) -> Result<String, Failure> {
+        let key = new_secret();
+        let mut text = Session { user: user.clone(), expires: now.after(LIFETIME), hash: hash(&key) }.line();
+        text.extend(self.valid(now).iter().take(SESSIONS_MAX - 1).map(Session::line));
+        self.replace(&text).map_err(|error| {
+            Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", self.0.display()))
+                .hint("Run the command as root, or as the user that runs the node")
+        })?;
+        Ok(key)
+    }
+
+    /// The user of a key, while it is valid.
+    pub(super) fn user_of(&self, key: &str, now: WallTime) -> Option<Name> {
+        let hash = hash(key);
+        self.valid(now).into_iter().find(|session| session.hash == hash).map(|session| session.user)
+    }
+
+    pub(super) fn end_all(&self) -> io::Result<()> {
+        match fs::remove_file(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// The newest first. A file that is unreadable or open to other users has none.
+    fn valid(&self, now: WallTime) -> Vec<Session> {
+        let read = || -> io::Result<String> {
+            let file = fs::File::open(&self.0)?;
+            let mut text = String::new();
+            if file.metadata()?.permissions().mode().trailing_zeros() >= 6 {
+                file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+            }
+            Ok(text)
+        };
+        let text = read().unwrap_or_default();
+        text.lines().filter_map(Session::parse).filter(|session| session.expires > now).collect()
+    }
+
+    /// The node never reads half a file.
+    fn replace(&self, text: &str) -> io::Result<()> {
+        let next = self.0.with_extension(format!("sessions.{}", std::process::id()));
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        file.write_all(text.as_bytes())?;
+        fs::rename(next, &self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_names_its_user_until_it_expires_or_all_are_ended() {
+        let directory = tempfile::tempdir().unwrap();
+        let sessions = Sessions::within(directory.path());
+        let ann: Name = "ann".parse().unwrap();
+        let now = WallTime(1_000);
+        let key = sessions.begin(&ann, now).unwrap();
+        let later = sessions.begin(&"bob".parse().unwrap(), now.after(Duration::from_hours(1))).unwrap();
+        assert!(!fs::read_to_string(&sessions.0).unwrap().contains(&key), "only its hash is kept");
+        assert_eq!(sessions.user_of(&key, now), Some(ann));
+        assert_eq!(sessions.user_of("", now), None);
+        assert_eq!(sessions.user_of(&key, now.after(LIFETIME)), None);
+        assert!(sessions.user_of(&later, now.after(LIFETIME)).is_some());
+
+        fs::set_permissions(&sessions.0, fs::Permissions::from_mode(0o660)).unwrap();
+        assert_eq!(sessions.user_of(&key, now), None, "another user could have written it");
+        fs::set_permissions(&sessions.0, fs::Permissions::from_mode(0o600)).unwrap();
+        sessions.end_all().unwrap();
+        assert_eq!(sessions.user_of(&key, now), None);
+    }
+}

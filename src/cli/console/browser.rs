@@ -1,0 +1,114 @@
+//! Opens an address with a key in this machine's browser, without showing the key to other users.
+//!
+//! Every user can read the arguments of a process, and a browser in a sandbox cannot read a private file. So the browser
+//! is sent to a port that redirects it, if the kernel says that the connection is this user's.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    process::Stdio,
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpListener, TcpStream},
+    process::Command,
+    time::timeout,
+};
+
+use super::sockets;
+
+/// How long a browser gets to start.
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Browsers also open connections in advance, on which they send nothing.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// More than the head of a browser's request has, with the cookies of other programs on loopback.
+const REQUEST_BYTES_MAX: u64 = 64 << 10;
+
+/// Returns once the browser has the address. Without a desktop, the address that is printed has to do.
+pub(super) async fn open(url: &str) {
+    let _ = timeout(BROWSER_TIMEOUT, launch(url)).await;
+}
+
+async fn launch(url: &str) -> io::Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let mut command = Command::new("xdg-open");
+    command.arg(format!("http://{}", listener.local_addr()?));
+    // In a group of its own, a browser that this starts outlives a Ctrl-C.
+    let mut opener =
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
+    let has_failed = async { opener.wait().await.is_ok_and(|status| !status.success()) };
+    tokio::select! {
+        biased;
+        redirected = redirect_once(&listener, url) => redirected,
+        true = has_failed => Ok(()),
+    }
+}
+
+async fn redirect_once(listener: &TcpListener, url: &str) -> io::Result<()> {
+    loop {
+        let (stream, _) = listener.accept().await?;
+        if let Ok(Ok(true)) = timeout(REQUEST_TIMEOUT, answer(stream, url)).await {
+            return Ok(());
+        }
+    }
+}
+
+/// Returns whether the client got the address.
+async fn answer(mut stream: TcpStream, url: &str) -> io::Result<bool> {
+    let mut lines = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).lines();
+    let mut is_from_a_page = false;
+    loop {
+        let Some(line) = lines.next_line().await? else { return Ok(false) };
+        if line.is_empty() {
+            break;
+        }
+        if let Some(site) = line.to_ascii_lowercase().strip_prefix("sec-fetch-site:") {
+            is_from_a_page = site.trim() != "none";
+        }
+    }
+    let is_ours = match (stream.peer_addr()?, stream.local_addr()?) {
+        (SocketAddr::V4(from), SocketAddr::V4(to)) => {
+            sockets::user_of_connection(from, to)? == Some(rustix::process::geteuid().as_raw())
+        }
+        _ => false,
+    };
+    let is_given = is_ours && !is_from_a_page;
+    let response = if is_given {
+        format!("HTTP/1.1 303 See Other\r\nLocation: {url}\r\nCache-Control: no-store\r\nContent-Length: 0\r\n\r\n")
+    } else {
+        "HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
+         Open the address that postroad console --web prints.\n"
+            .to_owned()
+    };
+    stream.write_all(response.as_bytes()).await?;
+    Ok(is_given)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_users_browser_gets_the_address_and_a_web_page_does_not() {
+        postroad_client::runtime().unwrap().block_on(async {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let visit = async |site: &str| {
+                let mut stream = TcpStream::connect(address).await.unwrap();
+                stream.write_all(format!("GET / HTTP/1.1\r\nSec-Fetch-Site: {site}\r\n\r\n").as_bytes()).await.unwrap();
+                let mut response = String::new();
+                stream.read_to_string(&mut response).await.unwrap();
+                response
+            };
+            let visits = async { [visit("cross-site").await, visit("none").await] };
+            let (served, [page, browser]) = tokio::join!(redirect_once(&listener, "http://console/#key=k"), visits);
+            served.unwrap();
+            assert!(page.starts_with("HTTP/1.1 403") && !page.contains("key=k"), "{page}");
+            assert!(browser.contains("Location: http://console/#key=k\r\n"), "{browser}");
+        });
+    }
+}

@@ -1,0 +1,76 @@
+//! Which user a TCP socket of this machine belongs to, by the kernel's tables.
+
+use std::{fs, io, net::SocketAddrV4};
+
+/// A socket that its process has closed has another state, and shows root as its user.
+const ESTABLISHED: &str = "01";
+
+const LISTENING: &str = "0A";
+
+/// A row of a table. Its addresses are written as the kernel writes them.
+struct Socket<'a> {
+    local: &'a str,
+    remote: &'a str,
+    state: &'a str,
+    user: u32,
+}
+
+fn rows(table: &str) -> impl Iterator<Item = Socket<'_>> {
+    table.lines().filter_map(|line| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, remote, state, _, _, _, user, ..] = columns[..] else { return None };
+        Some(Socket { local, remote, state, user: user.parse().ok()? })
+    })
+}
+
+fn written(address: SocketAddrV4) -> String {
+    format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
+}
+
+/// The user of the socket that is connected `from` one address `to` another.
+pub(super) fn user_of_connection(from: SocketAddrV4, to: SocketAddrV4) -> io::Result<Option<u32>> {
+    Ok(find_connection(&fs::read_to_string("/proc/net/tcp")?, from, to))
+}
+
+fn find_connection(table: &str, from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
+    let from = written(from);
+    let to = written(to);
+    let socket =
+        rows(table).find(|socket| socket.state == ESTABLISHED && socket.local == from && socket.remote == to)?;
+    Some(socket.user)
+}
+
+/// The users who listen on a port, at any address.
+pub(super) fn users_listening_on(port: u16) -> io::Result<Vec<u32>> {
+    // A kernel without IPv6 has no second table.
+    let tables = fs::read_to_string("/proc/net/tcp")? + &fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
+    Ok(find_listeners(&tables, port))
+}
+
+fn find_listeners(table: &str, port: u16) -> Vec<u32> {
+    let ending = format!(":{port:04X}");
+    let listeners = rows(table).filter(|socket| socket.state == LISTENING && socket.local.ends_with(&ending));
+    listeners.map(|socket| socket.user).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn a_user_is_that_of_the_right_end_in_the_right_state() {
+        let address = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+        let row = |from: u16, to: u16, state: &str, user: u32| {
+            let (from, to) = (written(address(from)), written(address(to)));
+            format!("  0: {from} {to} {state} 00000000:00000000 00:00000000 00000000 {user} 0 7 1\n")
+        };
+        let sockets = [(80, 0, "0A", 33), (80, 5000, "01", 1000), (5000, 80, "01", 1001), (5001, 80, "05", 0)];
+        let table = sockets.map(|(from, to, state, user)| row(from, to, state, user)).concat();
+        assert_eq!(find_connection(&table, address(5000), address(80)), Some(1001));
+        assert_eq!(find_connection(&table, address(5001), address(80)), None);
+        assert_eq!(find_listeners(&table, 80), [33]);
+        assert_eq!(find_listeners(&table, 5000), [0; 0]);
+    }
+}

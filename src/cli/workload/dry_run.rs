@@ -1,0 +1,281 @@
+//! `postroad workload set --dry-run`: what a change would do, and what a check would find after it. A control node
+//! tries the change on a copy of the cluster's state, and so refuses what it would refuse in earnest.
+
+use postroad_api::{
+    Failure, Output, endpoint,
+    format::plural,
+    types::{
+        EnginePage, Workload, WorkloadSet, WorkloadSpec,
+        hosts::{Host, HostPage},
+    },
+};
+use postroad_client::{
+    Client,
+    answer::{read, with_exact_spec},
+    options::workload::{Flags, addresses, changes::changes},
+    plan::{data, draft::Draft, goal::Goal, hosts, jobs, present},
+};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, some},
+    workload::{WorkloadKind, limits::VOTERS_MIN},
+};
+use serde_json::json;
+
+use super::{
+    check::{self, Report, finding},
+    data::measure::Subject,
+    examination::examine,
+    images,
+};
+use crate::cli::Context;
+
+/// These flags are judged only by pulling, building or sending images, or by making the sources of mounts.
+const NEED_HOSTS: [&str; 5] = ["image", "compose", "build", "push", "mount"];
+
+pub(super) fn set(context: &Context, name: &Name, flags: &Flags) -> Result<Output, Failure> {
+    if let Some(flag) = NEED_HOSTS.into_iter().find(|flag| flags.has(flag)) {
+        let message = format!("--dry-run cannot try --{flag}, which changes images or files on the hosts");
+        return Err(Failure::usage(message).hint(format!("Leave --{flag} out to try the other flags")));
+    }
+    let client = context.client()?;
+    let (before, _) = present::workload_to_change(&client, name)?;
+    let mut draft = Draft::changed(&before, flags)?;
+    draft.is_preview = true;
+    let mut update = images::resolve(context, &mut draft, flags, Some(&before), true)?;
+    let body = WorkloadSet { spec: draft.spec.clone(), changed: before.changed, definition_base64: None };
+    let answer = client.send(endpoint::WORKLOAD_REHEARSE.with(name, &body))?;
+    let mut warnings = answer.warnings.clone();
+    let after: Workload = read(&with_exact_spec(answer))?;
+
+    let mut plan = Vec::new();
+    let mut heading = format!("nothing to change in workload {name}");
+    if after.spec != before.spec {
+        heading = format!("workload {name} would change:");
+        update.add_gaps(&client, &draft, &before)?;
+        let changed = changes(Some(&before.spec), &after.spec, false);
+        plan.extend(changed.lines().map(|line| line.trim().to_owned()));
+        plan.extend(effects(&before, &after));
+        plan.extend(update.gaps);
+    }
+    warnings.append(&mut draft.warnings);
+    if !flags.has("url") {
+        warnings.extend(addresses::replaced(&before.spec.from, &draft.spec.from));
+    }
+    let report = if keeps_status(&before.spec, &after.spec) {
+        examine(&client, &Workload { status: before.status, ..after })
+    } else {
+        foresee(&client, &before, after)?
+    };
+
+    let mut lines = vec![heading];
+    lines.extend(plan.iter().map(|line| format!("  {}", printable(line))));
+    lines.push(report.output(name, context.style).human);
+    // The change would be accepted whatever the check finds, so a finding does not decide the exit status.
+    Ok(Output::new(json!({ "workload": name, "plan": plan, "check": report }), lines.join("\n")).warn(warnings))
+}
+
+/// What the replicas would notice of a change.
+fn effects(before: &Workload, after: &Workload) -> Vec<String> {
+    let Some(status) = before.status.as_ref().filter(|status| status.is_wanted()) else {
+        return vec!["it is stopped, so the change takes effect at its next start".to_owned()];
+    };
+    let spec = &after.spec;
+    let is_strict = spec.policy.mode().needs_lease();
+    let mut effects = Vec::new();
+    if after.rollouts.last().is_some_and(|rollout| Some(rollout.id) == after.entry) {
+        effects
+            .push("a rollout begins: its replicas are replaced, and a revision that fails is rolled back".to_owned());
+    } else if Goal::without_rollout(&before.spec, spec, after) == Some(Goal::Replaced) {
+        effects.push("its replicas restart".to_owned());
+    }
+    // The gaps of a project are named service by service.
+    if !effects.is_empty() && is_strict && !WorkloadKind::new(spec.kind()).has_services() {
+        effects.push("it is down between the stop of the old replica and the start of the new one".to_owned());
+    }
+    let running: Vec<&String> = status.replicas.iter().map(|replica| &replica.node).collect();
+    let mut leaving = running.clone();
+    leaving.retain(|node| !spec.on.is_empty() && !spec.on.contains(node));
+    if !leaving.is_empty() {
+        let gap = if is_strict { ", and is down between its stop and its start" } else { "" };
+        effects.push(format!("it moves off {}{gap}", some(leaving)));
+    } else if let Some(seconds) = spec.policy.failback_delay_seconds
+        && let Some(first) = spec.on.first()
+        && !running.contains(&first)
+    {
+        effects.push(format!("it moves to {first} once that has been healthy for {seconds} s"));
+    }
+    let present = before.spec.policy.replicas;
+    let wanted = spec.policy.replicas;
+    if wanted != present {
+        let verb = if wanted > present { "starts" } else { "stops" };
+        effects.push(format!("it {verb} {}", plural(wanted.abs_diff(present).into(), "replica")));
+    }
+    if effects.is_empty() {
+        effects.push("no rollout begins, and no replica has to move".to_owned());
+    }
+    effects
+}
+
+/// Whether the present status still says where the workload may run, and what each loss would do to it.
+fn keeps_status(before: &WorkloadSpec, after: &WorkloadSpec) -> bool {
+    before.on == after.on
+        && before.unordered == after.unordered
+        && before.failover == after.failover
+        && before.policy.mode() == after.policy.mode()
+        && before.policy.replicas == after.policy.replicas
+        && before.policy.replace_after_seconds == after.policy.replace_after_seconds
+        && before.program.limits == after.program.limits
+        && before.data == after.data
+        && before.from == after.from
+}
+
+/// The check of a workload that the leader has yet to place: its specification, its data and its nodes. The verdict on
+/// losses needs the voters and the spares, which the leader chooses only after the change.
+fn foresee(client: &Client, before: &Workload, mut after: Workload) -> Result<Report, Failure> {
+    let name = &before.name;
+    let engines = jobs::engines(client)?;
+    let home = data::owner(before);
+    let lacks_relays =
+        after.spec.on.is_empty() && after.spec.policy.mode().needs_lease() && engines.relays < VOTERS_MIN;
+    if lacks_relays {
+        after.spec.on.extend(home.cloned());
+    }
+    let spec = &after.spec;
+    let mut report = check::report(&after);
+    let owner = home.filter(|node| spec.on.contains(node)).or(spec.on.first()).map_or("", String::as_str);
+    Subject { name, spec, owner, original: Vec::new() }.check(client, &mut report);
+    check::stored::add_life(client, &after, &mut report);
+    if lacks_relays {
+        let message = format!("failover needs {VOTERS_MIN} relays, and the cluster has {}", engines.relays);
+        let hint = "Add hosts, whose first three are relays: postroad node add root@HOST";
+        report.notes.push(finding("AVAILABILITY_FEW_RELAYS", message, hint));
+    }
+    judge_nodes(before, spec, &hosts::list(client)?, &engines, &mut report);
+    report.promises.push(format!("what each loss would do is known after the change: postroad workload check {name}"));
+    Ok(report)
+}
+
+/// Adds the named nodes that could not run the workload, and whether enough others are left.
+fn judge_nodes(before: &Workload, spec: &WorkloadSpec, page: &HostPage, engines: &EnginePage, report: &mut Report) {
+    let is_for_any = spec.on.is_empty();
+    let mut fit = 0;
+    for host in page.hosts.iter().filter(|host| is_for_any || spec.on.contains(&host.node)) {
+        let Some(obstacle) = obstacle(before, spec, host, engines) else {
+            fit += 1;
+            continue;
+        };
+        if !is_for_any {
+            let message = format!("{} cannot run it: {obstacle}", host.node);
+            report.found.push(finding("AVAILABILITY_NODE_UNFIT", message, "Mend that node, or name another"));
+        }
+    }
+    let wanted = u64::from(spec.policy.replicas);
+    let message = format!("{} could run its {}", plural(fit, "node"), plural(wanted, "replica"));
+    let hint = "Allow another node, or add a host: postroad node add root@HOST";
+    if fit < wanted {
+        report.found.push(finding("AVAILABILITY_NOT_REACHED", message, hint));
+    } else if fit == wanted && spec.on.len() != 1 {
+        report.found.push(finding("AVAILABILITY_NO_SPARE", format!("{message}, so none is left to take over"), hint));
+    }
+}
+
+fn obstacle(before: &Workload, spec: &WorkloadSpec, host: &Host, engines: &EnginePage) -> Option<String> {
+    let mut candidates = before.status.iter().flat_map(|status| &status.candidates);
+    if let Some(known) = candidates.find(|candidate| candidate.node == host.node)
+        && known.obstacle.is_some()
+    {
+        return known.obstacle.clone();
+    }
+    if !host.takes_workloads {
+        return Some("it is unreachable or drained, or its postroad.toml lets it run no workloads".to_owned());
+    }
+    let containers = spec.containers.as_ref()?;
+    let Some(found) = engines.hosts.iter().find(|found| found.id == host.id) else {
+        return Some("it has no container engine".to_owned());
+    };
+    if found.engine.problem.is_some() {
+        return found.engine.problem.clone();
+    }
+    let unfit = containers.images.values().find(|image| !image.fits(&found.engine.platform))?;
+    Some(format!("{} is an image for {}", unfit.reference, unfit.platform))
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::{id::NodeId, workload::view::ReplicaUsage};
+
+    use super::{super::flags::tests::parse, *};
+
+    /// A strict workload that runs on `a`, and the same after these flags.
+    fn changed(flags: &str) -> (Workload, Workload) {
+        let replica = json!({ "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": ReplicaUsage::default() });
+        let status = json!({
+            "name": "api", "state": "running", "wanted": 1, "failover": "fast", "copies": [replica],
+            "candidates": [], "voters": [],
+        });
+        let before = json!({ "name": "api", "spec": { "on": ["a"] }, "made": 0, "changed": 1, "status": status });
+        let before: Workload = serde_json::from_value(before).unwrap();
+        let flags = parse(flags.split(' ').map(str::to_owned)).unwrap();
+        let spec = Draft::changed(&before, &flags).unwrap().spec;
+        let after = Workload { spec, status: None, ..before.clone() };
+        (before, after)
+    }
+
+    #[test]
+    fn the_plan_says_what_the_replicas_would_notice() {
+        for (flags, expected) in [
+            ("--on any --on b --on a", "no rollout begins, and no replica has to move"),
+            ("--on any", "no rollout begins, and no replica has to move"),
+            ("--on any --on b", "it moves off a, and is down between its stop and its start"),
+            ("--on any --on b --mode available", "it moves off a"),
+            ("--on any --on b --on a --failback 60", "it moves to b once that has been healthy for 60 s"),
+            ("--on any --replicas 3", "it starts 2 replicas"),
+            ("--env A=b --mode available", "its replicas restart"),
+        ] {
+            let (before, after) = changed(flags);
+            assert_eq!(effects(&before, &after), [expected], "{flags}");
+        }
+    }
+
+    #[test]
+    fn a_named_node_that_could_not_run_it_is_found() {
+        let host = |(node, number): (&str, u64)| Host {
+            id: NodeId(number),
+            node: node.to_owned(),
+            advertised: None,
+            takes_workloads: node != "down",
+            capacity: None,
+            ingress: None,
+        };
+        let page =
+            HostPage { hosts: ["a", "b", "down"].into_iter().zip(1..).map(host).collect(), ..HostPage::default() };
+        let engines = EnginePage { hosts: Vec::new(), relays: 3 };
+        for (flags, expected) in [
+            ("--on a", ""),
+            ("--on b", ""),
+            ("--on any", ""),
+            ("--on down", "NODE_UNFIT NO_SPARE"),
+            ("--on any --replicas 3", "NOT_REACHED"),
+        ] {
+            let (before, after) = changed(flags);
+            let mut report = check::report(&after);
+            judge_nodes(&before, &after.spec, &page, &engines, &mut report);
+            let codes: Vec<&str> = report.found.iter().map(|found| found.code.as_str()).collect();
+            assert_eq!(codes.join(" ").replace("AVAILABILITY_", ""), expected, "{flags}");
+        }
+    }
+
+    #[test]
+    fn the_promises_follow_the_new_list_of_nodes() {
+        for (flags, expected) in [
+            ("--on any --on b", "it has no failover: it runs only on b"),
+            ("--on b", "a takeover waits 8 s"),
+            ("--on b --data-in /srv/api", "a takeover needs a promotion"),
+        ] {
+            let (before, after) = changed(flags);
+            assert!(!keeps_status(&before.spec, &after.spec), "{flags}");
+            assert!(check::promises(&after)[0].contains(expected), "{flags}");
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The whole check of a stored workload, with what only its host and a control node know.
+
+use postroad_api::types::Workload;
+use postroad_client::Client;
+
+use super::{
+    check::{self, Report},
+    data::measure,
+};
+
+pub(super) fn examine(client: &Client, workload: &Workload) -> Report {
+    let mut report = check::report(workload);
+    measure::check(client, workload, &mut report);
+    check::stored::add_life(client, workload, &mut report);
+    report
+}

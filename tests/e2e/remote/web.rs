@@ -1,0 +1,70 @@
+//! `console --web` on a laptop: a console of its own, which asks and acts over ssh.
+
+use std::{
+    fs,
+    net::{TcpListener, TcpStream},
+};
+
+use postroad_test_support::{
+    console::{operator::Caller, request},
+    ports::free_address,
+    process::Process,
+    wait::{PATIENCE, eventually},
+};
+use serde_json::Value;
+
+use super::laptop::Laptop;
+
+fn start(laptop: &Laptop, line: &str) -> Process {
+    Process::start("the console", &mut laptop.command(line), &laptop.path("console.log")).unwrap()
+}
+
+/// Every user of the laptop can read the arguments of `xdg-open`, so the key is not among them.
+pub(super) fn the_browser_is_redirected_once(laptop: &Laptop) {
+    let mut console = start(laptop, "console --web");
+    let printed = |text: &str| text.split_whitespace().find(|word| word.contains("/#key=")).map(str::to_owned);
+    let operator_url = console.says(PATIENCE, printed).unwrap();
+    eventually("the browser is opened", || laptop.path("opened").exists());
+    let opened = fs::read_to_string(laptop.path("opened")).unwrap();
+    let address = opened.trim().trim_start_matches("http://");
+    assert!(address.starts_with("127.0.0.1:") && !address.contains("key"), "{opened}");
+    let (status, head, _) = request(address, "GET", "/", "");
+    assert!(status == 303 && head.contains(&format!("location: {operator_url}")), "{head}");
+    eventually("the port of the redirect is closed", || TcpStream::connect(address).is_err());
+}
+
+/// The workload `app` has written "began" on fra-1.
+pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
+    let mut console = start(laptop, "--json console --web");
+    let printed = |text: &str| text.lines().find_map(|line| serde_json::from_str::<Value>(line).ok());
+    let answer = console.says(PATIENCE, printed).unwrap();
+    let address = |field: &str| answer["data"][field].as_str().unwrap_or_else(|| panic!("{answer}"));
+    let kim = Caller::at(address("operator_url"));
+    let reader = kim.with_key("");
+    assert_eq!(kim.name(), "kim");
+    for own in [kim.console.as_str(), address("url")] {
+        for path in ["/", "/workloads/app"] {
+            let (status, _, page) = request(own, "GET", path, "");
+            assert!(status == 200 && page.contains("fra-1"), "{own}{path}: {page}");
+        }
+        assert_eq!(request(own, "GET", "/", "Host: other.example\r\n").0, 403);
+    }
+    // Only the node's own console has metrics.
+    assert!(request(address("url"), "GET", "/metrics", "").2.contains("postroad_severity"));
+
+    let target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let inputs = format!("name=db&from=ams-1={}&to=fra-1={}", free_address(), target.local_addr().unwrap());
+    reader.submit("/do/link/add", &inputs).refused(403, "TOKEN_MISSING");
+    kim.with_key("guess").submit("/do/link/add", &inputs).refused(403, "TOKEN_WRONG");
+    kim.with_origin(address("url")).submit("/do/link/add", &inputs).refused(403, "CROSS_SITE");
+    laptop.say("link show db").failed(3, "LINK_UNKNOWN");
+    kim.submit("/do/link/add", &inputs).done();
+    laptop.say("link show db").done();
+    let audit = laptop.say("audit").done();
+    let mut lines = audit["lines"].as_array().unwrap().iter().map(Value::to_string);
+    assert!(lines.any(|line| line.contains("kim@") && line.contains("over ssh for POST /api/links")), "{audit}");
+
+    reader.post("/logs/app", "").refused(403, "TOKEN_MISSING");
+    reader.get("/api/console/workloads/app/output?node=fra-1").refused(403, "TOKEN_MISSING");
+    assert_eq!(kim.post("/logs/app", "").event("line"), "began");
+}

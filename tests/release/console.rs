@@ -1,0 +1,208 @@
+//! An operator's day in the console, in Chromium, on hosts with real engines. It leaves pictures of the pages in
+//! `tmp/console` of the build's directory.
+
+use std::{
+    fs, io,
+    net::{Shutdown, TcpListener, TcpStream},
+    thread,
+};
+
+use postroad_test_support::{
+    console::{
+        keyboard::{Operator, WIDE},
+        operator::operator_url,
+    },
+    engines::{
+        EngineBed,
+        engine::{Product, Setup, compose_tool},
+        image::Image,
+        node_name,
+    },
+    networks::Networks,
+    programs::there,
+    workloads::node_of,
+};
+use serde_json::{Value, json};
+
+const HOME: usize = 1;
+const AWAY: usize = 2;
+const NEW_RELAY: usize = 3;
+
+/// Where the control node serves its console by default, in its own network.
+const CONSOLE: &str = "127.0.0.1:9440";
+
+const PROJECT: &str = "services:\n  web: { image: 'web:1', restart: always }\n";
+
+/// With `BROKEN` it still serves, so that no automatic rollback comes before the operator's.
+const SERVER: &str = r#"echo "serving as epoch $POSTROAD_EPOCH"
+[ -z "$BROKEN" ] || printf 'Traceback (most recent call last):\n  File "shop.py", line 7, in <module>\nKeyError: price\n' >&2
+trap 'exit 0' TERM; httpd -f -p 80 -h /www & wait $!"#;
+
+/// Three nodes with engines, of which fra-1 runs the project `shop`, and a host that has not joined.
+fn bed() -> Option<EngineBed> {
+    compose_tool()?;
+    let mut setups = vec![Setup::default(); NEW_RELAY];
+    setups.push(Setup { product: Product::None, ..Setup::default() });
+    let mut bed = EngineBed::with(&setups)?;
+    bed.hosts.init_cluster();
+    for host in [HOME, AWAY] {
+        bed.hosts.join_as(host, &node_name(host), "relay");
+    }
+    let home = bed.engine(HOME);
+    home.load(&Image::web("web:1", "one").script(SERVER));
+    fs::create_dir(home.path("shop")).unwrap();
+    fs::write(home.path("shop/compose.yaml"), PROJECT).unwrap();
+    home.run("cd shop; docker-compose up --detach --pull never");
+    bed.hosts.until(0, "workload check shop", |_| true);
+    Some(bed)
+}
+
+/// Passes a port of this machine on to the console, and returns its address. A browser in the host's own network would
+/// drop its requests whenever the engine adds an interface there.
+fn forward_console(networks: Networks) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for browser in listener.incoming().map_while(Result::ok) {
+            let Ok(console) = networks.on(0, || TcpStream::connect(CONSOLE)) else { continue };
+            pass_on(browser.try_clone().unwrap(), console.try_clone().unwrap());
+            pass_on(console, browser);
+        }
+    });
+    address
+}
+
+fn pass_on(mut from: TcpStream, mut to: TcpStream) {
+    thread::spawn(move || {
+        // Either side may have closed its connection.
+        let _ = io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}
+
+fn shop(bed: &EngineBed) -> Value {
+    bed.hosts.until(0, "workload show shop", |_| true)
+}
+
+#[track_caller]
+fn await_running_on(bed: &EngineBed, node: &str) {
+    bed.eventually(&format!("the shop runs on {node}"), || {
+        let shop = shop(bed);
+        node_of(&shop) == node && shop["status"]["state"] == "running"
+    });
+}
+
+/// Waits until the overview has the shop in the row of this node.
+#[track_caller]
+fn await_shown_on(operator: &mut Operator, node: &str) {
+    operator.until(&format!(
+        "[...document.querySelectorAll('main tr')].map(row => row.innerText.trim())\
+         .some(text => text.startsWith('{node}') && text.includes('shop'))"
+    ));
+}
+
+#[test]
+fn a_project_is_adopted_outlives_its_host_and_is_rolled_back_in_the_browser() {
+    if !there("chromedriver") {
+        return;
+    }
+    let Some(mut bed) = bed() else { return };
+    let url = operator_url(&bed.hosts, 0).replace(CONSOLE, &forward_console(bed.hosts.networks()));
+    let mut operator = Operator::open(&url, WIDE);
+    operator.browser.run("window.here = 1");
+    adopt(&mut operator, &bed);
+    add_second_node(&mut operator, &bed);
+    watch_failover(&mut operator, &mut bed);
+    find_traceback_and_roll_back(&mut operator, &bed);
+
+    operator.go("/");
+    operator.add_relay(&mut bed.hosts, NEW_RELAY, &node_name(NEW_RELAY));
+    operator.take_pictures("fleet");
+
+    disable(&mut operator, &bed);
+    assert_eq!(operator.browser.run("return window.here"), 1, "the page was never reloaded");
+    assert_eq!(operator.browser.complaints(), [""; 0]);
+}
+
+fn adopt(operator: &mut Operator, bed: &EngineBed) {
+    let started = || bed.engine(HOME).inspect("shop-web-1")["State"]["StartedAt"].clone();
+    let before = started();
+    operator.go("/workloads");
+    operator.sees("main", "shop");
+    operator.take_pictures("adoptable");
+    operator.open_form("workload/adopt", "shop");
+    operator.fill("service", "web");
+    operator.fill("port", "80");
+    operator.press("run");
+    let question = operator.question();
+    assert!(question.contains("becomes the workload shop without a restart"), "{question}");
+    operator.take_pictures("adopt-question");
+    operator.press("confirm");
+    operator.finish();
+    await_running_on(bed, "fra-1");
+    assert_eq!(started(), before);
+}
+
+fn add_second_node(operator: &mut Operator, bed: &EngineBed) {
+    operator.go("/workloads/shop");
+    operator.open_form("workload/availability", "shop");
+    operator.tick("par-1");
+    operator.fill("prove-after", "1");
+    operator.press("check");
+    operator.succeeded();
+    operator.sees("dialog[open] .same", "--on fra-1 --on par-1 --prove-after 1");
+    operator.take_pictures("availability");
+    operator.press("run");
+    operator.finish();
+    assert_eq!(shop(bed)["spec"]["on"], json!(["fra-1", "par-1"]));
+    // Only a proven revision can be returned to.
+    bed.hosts.say(0, "workload wait shop").done();
+    bed.eventually("par-1 is prepared", || {
+        let status = shop(bed)["status"].clone();
+        status["next"] == "par-1" && status["candidates"][1]["obstacle"].is_null()
+    });
+}
+
+fn watch_failover(operator: &mut Operator, bed: &mut EngineBed) {
+    operator.go("/");
+    await_shown_on(operator, "fra-1");
+    bed.power_off(HOME);
+    await_running_on(bed, "par-1");
+    await_shown_on(operator, "par-1");
+    operator.sees("tr.silent", "fra-1");
+    operator.take_pictures("fleet-after-failover");
+    bed.power_on(HOME);
+    bed.hosts.start(HOME);
+    operator.until("!document.querySelector('tr.silent')");
+}
+
+fn find_traceback_and_roll_back(operator: &mut Operator, bed: &EngineBed) {
+    bed.hosts.say(0, "workload set shop --env BROKEN=1").done();
+    assert_eq!(shop(bed)["status"]["revision"], 2);
+    operator.go("/workloads");
+    operator.go("/workloads/shop");
+    let line = operator.find_in_log("Traceback");
+    assert!(line.contains("most recent call last"), "{line}");
+    operator.sees(".log pre", "line 7, in <module>");
+    operator.take_pictures("project");
+    operator.roll_back("shop");
+    assert_eq!(shop(bed)["status"]["revision"], 1);
+}
+
+fn disable(operator: &mut Operator, bed: &EngineBed) {
+    operator.go("/workloads");
+    operator.go("/workloads/shop");
+    operator.open_form("workload/disable", "shop");
+    operator.until("document.querySelector('dialog[open] [name=on]').required");
+    operator.fill("on", "par-1");
+    operator.press("run");
+    let question = operator.question();
+    assert!(question.contains("stays on par-1") && question.contains("Type shop"), "{question}");
+    operator.keys_at("dialog[open] .question input", "sho\n");
+    operator.sees("dialog[open] .outcome", "That is not the word");
+    assert_eq!(shop(bed)["spec"]["on"], json!(["fra-1", "par-1"]));
+    operator.browser.keys("p\n");
+    operator.finish();
+    assert_eq!(shop(bed)["spec"]["on"], json!(["par-1"]));
+    await_running_on(bed, "par-1");
+}

@@ -1,0 +1,237 @@
+//! An operator who uses the console in a browser, by keyboard alone. Scripts only look at the page.
+
+use std::{
+    fs,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
+
+use super::operator::USER;
+use crate::{
+    browser::{Browser, Mode},
+    hosts::Hosts,
+    paths,
+};
+
+pub const WIDE: Mode = Mode { dark: false, width: 1_400, height: 900 };
+pub const PHONE: Mode = Mode { dark: false, width: 390, height: 844 };
+
+/// An operation may wait until a revision is proven, which takes a minute by default.
+const PATIENCE: Duration = Duration::from_mins(3);
+
+/// More than any page of the tests has links and inputs.
+const TABS_MAX: usize = 300;
+
+/// How many pixels the page, or its open dialog, is too wide.
+const OVERFLOW: &str = "const parts = [document.documentElement, ...document.querySelectorAll('dialog[open]')]; \
+                        return Math.max(...parts.map(part => part.scrollWidth - part.clientWidth))";
+
+pub struct Operator {
+    pub browser: Browser,
+    mode: Mode,
+}
+
+impl Operator {
+    /// Opens the address that `console --web` has printed.
+    #[track_caller]
+    pub fn open(operator_url: &str, mode: Mode) -> Self {
+        let mut operator = Self { browser: Browser::start(), mode };
+        operator.browser.mode(mode);
+        operator.browser.open(operator_url);
+        operator.sees("header .operator", USER);
+        assert_eq!(operator.browser.text("return location.hash"), "", "the key has left the address");
+        operator
+    }
+
+    /// Waits until an expression is true in the page.
+    #[track_caller]
+    pub fn until(&mut self, expression: &str) {
+        let deadline = Instant::now() + PATIENCE;
+        while self.browser.run(&format!("return Boolean({expression})")) != true {
+            assert!(Instant::now() < deadline, "never true: {expression}\n{}", self.whole_page());
+            sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Waits until an element with this selector has this text in it.
+    #[track_caller]
+    pub fn sees(&mut self, selector: &str, text: &str) {
+        self.until(&format!("{}.some(element => element.textContent.includes({}))", all(selector), json!(text)));
+    }
+
+    pub fn text_of(&mut self, selector: &str) -> String {
+        self.browser.text(&format!("return {}.map(element => element.textContent).join('')", all(selector)))
+    }
+
+    fn whole_page(&mut self) -> String {
+        self.browser.text("return location.href + '\\n' + document.body.innerText")
+    }
+
+    /// Presses Tab, or Shift and Tab, until the first visible element with this selector has the focus.
+    #[track_caller]
+    fn reach(&mut self, selector: &str) {
+        let target = format!("{}.find(element => element.checkVisibility())", all(selector));
+        self.until(&target);
+        let direction = format!(
+            "const target = {target}; const focus = document.activeElement; if (target === focus) return 'there'; \
+             return target && focus.compareDocumentPosition(target) & Node.DOCUMENT_POSITION_PRECEDING ? 'back' : 'on'"
+        );
+        for _ in 0..TABS_MAX {
+            match self.browser.text(&direction).as_str() {
+                "there" => return,
+                "back" => self.browser.tab_back(),
+                _ => self.browser.keys("\t"),
+            }
+        }
+        panic!("Tab does not reach {selector}\n{}", self.whole_page());
+    }
+
+    /// Goes to an element, and presses these keys there.
+    #[track_caller]
+    pub fn keys_at(&mut self, selector: &str, keys: &str) {
+        self.reach(selector);
+        self.browser.keys(keys);
+    }
+
+    /// Follows a link to the page at this path.
+    #[track_caller]
+    pub fn go(&mut self, path: &str) {
+        self.keys_at(&format!("a[href='{path}']"), "\n");
+        self.until(&format!("document.body.dataset.path === {}", json!(path)));
+        self.assert_fits();
+    }
+
+    /// Presses a button of an operation. `of` is a part of its query.
+    #[track_caller]
+    pub fn open_form(&mut self, operation: &str, of: &str) {
+        let query = if of.is_empty() { String::new() } else { format!("[href*='={of}']") };
+        self.keys_at(&format!("a[href^='/do/{operation}']{query}"), "\n");
+        self.until("document.querySelector('dialog[open] form')");
+        self.assert_fits();
+    }
+
+    /// Replaces the text of an input, which Tab has selected, or chooses from a list.
+    #[track_caller]
+    pub fn fill(&mut self, input: &str, text: &str) {
+        let selector = format!("dialog[open] [name='{input}']");
+        self.keys_at(&selector, text);
+        assert_eq!(self.browser.text(&format!("return {}[0].value", all(&selector))), text);
+    }
+
+    /// Ticks a node in a list of nodes.
+    #[track_caller]
+    pub fn tick(&mut self, node: &str) {
+        self.keys_at(&format!("dialog[open] [type=checkbox][value='{node}']"), " ");
+    }
+
+    /// Presses a button of the form: `check`, `run`, `confirm`, `decline` or `close`.
+    #[track_caller]
+    pub fn press(&mut self, button: &str) {
+        self.keys_at(&format!("dialog[open] button[value='{button}']"), "\n");
+    }
+
+    /// Waits until the command of the form asks, and returns its question.
+    #[track_caller]
+    pub fn question(&mut self) -> String {
+        self.until("document.querySelector('dialog[open] :is(.question:not([hidden]), .outcome.good, .outcome.bad)')");
+        let is_asked = self.browser.run("return !document.querySelector('dialog[open] .question').hidden") == true;
+        assert!(is_asked, "the command has not asked\n{}", self.whole_page());
+        self.assert_fits();
+        self.text_of("dialog[open] .question")
+    }
+
+    /// Waits until the command of the form has succeeded, and returns its output.
+    #[track_caller]
+    pub fn succeeded(&mut self) -> String {
+        self.until("document.querySelector('dialog[open] :is(.outcome.good, .outcome.bad)')");
+        let is_good = self.browser.run("return document.querySelector('dialog[open] .outcome.good') !== null") == true;
+        assert!(is_good, "the command has failed\n{}", self.whole_page());
+        self.assert_fits();
+        self.text_of("dialog[open] .output")
+    }
+
+    /// Waits for that too, and closes the form.
+    #[track_caller]
+    pub fn finish(&mut self) {
+        self.succeeded();
+        self.press("close");
+        self.until("!document.querySelector('dialog[open]')");
+    }
+
+    /// Searches the log on a workload's page, and returns the line that is marked.
+    #[track_caller]
+    pub fn find_in_log(&mut self, text: &str) -> String {
+        self.sees(".log pre", text);
+        self.keys_at(".log input", text);
+        self.sees(".log .here", text);
+        self.assert_fits();
+        self.text_of(".log .here")
+    }
+
+    /// On a workload's page, returns it to the revision before.
+    #[track_caller]
+    pub fn roll_back(&mut self, workload: &str) {
+        self.open_form("workload/rollback", workload);
+        self.sees("dialog[open] .same", &format!("postroad workload rollback {workload}"));
+        self.press("run");
+        self.finish();
+    }
+
+    /// On the overview, invites a host as a relay, and runs the command of the dialog there.
+    #[track_caller]
+    pub fn add_relay(&mut self, hosts: &mut Hosts, host: usize, name: &str) {
+        self.open_form("relay/add", "");
+        self.fill("name", name);
+        self.fill("advertise", &hosts.address(host));
+        self.press("run");
+        self.sees("dialog[open] .outcome", &format!("Waiting until the command has run on the host of {name}"));
+        self.assert_fits();
+        let output = self.text_of("dialog[open] .output");
+        let command = output.lines().find(|line| line.contains(" postroad join ")).expect("the dialog has a command");
+        // The bed starts the node itself, so that it can end it.
+        hosts.say(host, &command.replace(" postroad ", " ").replace(" --run", "")).done();
+        hosts.start(host);
+        self.sees("dialog[open] .outcome", &format!("The relay {name} is ready"));
+        assert!(hosts.say(0, &format!("relay show {name}")).done().to_string().contains("\"state\":\"ready\""));
+        self.finish();
+    }
+
+    /// Nothing may need scrolling sideways.
+    #[track_caller]
+    pub fn assert_fits(&mut self) {
+        let over = self.browser.number(OVERFLOW);
+        assert!(over <= 0.0, "this is {over} pixels too wide\n{}", self.whole_page());
+    }
+
+    /// Checks the width of the page as it is now, light and dark, wide and on a phone, and saves a picture of each.
+    #[track_caller]
+    pub fn take_pictures(&mut self, name: &str) {
+        const HEIGHT: &str = "return document.querySelector('dialog[open]') ? 0 : document.body.scrollHeight";
+        for size in [WIDE, PHONE] {
+            for dark in [false, true] {
+                self.browser.mode(Mode { dark, ..size });
+                self.assert_fits();
+                let height = size.height.max(self.browser.number(HEIGHT) as u32);
+                let whole = Mode { dark, height, ..size };
+                self.browser.mode(whole);
+                save_picture(&mut self.browser, name, whole);
+            }
+        }
+        self.browser.mode(self.mode);
+    }
+}
+
+/// An expression for the array of the elements with this selector.
+fn all(selector: &str) -> String {
+    format!("[...document.querySelectorAll({})]", json!(selector))
+}
+
+/// Saves what the browser shows in this mode, for people, in `tmp/console` of the build's directory.
+pub fn save_picture(browser: &mut Browser, name: &str, mode: Mode) {
+    let pictures = paths::cache().join("console");
+    fs::create_dir_all(&pictures).unwrap();
+    let theme = if mode.dark { "dark" } else { "light" };
+    browser.picture(&pictures.join(format!("{name}-{theme}-{}.png", mode.width)));
+}
