@@ -19,8 +19,9 @@ if [ ! -x "$emulator" ]; then
 fi
 
 # The kernel knows such a program by the number of its processor at byte 18. The rule holds only in this user
-# namespace, so the machine stays as it is.
-rule=":arm64:M:18:\\xb7\\x00::$emulator:F"
+# namespace, so the machine stays as it is. With O it opens the program for QEMU: a supervisor starts its worker from a
+# descriptor that is closed by then.
+rule=":arm64:M:18:\\xb7\\x00::$emulator:OF"
 # shellcheck disable=SC2016 # The inner shell expands these.
 unshare --map-root-user --mount bash -ec 'mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
     printf %s "$1" >/proc/sys/fs/binfmt_misc/register
