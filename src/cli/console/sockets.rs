@@ -63,7 +63,8 @@ mod tests {
     fn a_user_is_that_of_the_right_end_in_the_right_state() {
         let address = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         let row = |from: u16, to: u16, state: &str, user: u32| {
-            let (from, to) = (written(address(from)), written(address(to)));
+            let from = written(address(from));
+            let to = written(address(to));
             format!("  0: {from} {to} {state} 00000000:00000000 00:00000000 00000000 {user} 0 7 1\n")
         };
         let sockets = [(80, 0, "0A", 33), (80, 5000, "01", 1000), (5000, 80, "01", 1001), (5001, 80, "05", 0)];
