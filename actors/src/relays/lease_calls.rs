@@ -1,84 +1,171 @@
-//! Requests about leases on one session. A node with many workloads has more of them at a time than a session has room for
-//! calls, so the others wait, and then travel together.
+//! Requests about leases on one session. Those that a node makes at the same moment travel in one call, since a call costs
+//! both ends far more than a request does.
 
-use std::{collections::VecDeque, sync::Mutex};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use postroad_cluster::{
     limits::{CALL_TIMEOUT, LEASE_BATCH_MAX, LEASE_CALLS_AT_ONCE, LEASE_REQUESTS_WAITING_MAX},
     relays::wire::session::{NodeRequest, NodeResponse},
 };
-use postroad_core::level::Level;
+use postroad_core::{
+    context::{context, in_context},
+    level::Level,
+};
 use postroad_runtime::locks::lock;
 use postroad_transport::connection::Connection;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    task::{JoinSet, yield_now},
+};
+
+use crate::relay_call::AnswerFuture;
+
+/// The format level from which requests wait for each other. Earlier relays hold back all answers of a call for as long
+/// as one of them waits for the disk, so they get several requests at once only when the session has no room.
+const GATHERS_FROM: Level = Level(4);
+
+/// How long the answers of a call about leases wait for one of them, so that a slow disk costs the other leases no
+/// renewal. By then an election has failed, and a holder with the fastest failover asks again.
+pub(super) const ANSWERS_WAIT: Duration = Duration::from_millis(500);
 
 /// A relay's response, or why there is none.
 type Answer = Result<Vec<u8>, String>;
 
+/// A request, and the way back to whoever has made it.
+type Request = (Vec<u8>, oneshot::Sender<Answer>);
+
 /// The requests of one session that wait for a call.
 #[derive(Debug)]
 pub(super) struct LeaseCalls {
-    places: Semaphore,
-    waiting: Mutex<VecDeque<(Vec<u8>, oneshot::Sender<Answer>)>>,
+    places: Arc<Semaphore>,
+    /// While this is not empty, exactly one task runs [`LeaseCalls::send_waiting`].
+    waiting: Mutex<VecDeque<Request>>,
 }
 
 impl Default for LeaseCalls {
     fn default() -> Self {
-        Self { places: Semaphore::new(LEASE_CALLS_AT_ONCE), waiting: Mutex::default() }
+        Self { places: Arc::new(Semaphore::new(LEASE_CALLS_AT_ONCE)), waiting: Mutex::default() }
     }
 }
 
 impl LeaseCalls {
-    /// Queues a request for the relay, and returns its answer. Whichever caller gets a permit sends the oldest queued
-    /// requests, so the queue needs no task of its own.
-    pub(super) async fn ask(&self, connection: &Connection, level: Level, request: Vec<u8>) -> Answer {
-        let (sender, mut answer) = oneshot::channel();
-        {
+    /// Queues a request for the relay, and returns its answer. Calls have tasks of their own, so a caller that gives up
+    /// takes no other lease's request along.
+    pub(super) async fn ask(self: &Arc<Self>, connection: &Connection, level: Level, request: Vec<u8>) -> Answer {
+        let (sender, answer) = oneshot::channel();
+        let is_first = {
             let mut waiting = lock(&self.waiting);
             if waiting.len() >= LEASE_REQUESTS_WAITING_MAX {
                 return Err("too many requests about leases wait for this relay".to_owned());
             }
             waiting.push_back((request, sender));
-        }
-        let answered = loop {
-            tokio::select! {
-                biased;
-                answered = &mut answer => break answered,
-                place = self.places.acquire() => {
-                    if !self.send_oldest(connection, level).await {
-                        // Another caller has this request under way.
-                        drop(place);
-                        break answer.await;
-                    }
-                }
-            }
+            waiting.len() == 1
         };
-        answered.unwrap_or_else(|_| Err("the request was given up with another one".to_owned()))
+        if is_first {
+            tokio::spawn(in_context(context(), Arc::clone(self).send_waiting(connection.clone(), level)));
+        }
+        answer.await.unwrap_or_else(|_| Err("the node is stopping".to_owned()))
     }
 
-    /// Returns false if no request waits.
-    async fn send_oldest(&self, connection: &Connection, level: Level) -> bool {
-        let (mut requests, senders): (Vec<_>, Vec<_>) = {
-            let mut waiting = lock(&self.waiting);
-            let count = waiting.len().min(if level == Level::FIRST { 1 } else { LEASE_BATCH_MAX });
-            waiting.drain(..count).unzip()
-        };
-        let call = match requests.len() {
-            0 => return false,
-            1 => NodeRequest::Lease { request: requests.remove(0) },
-            _ => NodeRequest::Leases { requests },
-        };
-        let all = |error: String| vec![Err(error); senders.len()];
-        let answers = match connection.call(&call, CALL_TIMEOUT).await {
-            Ok(NodeResponse::Lease { response }) if senders.len() == 1 => vec![Ok(response)],
-            Ok(NodeResponse::Leases { responses }) if responses.len() == senders.len() => responses,
-            Ok(NodeResponse::Refused(refusal)) => all(refusal.to_string()),
-            Ok(_) => all("the relay gave an unexpected answer".to_owned()),
-            Err(error) => all(error.to_string()),
-        };
-        for (sender, answer) in senders.into_iter().zip(answers) {
-            _ = sender.send(answer);
+    /// Begins calls, with the oldest requests first, until none waits.
+    async fn send_waiting(self: Arc<Self>, connection: Connection, level: Level) {
+        if level >= GATHERS_FROM {
+            self.gather().await;
         }
-        true
+        let batch_max = if level == Level::FIRST { 1 } else { LEASE_BATCH_MAX };
+        while let Ok(place) = Arc::clone(&self.places).acquire_owned().await {
+            let (batch, is_last) = {
+                let mut waiting = lock(&self.waiting);
+                let count = waiting.len().min(batch_max);
+                let batch: Vec<Request> = waiting.drain(..count).collect();
+                (batch, waiting.is_empty())
+            };
+            tokio::spawn(in_context(context(), call(connection.clone(), batch, place)));
+            if is_last {
+                return;
+            }
+        }
+    }
+
+    /// Lets the other tasks that are ready run, for as long as they add requests and the call has room. No timer is
+    /// involved, so a lone request leaves at once.
+    async fn gather(&self) {
+        let mut count = 1;
+        while count < LEASE_BATCH_MAX {
+            yield_now().await;
+            let count_now = lock(&self.waiting).len();
+            if count_now == count {
+                return;
+            }
+            count = count_now;
+        }
+    }
+}
+
+/// Makes one call, and passes each answer to whoever has asked.
+async fn call(connection: Connection, batch: Vec<Request>, _place: OwnedSemaphorePermit) {
+    let (mut requests, senders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+    let call = if requests.len() == 1 {
+        NodeRequest::Lease { request: requests.remove(0) }
+    } else {
+        NodeRequest::Leases { requests }
+    };
+    let all = |error: String| vec![Err(error); senders.len()];
+    let answers = match connection.call(&call, CALL_TIMEOUT).await {
+        Ok(NodeResponse::Lease { response }) if senders.len() == 1 => vec![Ok(response)],
+        Ok(NodeResponse::Leases { responses }) if responses.len() == senders.len() => responses,
+        Ok(NodeResponse::Refused(refusal)) => all(refusal.to_string()),
+        Ok(_) => all("the relay gave an unexpected answer".to_owned()),
+        Err(error) => all(error.to_string()),
+    };
+    for (sender, answer) in senders.into_iter().zip(answers) {
+        _ = sender.send(answer);
+    }
+}
+
+/// On a relay, awaits the answers of one call side by side, since each may wait for the disk. Those that have not come
+/// when `limit` ends are errors.
+pub(super) async fn collect_answers(answers: Vec<AnswerFuture>, limit: impl Future<Output = ()>) -> Vec<Answer> {
+    let mut collected = vec![None; answers.len()];
+    let mut awaited = JoinSet::new();
+    for (at, answer) in answers.into_iter().enumerate() {
+        awaited.spawn(async move { (at, answer.await) });
+    }
+    let collect = async {
+        while let Some(Ok((at, answer))) = awaited.join_next().await {
+            collected[at] = Some(answer);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = collect => {}
+        () = limit => {}
+    }
+    let late = || Err("the relay has not decided in time".to_owned());
+    collected.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_that_waits_for_the_disk_takes_no_other_along() {
+        let after = |seconds: u8| -> AnswerFuture {
+            Box::pin(async move {
+                sleep(Duration::from_secs(seconds.into())).await;
+                Ok(vec![seconds])
+            })
+        };
+        let began = Instant::now();
+        let answers = collect_answers(vec![after(1), after(60), after(0)], sleep(Duration::from_secs(2))).await;
+        assert!(matches!(&answers[..], [Ok(first), Err(_), Ok(last)] if first == &[1] && last == &[0]), "{answers:?}");
+        assert_eq!(began.elapsed(), Duration::from_secs(2));
     }
 }

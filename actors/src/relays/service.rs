@@ -24,18 +24,16 @@ use postroad_transport::{
     connection::{CloseCode, Connection},
     switch::{OpenChannel, Switch, SwitchSession},
 };
-use tokio::{
-    sync::mpsc::{self, error::TrySendError},
-    task::JoinSet,
-};
+use tokio::sync::mpsc::{self, error::TrySendError};
 
 use crate::{
     addresses,
     context::NodeContext,
-    ports::spawn_patiently,
+    ports::{sleep, spawn_patiently},
     relay_call::AnswerFuture,
     relays::{
         RelaysContext, grants,
+        lease_calls::{ANSWERS_WAIT, collect_answers},
         notices::{self, Notice},
         revoke,
     },
@@ -219,20 +217,12 @@ fn answer_lease(context: &RelaysContext, connection: u64, request: &[u8]) -> Ans
     }
 }
 
-/// Answers side by side, since each answer may wait for the disk.
 async fn answer_leases(context: &RelaysContext, connection: u64, requests: &[Vec<u8>]) -> NodeResponse {
     if requests.len() > LEASE_BATCH_MAX {
         return lease_not_answered(format!("a call has at most {LEASE_BATCH_MAX} requests about leases"));
     }
-    let mut answers = JoinSet::new();
-    for (at, request) in requests.iter().enumerate() {
-        let answer = answer_lease(context, connection, request);
-        answers.spawn(async move { (at, answer.await) });
-    }
-    let mut responses = vec![Err("the relay is stopping".to_owned()); requests.len()];
-    while let Some(Ok((at, answer))) = answers.join_next().await {
-        responses[at] = answer;
-    }
+    let answers = requests.iter().map(|request| answer_lease(context, connection, request)).collect();
+    let responses = collect_answers(answers, sleep(&*context.node.clock, ANSWERS_WAIT)).await;
     NodeResponse::Leases { responses }
 }
 

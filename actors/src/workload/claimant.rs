@@ -9,7 +9,7 @@ use postroad_cluster::{
     id::Name,
     workload::{
         lease::{
-            Ended, Epoch, LeasePolicy, VoterId,
+            Ended, Epoch, LeasePolicy, Terms, VoterId,
             claimant::{Cause, Claimant, Effect, Event},
             keeper::{Deadline, Order},
         },
@@ -29,12 +29,28 @@ type Me = Handle<Claimant>;
 const RETRY_FOR: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// A node polls and renews at multiples of this time on its clock, so the requests of all its leases leave together. The
+/// interval of every lease is a multiple of it.
+const BEAT: Duration = Terms::FAST.interval;
+
+/// The last beat before a wait has ended, or that end itself if the wait is shorter than a beat. It is never later, and
+/// an early poll or renewal does no harm.
+fn on_beat(now: MonotonicTime, wait: Duration) -> MonotonicTime {
+    let end = now.saturating_add(wait);
+    if wait < BEAT {
+        return end;
+    }
+    MonotonicTime(end.0 - end.0 % BEAT.as_nanos() as u64)
+}
+
 /// Carries out the effects of a claimant.
 pub(super) struct ClaimantHandler {
     workloads: Arc<Workloads>,
     workload: Name,
     /// Until when a request that fails, for example for lack of a session, is retried.
     retries_until: MonotonicTime,
+    /// Whether the last effect was a poll or a renewal, so that a timer that follows is for the next one.
+    is_repeating: bool,
 }
 
 impl ClaimantHandler {
@@ -60,7 +76,8 @@ impl ClaimantHandler {
         let claimant = Claimant { is_unprepared, ..Claimant::new(node.me, policy, asked, node.entropy.next_u64()) };
         let retry_for = if workloads.replicas.runs(workload) { RETRY_FOR } else { Duration::ZERO };
         let retries_until = node.now().saturating_add(retry_for);
-        let handler = Self { workloads: Arc::clone(workloads), workload: workload.clone(), retries_until };
+        let handler =
+            Self { workloads: Arc::clone(workloads), workload: workload.clone(), retries_until, is_repeating: false };
         Ok((claimant, handler))
     }
 
@@ -146,6 +163,12 @@ impl EffectHandler<Claimant> for ClaimantHandler {
     type Reply = ();
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
+        let was_repeating = self.is_repeating;
+        self.is_repeating = match &effect {
+            Effect::Look { .. } => true,
+            Effect::Ask { ask, .. } => !ask.is_first,
+            _ => false,
+        };
         match effect {
             Effect::Write { epoch } => self.write_epoch(epoch, me),
             Effect::Look { to, revision } => self.send_to_voter(to, LeaseRequestKind::Look { revision }, me),
@@ -162,6 +185,9 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             }
             Effect::Kill => self.order_keeper(Order::Kill),
             Effect::SayEnded { epoch } => self.say_ended(epoch, me),
+            Effect::TimerAfter { number, after } if was_repeating => {
+                me.set_timer(on_beat(me.now(), after), 0, Event::Timer { number });
+            }
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),
         }
     }
@@ -174,5 +200,20 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             None => Event::Timer { number: 0 },
         };
         Some(event)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_request_is_due_on_a_beat_and_never_late() {
+        let at = |ms| MonotonicTime::ZERO.saturating_add(Duration::from_millis(ms));
+        for (now, wait, due) in
+            [(1_000, 500, 1_500), (1_003, 500, 1_500), (1_499, 500, 1_500), (1_203, 2_000, 3_000), (1_400, 200, 1_600)]
+        {
+            assert_eq!(on_beat(at(now), Duration::from_millis(wait)), at(due), "{wait} ms after {now}");
+        }
     }
 }

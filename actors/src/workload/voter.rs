@@ -95,7 +95,11 @@ pub(super) fn forget(node: &NodeContext, workload: &Name) {
 /// declare that another node's replica has stopped.
 pub(super) async fn answer(voter: &Me, from: NodeId, kind: LeaseRequestKind) -> Result<LeaseResponse, String> {
     let answered = match kind {
-        LeaseRequestKind::Look { .. } => voter.ask(CALL_TIMEOUT, |reply| Event::Viewed { reply }).await,
+        // A poll changes nothing and proves nothing, and most requests are polls. So it does not wake the actor.
+        LeaseRequestKind::Look { .. } => {
+            let (state, _) = voter.published().filter(|_| voter.is_up()).ok_or("the voter is not running")?;
+            return Ok(LeaseResponse::View(state.view(voter.now())));
+        }
         LeaseRequestKind::Ask(ask) if ask.node == from => {
             voter.ask(CALL_TIMEOUT, |reply| Event::Asked { reply, ask: *ask }).await
         }

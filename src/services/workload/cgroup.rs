@@ -164,8 +164,7 @@ impl Cgroup {
     /// The processes in it and in the groups below it.
     pub(super) fn processes(&self) -> Vec<i32> {
         let own = fs::read_to_string(self.path.join("cgroup.procs")).unwrap_or_default();
-        let inner = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.path());
-        let below = inner.filter(|path| path.is_dir()).flat_map(|path| Self::at(path).processes());
+        let below = groups_in(&self.path).flat_map(|path| Self::at(path).processes());
         own.lines().filter_map(|pid| pid.parse().ok()).chain(below).collect()
     }
 
@@ -240,13 +239,18 @@ fn needs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
     [memory, cpu, limits.tasks.map(|_| ("pids", "pids.max"))].into_iter().flatten()
 }
 
+/// The groups directly below one. A group has dozens of files, whose types come with their names.
+fn groups_in(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
+}
+
 fn remove(path: &Path) -> bool {
     match fs::remove_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {}
         _ => return true,
     }
-    let inner = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-    for group in inner.filter(|path| path.is_dir()) {
+    for group in groups_in(path) {
         remove(&group);
     }
     fs::remove_dir(path).is_ok()

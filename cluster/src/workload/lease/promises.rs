@@ -134,6 +134,7 @@ impl Promises {
 
     /// Notes a request to all voters, and returns the number of its round.
     pub(super) fn begin_round(&mut self, policy: &LeasePolicy, now: MonotonicTime, span: Duration) -> u64 {
+        self.forget_superseded_rounds(policy);
         self.round += 1;
         let mut marks = BTreeMap::new();
         for voter in &policy.voters {
@@ -148,6 +149,15 @@ impl Promises {
             self.rounds.pop_front();
         }
         self.round
+    }
+
+    /// Forgets the rounds after which every voter has promised again, since no answer to them could count. The state is
+    /// copied whenever it is published.
+    fn forget_superseded_rounds(&mut self, policy: &LeasePolicy) {
+        let promised = policy.voters.iter().map(|voter| self.voters.get(voter)?.promised);
+        if let Some(oldest) = promised.min().flatten() {
+            self.rounds.retain(|round| round.number >= oldest);
+        }
     }
 
     /// Notes a voter's answer to a request. Returns false, and notes nothing, if the answer belongs to no known round.

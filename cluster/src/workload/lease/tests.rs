@@ -277,6 +277,23 @@ fn a_majority_starts_the_replica_and_each_renewal_prolongs_it() {
 }
 
 #[test]
+fn a_holder_keeps_only_the_rounds_that_can_still_count() {
+    for (answering, kept) in [(3, 2), (2, 11)] {
+        let (mut node, epoch) = holding();
+        for renewal in 0..10 {
+            let ms = 1_500 + renewal * 500;
+            let number = node.timer;
+            on(&mut node, ms, claimant::Event::Timer { number });
+            for voter in &VOTERS[..answering] {
+                answer(&mut node, ms + 10, *voter, epoch, Reply::Yes);
+            }
+            assert_eq!(node.until, at(ms).saturating_add(Terms::FAST.usable()));
+        }
+        assert_eq!(node.promises.rounds.len(), kept, "{answering} voters answer");
+    }
+}
+
+#[test]
 fn a_majority_that_refuses_stops_the_replica_at_once() {
     let (mut node, epoch) = holding();
     let number = node.timer;

@@ -274,7 +274,10 @@ impl Voter {
         }
     }
 
-    fn view(&self, now: MonotonicTime) -> VoterView {
+    /// What it shows to a node that polls.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn view(&self, now: MonotonicTime) -> VoterView {
         VoterView {
             revision: self.stored_revision,
             holder: self.record.holder,
