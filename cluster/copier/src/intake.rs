@@ -123,6 +123,8 @@ impl Intake {
                     disk.at("remove", key.place(), |files| files.check_removable(key.place()))?;
                     self.apply(disk, operation, &[], 0)?;
                 }
+                // A cut that shortens nothing would take blocks out of the journal that stay in the index.
+                Operation::Cut(key, size) if self.index.item(key).and_then(Item::size) <= Some(*size) => {}
                 Operation::Cut(..) => self.apply(disk, operation, &[], 0)?,
             }
         }

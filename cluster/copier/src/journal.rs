@@ -48,6 +48,10 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
         }
         is_whole &= !state.digests.contains_key(name) || roots::is_recorded(disk, &state.roots, root)?;
     }
+    // A journal that has lain on the disk is read to its end first, so that a damaged one changes no file.
+    if is_whole && !is_fresh {
+        is_whole = is_intact(disk)?;
+    }
     if is_whole {
         rename_files(disk)?;
         let mut index = Index::load(disk)?;
@@ -80,6 +84,17 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
     state.is_damaged = !is_whole;
     state.store(disk)?;
     clear(disk)
+}
+
+/// Whether the journal has all its operations, and the bytes of all their blocks.
+fn is_intact(disk: &Disk) -> Result<bool, Error> {
+    let mut store = Store::default();
+    let mut has_blocks = true;
+    let read = stored::read_operations(disk, JOURNAL, &mut |operations| {
+        has_blocks = has_blocks && store.load(disk, operations)?.is_some();
+        Ok(())
+    })?;
+    Ok(has_blocks && read.is_some())
 }
 
 /// Gives the renamed files their new names. One whose old name is gone has got its new one before a crash.

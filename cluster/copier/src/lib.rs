@@ -70,5 +70,6 @@ pub use self::{
     site::{Site, check_copy, check_roots},
     stage::{Staging, stage},
     standby::CheckedCopy,
-    wire::{Stream, refuse},
+    stored::with_prefix,
+    wire::{Stream, reencode_frame, refuse},
 };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     files::{Attributes, Place, Root, Stamp},
     limits::{
-        ATTRIBUTES_BYTES_MAX, BATCH_BYTES, BATCH_HEAD_BYTES, BLOCK_WEIGHT, BODY_BYTES_MAX, ENTRY_WEIGHT,
+        ATTRIBUTES_BYTES_MAX, BATCH_BYTES, BATCH_HEAD_BYTES, BLOCK, BLOCK_WEIGHT, BODY_BYTES_MAX, ENTRY_WEIGHT,
         FILE_BYTES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX,
     },
 };
@@ -220,6 +220,20 @@ impl Operation {
     pub(crate) const fn key_mut(&mut self) -> &mut Key {
         let (Self::Remove(key) | Self::Cut(key, _) | Self::Put(key, ..) | Self::Blocks(key, _)) = self;
         key
+    }
+
+    /// Whether it stays within its root, and within the bounds of a file.
+    pub(crate) fn is_valid(&self) -> bool {
+        let fits = |block: &Block| block.number <= FILE_BYTES_MAX / BLOCK && u64::from(block.length) <= BLOCK;
+        let is_bounded = match self {
+            Self::Remove(_) | Self::Cut(..) => true,
+            Self::Put(key, item, _) => {
+                let can_be_root = matches!(item.shape, Shape::Directory | Shape::File { .. });
+                item.is_valid() && (can_be_root || !key.path.is_empty())
+            }
+            Self::Blocks(_, blocks) => blocks.iter().all(fits),
+        };
+        is_bounded && is_plain(&self.key().path)
     }
 
     /// About how much memory it adds to an index.

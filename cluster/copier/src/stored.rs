@@ -7,7 +7,7 @@ use crate::{
     error::Error,
     files::{File, Place, Root},
     limits::HEAD_BYTES_MAX,
-    operation::{Hash, Operation, Rename, hash},
+    operation::{Hash, Operation, Rename, hash, is_plain},
     work::Disk,
 };
 
@@ -46,9 +46,24 @@ pub(crate) enum Part {
     Renames(Vec<Rename>),
 }
 
+impl Part {
+    fn is_valid(&self) -> bool {
+        match self {
+            Self::Operations(operations) => operations.iter().all(Operation::is_valid),
+            Self::Renames(renames) => renames.iter().all(|rename| is_plain(&rename.from) && is_plain(&rename.to.path)),
+            Self::Start { .. } | Self::End => true,
+        }
+    }
+}
+
 impl Message for Part {
     const NAME: &'static str = "list of files";
     const TAG: Option<u8> = Some(FORMAT);
+}
+
+/// An encoded message as it is stored, behind its length and hash.
+pub fn with_prefix(body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_le_bytes()[..], &hash(body), body].concat()
 }
 
 pub(crate) fn remove(disk: &Disk, place: Place<'_>) -> Result<(), Error> {
@@ -74,8 +89,7 @@ impl<'a> Output<'a> {
 
     pub(crate) fn push(&mut self, message: &impl Message) -> Result<(), Error> {
         self.disk.go_on()?;
-        let body = codec::encode(message);
-        let bytes = [&(body.len() as u32).to_le_bytes()[..], &hash(&body), &body].concat();
+        let bytes = with_prefix(&codec::encode(message));
         self.disk.at("write", self.place, |_| self.file.write_at(self.end, &bytes))?;
         self.end += bytes.len() as u64;
         Ok(())
@@ -146,7 +160,9 @@ pub(crate) fn read_operations(
     let Some(Part::Start { roots, epoch }) = input.next()? else { return Ok(None) };
     let numbers = present_numbers(disk, &roots);
     loop {
-        match input.next()? {
+        match input.next::<Part>()? {
+            // A journal is carried out on the files, so a right hash is not enough.
+            Some(part) if place.path == JOURNAL.path && !part.is_valid() => return Ok(None),
             Some(Part::Operations(mut operations)) => {
                 operations.retain_mut(|operation| {
                     let key = operation.key_mut();

@@ -147,6 +147,23 @@ async fn the_released_format_keeps_its_bytes() {
     assert!(lines.0 == released, "other bytes need another FORMAT, and this one must still be read:\n{}", lines.0);
 }
 
+#[test]
+fn operations_beyond_a_root_or_a_file_are_invalid() {
+    assert!(operations().iter().all(Operation::is_valid));
+    let file = Key::top(0).child(b"file");
+    let link = Item { shape: Shape::Symlink { target: b"/etc".to_vec() }, ..Item::link(Vec::new()) };
+    for operation in [
+        Operation::Remove(file.with(b"../other")),
+        Operation::Cut(file.with(b"/etc/passwd"), 0),
+        Operation::Put(Key::top(0), Box::new(link), Seen::default()),
+        Operation::Put(file.clone(), Box::new(Item::link(b"../other".to_vec())), Seen::default()),
+        Operation::Blocks(file.clone(), vec![Block::bare(u64::MAX, HOLE)]),
+        Operation::Blocks(file.clone(), vec![Block { length: u32::MAX, ..Block::bare(0, HOLE) }]),
+    ] {
+        assert!(!operation.is_valid(), "{operation:?}");
+    }
+}
+
 fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
     for (number, hold) in (0_u64..).zip([None, Some(Hold::Deletion), Some(Hold::SetBack), Some(Hold::Restore)]) {

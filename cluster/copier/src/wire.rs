@@ -121,6 +121,11 @@ pub async fn refuse(stream: &mut (dyn Stream + '_), why: &Error) {
     }
 }
 
+/// Decodes the head of a frame and encodes it again, for the fuzz target. Nothing if it cannot be read.
+pub fn reencode_frame(head: &[u8]) -> Option<Vec<u8>> {
+    codec::decode::<Frame>(head).ok().map(|frame| codec::encode(&frame))
+}
+
 type Received = Result<(Frame, Vec<u8>), Error>;
 
 pub(crate) struct Wire<'a> {
