@@ -6,8 +6,8 @@ mod stored;
 use std::{any::type_name, env, fs, panic, path::PathBuf, process::Command};
 
 use postroad_fuzz_targets::{
-    authority, certificate, config, dns, http, identity, lane, media, mutation, packet, proxy_header, refusal,
-    snapshot, tcp_packets, token, wire,
+    authority, certificate, config, copier_frames, copier_journal, dns, http, identity, lane, media, mutation, packet,
+    proxy_header, refusal, snapshot, tcp_packets, token, wire,
 };
 use postroad_test_support::again;
 
@@ -183,6 +183,24 @@ fn requests_over_dns() {
 #[test]
 fn messages_and_streams_of_media() {
     fuzz(media::run, &media::seeds(), 20_000);
+}
+
+#[test]
+fn frames_of_owners_and_standbys() {
+    fuzz(copier_frames::run, &copier_frames::seeds(), 3_000);
+}
+
+#[test]
+fn journals_of_standbys() {
+    fuzz(copier_journal::run, &copier_journal::seeds(), 1_500);
+}
+
+// `fuzz` leaves only the first hundred seeds as they are.
+#[test]
+fn a_journal_is_recovered_or_refused_at_every_moment() {
+    for seed in copier_journal::seeds() {
+        copier_journal::run(&seed);
+    }
 }
 
 #[test]

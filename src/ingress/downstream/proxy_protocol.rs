@@ -1,26 +1,48 @@
 //! Reads the PROXY header with which a TCP balancer names its visitor, and no byte of what follows (DB-30).
 //!
 //! Unlike links and the database balancer, the ingress also reads version 1, since some rented balancers send no other.
+//!
+//! A fuzz target includes this file, so it uses nothing else of the crate.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    future::poll_fn,
+    io,
+    net::{IpAddr, SocketAddr},
+    task::{Context, Poll},
+};
 
 use postroad_cluster::{
     balancer::proxy_header::{Parser, ProxyHeaderError},
     limits::{PROXY_HEADER_READ_BYTES, PROXY_HEADER_TIMEOUT},
 };
-use tokio::{io::AsyncReadExt as _, net::TcpStream, time::timeout};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, ReadBuf},
+    net::TcpStream,
+    time::timeout,
+};
 
 const VERSION_1: [u8; 6] = *b"PROXY ";
 
 /// The protocol allows 107 bytes for the whole line of version 1.
 const LINE_BYTES_MAX: usize = 107 - VERSION_1.len();
 
+/// A connection that can show the bytes that have arrived without taking them.
+pub(super) trait Peek: AsyncRead + Unpin {
+    fn poll_arrived(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>>;
+}
+
+impl Peek for TcpStream {
+    fn poll_arrived(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        self.poll_peek(context, &mut ReadBuf::new(buffer))
+    }
+}
+
 /// Returns the visitor's address, or that of `peer` for a connection of the balancer itself.
-pub(super) async fn read_visitor(tcp: &mut TcpStream, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
+pub(super) async fn read_visitor(tcp: &mut impl Peek, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
     timeout(PROXY_HEADER_TIMEOUT, read_header(tcp, peer)).await.map_err(|_| ProxyHeaderError::Late)?
 }
 
-async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
+async fn read_header(tcp: &mut impl Peek, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
     let mut start = [0; VERSION_1.len()];
     tcp.read_exact(&mut start).await.map_err(|_| ProxyHeaderError::Ended)?;
     if start == VERSION_1 {
@@ -38,12 +60,13 @@ async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> Result<IpAddr, Pr
     }
 }
 
-async fn read_line(tcp: &mut TcpStream) -> Result<Vec<u8>, ProxyHeaderError> {
+async fn read_line(tcp: &mut impl Peek) -> Result<Vec<u8>, ProxyHeaderError> {
     let mut line = Vec::new();
     let mut buffer = [0; LINE_BYTES_MAX];
     while !line.ends_with(b"\n") && line.len() < LINE_BYTES_MAX {
         let room = &mut buffer[line.len()..];
-        let Ok(arrived @ 1..) = tcp.peek(room).await else { return Err(ProxyHeaderError::Ended) };
+        let peeked = poll_fn(|context| tcp.poll_arrived(context, room)).await;
+        let Ok(arrived @ 1..) = peeked else { return Err(ProxyHeaderError::Ended) };
         let count = memchr::memchr(b'\n', &room[..arrived]).map_or(arrived, |end| end + 1);
         tcp.read_exact(&mut room[..count]).await.map_err(|_| ProxyHeaderError::Ended)?;
         line.extend_from_slice(&room[..count]);

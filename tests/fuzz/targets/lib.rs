@@ -10,7 +10,10 @@
 pub mod authority;
 pub mod certificate;
 pub mod config;
+pub mod copier_frames;
+pub mod copier_journal;
 pub mod dns;
+mod host;
 pub mod http;
 pub mod identity;
 pub mod lane;
@@ -20,13 +23,26 @@ pub mod packet;
 pub mod proxy_header;
 pub mod refusal;
 pub mod snapshot;
+mod story;
 pub mod tcp_packets;
 pub mod token;
 pub mod wire;
 
-// This decoder is private to the ingress.
+// These parsers are private to the ingress.
 #[path = "../../../src/ingress/upstream/http1/decode.rs"]
 mod decode;
+#[path = "../../../src/ingress/downstream/proxy_protocol.rs"]
+mod proxy_protocol;
+
+// The copier's targets use the simulation's disk, without the rest of a world: `host` stands in for that.
+#[path = "../../../simulations/src/data/content.rs"]
+#[allow(dead_code, reason = "the simulation needs the rest")]
+mod content;
+#[path = "../../../simulations/src/data/disk.rs"]
+#[allow(dead_code, reason = "the simulation needs the rest")]
+mod disk;
+#[path = "../../../simulations/src/data/files.rs"]
+mod files;
 
 // These files are compiled here since their crates, the actors and the services, take minutes to build with coverage.
 #[path = "../../../actors/src"]

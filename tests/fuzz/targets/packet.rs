@@ -28,7 +28,7 @@ use quinn::{
 
 /// A clock that does not advance.
 #[derive(Debug)]
-struct Still;
+pub(crate) struct Still;
 
 impl Clock for Still {
     fn now(&self) -> MonotonicTime {

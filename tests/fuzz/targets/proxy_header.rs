@@ -1,11 +1,92 @@
-//! PROXY headers of trusted machines, and any other data from there.
+//! PROXY headers of trusted machines, and any other data from there: at links and balancers, and at the ingress, which
+//! also reads version 1.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use postroad_cluster::{
     balancer::proxy_header::{Header, Parser, ProxyHeaderError},
     limits::PROXY_HEADER_BYTES_MAX,
 };
+use tokio::io::{AsyncRead, ReadBuf};
 
-use super::mutation::edited;
+use super::{
+    host::block_on,
+    mutation::edited,
+    proxy_protocol::{Peek, read_visitor},
+};
+
+const BALANCER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 4_000);
+
+/// A connection whose bytes arrive in pieces of one size.
+struct Pieces<'a> {
+    bytes: &'a [u8],
+    size: usize,
+    taken: usize,
+}
+
+impl Peek for Pieces<'_> {
+    fn poll_arrived(&self, _context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        let rest = &self.bytes[self.taken..];
+        let count = rest.len().min(buffer.len()).min(self.size - self.taken % self.size);
+        buffer[..count].copy_from_slice(&rest[..count]);
+        Poll::Ready(Ok(count))
+    }
+}
+
+impl AsyncRead for Pieces<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let peeked = self.poll_arrived(context, buffer.initialize_unfilled());
+        peeked.map_ok(|count| {
+            buffer.advance(count);
+            self.taken += count;
+        })
+    }
+}
+
+/// The visitor, and how many bytes the ingress has taken.
+async fn read_at_ingress(bytes: &[u8], size: usize) -> (Result<IpAddr, ProxyHeaderError>, usize) {
+    let mut pieces = Pieces { bytes, size, taken: 0 };
+    let visitor = read_visitor(&mut pieces, BALANCER).await;
+    (visitor, pieces.taken)
+}
+
+/// Both versions name the header's visitor. The ingress takes no byte of the request, however the bytes are cut.
+async fn check_ingress(header: Header, data: &[u8], size: usize) {
+    let line = match header {
+        Header::Local => "PROXY UNKNOWN\r\n".to_owned(),
+        Header::Proxied { source, destination } => {
+            let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
+            format!("PROXY {family} {} {} {} {}\r\n", source.ip(), destination.ip(), source.port(), destination.port())
+        }
+    };
+    let mut inputs = vec![data.to_vec()];
+    for valid in [header.encode(), line.into_bytes()] {
+        let with_request = [&valid[..], data].concat();
+        assert_eq!(read_at_ingress(&with_request, size).await, (Ok(header.client(BALANCER).ip()), valid.len()));
+        inputs.push(edited(&with_request, data));
+    }
+    for bytes in inputs {
+        let (visitor, taken) = read_at_ingress(&bytes, size).await;
+        assert_eq!((visitor, taken), read_at_ingress(&bytes, usize::MAX).await, "{bytes:02x?}");
+        if bytes.starts_with(b"PROXY ") {
+            assert!(taken <= 107, "the protocol allows no longer line");
+            assert!(visitor.is_err() || memchr::memchr(b'\n', &bytes) == Some(taken - 1), "{bytes:02x?}");
+        } else {
+            let (parsed, length) = read(&bytes, usize::MAX);
+            let expected = parsed.and_then(Result::ok).map(|parsed| (parsed.client(BALANCER).ip(), length));
+            assert_eq!(visitor.ok().map(|address| (address, taken)), expected, "{bytes:02x?}");
+        }
+    }
+}
 
 /// The result of reading in pieces of at most `size`, and how many bytes were read; nothing if more are needed.
 fn read(mut bytes: &[u8], size: usize) -> (Option<Result<Header, ProxyHeaderError>>, usize) {
@@ -32,10 +113,8 @@ fn read(mut bytes: &[u8], size: usize) -> (Option<Result<Header, ProxyHeaderErro
 /// A valid header from the first bytes of the data.
 fn good(data: &[u8]) -> Header {
     let byte = |at: usize| data.get(at).copied().unwrap_or_default();
-    let v4 =
-        |at: usize| std::net::SocketAddr::from(([byte(at), byte(at + 1), 0, byte(at + 2)], u16::from(byte(at + 3))));
-    let v6 =
-        |at: usize| std::net::SocketAddr::from(([u16::from(byte(at)), 0, 0, 0, 0, 0, 7, 9], u16::from(byte(at + 1))));
+    let v4 = |at: usize| SocketAddr::from(([byte(at), byte(at + 1), 0, byte(at + 2)], u16::from(byte(at + 3))));
+    let v6 = |at: usize| SocketAddr::from(([u16::from(byte(at)), 0, 0, 0, 0, 0, 7, 9], u16::from(byte(at + 1))));
     match byte(0) % 4 {
         0 => Header::Local,
         1 => Header::Proxied { source: v4(1), destination: v4(5) },
@@ -52,7 +131,7 @@ pub fn run(data: &[u8]) {
     assert_eq!(back.1, bytes.len(), "it is read to its last byte, and not beyond");
     match (back.0, header) {
         (Some(Ok(Header::Proxied { source, destination })), Header::Proxied { source: from, destination: to }) => {
-            let same = |one: std::net::SocketAddr, other: std::net::SocketAddr| {
+            let same = |one: SocketAddr, other: SocketAddr| {
                 (one.ip().to_canonical(), one.port()) == (other.ip().to_canonical(), other.port())
             };
             assert!(same(source, from) && same(destination, to), "{source} and {from}, {destination} and {to}");
@@ -61,6 +140,7 @@ pub fn run(data: &[u8]) {
         other => panic!("{other:?}"),
     }
     let size = 1 + usize::from(data.first().copied().unwrap_or_default() % 40);
+    block_on(check_ingress(header, data, size));
     for bytes in [data.to_vec(), edited(&bytes, data), [&bytes, data].concat()] {
         let (whole, taken) = read(&bytes, usize::MAX);
         let (pieces, _) = read(&bytes, size);

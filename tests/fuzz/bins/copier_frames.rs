@@ -1,0 +1,8 @@
+//! libFuzzer on the target `copier_frames`.
+
+#![no_main]
+
+use postroad_fuzz as _;
+use postroad_fuzz_targets::copier_frames;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| copier_frames::run(data));

@@ -1,0 +1,8 @@
+//! libFuzzer on the target `copier_journal`.
+
+#![no_main]
+
+use postroad_fuzz as _;
+use postroad_fuzz_targets::copier_journal;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| copier_journal::run(data));

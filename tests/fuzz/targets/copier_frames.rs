@@ -1,0 +1,97 @@
+//! The frames of a compromised owner or standby. The first byte selects a host's call and disk, and the rest is what
+//! that host hears.
+
+use std::time::Duration;
+
+use postroad_copier::{reencode_frame, undo_restore};
+use tokio::{
+    io::{AsyncWriteExt as _, duplex},
+    time::sleep,
+};
+
+use super::{
+    host::{SimDataHost, block_on, picture},
+    story::{Call, STORY, STREAM_BYTES, Scene, Story},
+};
+
+/// The head of a frame with one operation, which no honest owner sends: it cuts the file `new` to more than its size.
+const LONG_CUT: &[u8] = b"\x01\x04\x01\x01\x00\x03new\xc8";
+
+/// Divides bytes by the lengths that their frames claim. Returns each piece with its head.
+fn frames(mut bytes: &[u8]) -> Vec<(&[u8], &[u8])> {
+    let mut frames = Vec::new();
+    while let Some((lengths, rest)) = bytes.split_first_chunk::<8>() {
+        let [head, body] = [0, 4].map(|at| u32::from_le_bytes(std::array::from_fn(|byte| lengths[at + byte])) as usize);
+        let (frame, later) = bytes.split_at(bytes.len().min(8 + head + body));
+        frames.push((frame, &rest[..head.min(rest.len())]));
+        bytes = later;
+    }
+    if !bytes.is_empty() {
+        frames.push((bytes, &[][..]));
+    }
+    frames
+}
+
+/// What each host has heard, and the same with `LONG_CUT` before the last frame.
+pub fn seeds() -> Vec<Vec<u8>> {
+    assert_eq!(reencode_frame(LONG_CUT).as_deref(), Some(LONG_CUT));
+    let lengths = [LONG_CUT.len() as u8, 0, 0, 0, 0, 0, 0, 0];
+    let mut seeds = Vec::new();
+    for (number, scene) in STORY.scenes.iter().enumerate() {
+        assert!(block_on(hear(&STORY, scene, &scene.heard)), "scene {number} succeeds as it was recorded");
+        let (last, _) = frames(&scene.heard).pop().expect("each host has heard something");
+        let earlier = &scene.heard[..scene.heard.len() - last.len()];
+        seeds.push([&[number as u8][..], earlier, last].concat());
+        seeds.push([&[number as u8][..], earlier, &lengths[..], LONG_CUT, last].concat());
+    }
+    seeds
+}
+
+pub fn run(data: &[u8]) {
+    let Some((number, bytes)) = data.split_first() else { return };
+    for (_, head) in frames(bytes) {
+        if let Some(written) = reencode_frame(head) {
+            assert_eq!(reencode_frame(&written).as_ref(), Some(&written), "what was written is read");
+        }
+    }
+    let story = &*STORY;
+    block_on(hear(story, &story.scenes[usize::from(*number) % story.scenes.len()], bytes));
+}
+
+/// Plays the peer, checks the host's files afterwards, and returns whether its call has succeeded.
+async fn hear(story: &Story, scene: &Scene, bytes: &[u8]) -> bool {
+    let host = SimDataHost::new(scene.disk.clone());
+    let (mut near, mut far) = duplex(STREAM_BYTES);
+    let peer = async {
+        for (frame, _) in frames(bytes) {
+            // The host refuses a frame out of turn. The sleep ends once it has done all that it can.
+            sleep(Duration::from_millis(1)).await;
+            far.write_all(frame).await.expect("both ends are open");
+        }
+        sleep(Duration::from_millis(1)).await;
+        far.shutdown().await.expect("both ends are open");
+    };
+    let (result, ()) = tokio::join!(biased; Box::pin(scene.call.make(&host, &mut near)), peer);
+    assert!(!host.lock().has_refused_path, "a path through a link is admitted: {result:?}");
+
+    let before = picture(&scene.disk);
+    match scene.call {
+        Call::Send => assert!(!host.lock().has_written_data, "a sender only reads its files"),
+        // What a restore writes is the standby's word, since the owner has no digest of that moment.
+        Call::Restore if result.is_ok() => {}
+        Call::Restore => {
+            undo_restore(&mut host.site(), &host.files()).await.expect("a failed restore is undone");
+            assert_eq!(picture(&host.disk()), before, "{result:?}");
+        }
+        Call::Receive => {
+            let had_copy = story.generations.contains(&before);
+            let has_copy = host.has_copy().await.expect("no peer keeps a standby from starting");
+            assert_eq!(has_copy, had_copy || result.is_ok(), "{result:?}");
+            // No edit makes a right digest, so only the files of a recorded commit may count.
+            let after = picture(&host.disk());
+            assert!(!has_copy || story.generations.contains(&after), "it has accepted {after:?}");
+            assert!(!had_copy || result.is_ok() || after == before, "a failed copy has left {after:?}");
+        }
+    }
+    result.is_ok()
+}

@@ -1,0 +1,74 @@
+//! A standby that starts with a damaged journal. The first byte selects the moment at which it had stopped, the second
+//! what is damaged, and the rest are the edits.
+
+use postroad_copier::with_prefix;
+
+use super::{
+    host::{OWN, SimDataHost, block_on, picture},
+    mutation::edited,
+    story::{Call, STORY, converse},
+};
+
+/// What is damaged. The higher numbers each name a message of the journal, which gets a right hash after its edits.
+const BLOCKS: u8 = 0;
+const JOURNAL: u8 = 1;
+const FORGED: u8 = 2;
+
+/// A journal has four messages here: its start, the renames, the operations and its end.
+const DAMAGES: u8 = FORGED + 4;
+
+/// For each moment: no damage, a flipped bit in a block, a cut, a rename from `../der/file`, and another operation.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let damages: [&[u8]; 5] = [
+        &[JOURNAL],
+        &[BLOCKS, 0, 0, 0, 2],
+        &[JOURNAL, 150, 0, 0, 4],
+        &[FORGED + 1, 16, 0, b'.', 0, 17, 0, b'.', 0, 18, 0, b'/', 0],
+        &[FORGED + 2, 30, 0, 0, 2],
+    ];
+    let count = u8::try_from(STORY.moments.len()).expect("one byte selects a moment");
+    (0..count).flat_map(|moment| damages.map(|damage| [&[moment][..], damage].concat())).collect()
+}
+
+fn forged(mut journal: &[u8], number: usize, edits: &[u8]) -> Vec<u8> {
+    let mut bodies = Vec::new();
+    // A message's length and hash stand before it.
+    while let Some((prefix, rest)) = journal.split_first_chunk::<20>() {
+        let (body, later) = rest.split_at(u32::from_le_bytes(std::array::from_fn(|at| prefix[at])) as usize);
+        bodies.push(body.to_vec());
+        journal = later;
+    }
+    bodies[number] = edited(&bodies[number], edits);
+    bodies.iter().flat_map(|body| with_prefix(body)).collect()
+}
+
+pub fn run(data: &[u8]) {
+    let [moment, damage, edits @ ..] = data else { return };
+    let damage = *damage % DAMAGES;
+    let is_forged = damage >= FORGED;
+    let story = &*STORY;
+    let mut disk = story.moments[usize::from(*moment) % story.moments.len()].clone();
+    let name = if damage == BLOCKS { "blocks" } else { "journal" };
+    let file = disk.find(OWN, name.as_bytes()).expect("the journal comes after its blocks, and goes first");
+    let good = disk.inode(file).body.content.bytes();
+    let bad = if is_forged { forged(&good, usize::from(damage - FORGED), edits) } else { edited(&good, edits) };
+    disk.resize(file, 0);
+    disk.modify(file).content.write(0, &bad);
+
+    let before = picture(&disk);
+    let standby = SimDataHost::new(disk);
+    let has_copy = block_on(standby.has_copy());
+    let after = picture(&standby.disk());
+    let is_generation = story.generations.contains(&after);
+    assert!(bad != good || has_copy == Ok(true), "a whole journal costs no copy: {has_copy:?}");
+    assert!(has_copy != Ok(true) || is_generation, "it has accepted {after:?}");
+    // A forged journal may be applied, or fail halfway. Its files must only not count as a copy.
+    if is_forged {
+        return;
+    }
+    assert!(is_generation || after == before, "half of the journal is applied: {after:?}");
+    if !has_copy.expect("damage keeps no standby from starting") {
+        block_on(converse(&SimDataHost::new(story.owner.clone()), Call::Send, &standby));
+        assert_eq!(picture(&standby.disk()), story.generations[1], "the next copy mends the files");
+    }
+}

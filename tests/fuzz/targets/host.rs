@@ -1,0 +1,142 @@
+//! A host for the copier's targets: a simulated disk, threads that work at once, and a clock that stands still.
+
+use std::{
+    future::ready,
+    io,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use postroad_copier::{
+    Error, Keeping, Site,
+    files::{Files, Kind},
+    ports::{Freezer, Pending, Threads},
+};
+use tokio::{runtime::Builder, time::timeout};
+
+use super::{
+    content::Content,
+    disk::{Details, Disk, LEAVES_ROOT},
+    files::SimFiles,
+    packet::Still,
+};
+
+/// The names that the data and the copier's directory have on the disk.
+pub(crate) const DATA: &str = "data";
+pub(crate) const OWN: &str = "own";
+
+pub(crate) const WORKLOAD: u64 = 7;
+pub(crate) const TERM: u64 = 1;
+
+/// All that a copy keeps of each path. The number is that of its hard links.
+pub(crate) type Picture = Vec<(Vec<u8>, Kind, u32, Details, Content)>;
+
+pub(crate) fn picture(disk: &Disk) -> Picture {
+    let mut picture = Picture::new();
+    for (path, id) in disk.walk(DATA) {
+        let inode = disk.inode(id);
+        let details = Details { changed: 0, ..inode.body.details.clone() };
+        picture.push((path, inode.kind, inode.about().links, details, inode.body.content.clone()));
+    }
+    picture
+}
+
+/// Time passes only while everything waits, so a hang fails at once.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+    runtime.block_on(async { timeout(Duration::from_hours(1), future).await }).expect("it ends")
+}
+
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) disk: Disk,
+    pub(crate) has_written_data: bool,
+    /// Whether the port had to refuse a path that leads through a symbolic link or a file.
+    pub(crate) has_refused_path: bool,
+    /// If this is set, it collects each state of the disk that has a journal.
+    pub(crate) moments: Option<Vec<Disk>>,
+}
+
+/// It has the name and the methods that the simulation's [`SimFiles`] expects.
+#[derive(Clone, Debug)]
+pub(crate) struct SimDataHost(Arc<Mutex<Machine>>);
+
+impl SimDataHost {
+    pub(crate) fn new(disk: Disk) -> Self {
+        Self(Arc::new(Mutex::new(Machine { disk, has_written_data: false, has_refused_path: false, moments: None })))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Machine> {
+        self.0.lock().expect("a panic ends the run")
+    }
+
+    pub(crate) fn disk(&self) -> Disk {
+        self.lock().disk.clone()
+    }
+
+    pub(crate) fn files(&self) -> Arc<dyn Files> {
+        let roots = vec![DATA.to_owned()];
+        Arc::new(SimFiles { host: self.clone(), places: roots.clone(), roots, own: OWN.to_owned() })
+    }
+
+    pub(crate) fn site(&self) -> Site {
+        let mut site = Site::new(Arc::new(self.clone()), Arc::new(Still));
+        site.set_keeping(Keeping { tells_counter: true, ..Keeping::default() });
+        site
+    }
+
+    /// Recovers as a standby does when it starts, and says whether it reports a copy then.
+    pub(crate) async fn has_copy(&self) -> Result<bool, Error> {
+        let record = self.site().stand_by(&self.files(), WORKLOAD, TERM, None).await?;
+        Ok(record.copy.is_some())
+    }
+
+    pub(crate) fn stamp_time(&self) -> i64 {
+        self.lock().disk.now
+    }
+
+    pub(crate) fn call<T>(&self, call: impl FnOnce(&mut Disk) -> io::Result<T>) -> io::Result<T> {
+        let mut machine = self.lock();
+        let Machine { disk, has_refused_path, moments, .. } = &mut *machine;
+        disk.now += 1;
+        let changes = disk.changes;
+        let result = call(disk);
+        if let Err(error) = &result {
+            assert_ne!(error.to_string(), LEAVES_ROOT, "the copier has left this to the port");
+            *has_refused_path |= error.kind() == io::ErrorKind::NotADirectory;
+        }
+        if let Some(moments) = moments
+            && disk.changes > changes
+            && disk.find(OWN, b"journal").is_ok()
+        {
+            moments.push(disk.clone());
+        }
+        result
+    }
+
+    pub(crate) fn note_write_to_data(&self) {
+        self.lock().has_written_data = true;
+    }
+
+    pub(crate) fn note_harm(&self, check: &str, what: &str) {
+        panic!("{check}: the copier has {what}: {self:?}");
+    }
+}
+
+impl Threads for SimDataHost {
+    fn run(&self, work: Box<dyn FnOnce() + Send>) -> Pending<()> {
+        work();
+        Box::pin(ready(()))
+    }
+}
+
+/// No program runs here.
+impl Freezer for SimDataHost {
+    fn freeze(&self, _at_most: Duration) -> Pending<Result<(), String>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        Box::pin(ready(Ok(Duration::ZERO)))
+    }
+}

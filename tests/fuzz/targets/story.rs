@@ -1,0 +1,156 @@
+//! The valid input of the copier's targets, recorded from the real copier: a first copy, a restore and a later copy.
+
+use std::{
+    future::ready,
+    io,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use postroad_copier::{Ending, Error, Restore, Sending, Source, files::Kind};
+use postroad_core::time::Clock as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
+
+use super::{
+    disk::Disk,
+    host::{DATA, OWN, Picture, SimDataHost, TERM, WORKLOAD, block_on, picture},
+    packet::Still,
+};
+
+/// No write to a stream of this size waits. It takes only the memory of what is written.
+pub(crate) const STREAM_BYTES: usize = 1 << 30;
+
+/// It must first be used outside a runtime.
+pub(crate) static STORY: LazyLock<Story> = LazyLock::new(|| block_on(record_story()));
+
+pub(crate) struct Story {
+    pub(crate) scenes: Vec<Scene>,
+    /// The owner's files at each of the two copies.
+    pub(crate) generations: [Picture; 2],
+    /// The standby's disk after each change, for as long as the later copy has its journal.
+    pub(crate) moments: Vec<Disk>,
+    /// The owner's disk at the end.
+    pub(crate) owner: Disk,
+}
+
+/// One side of a conversation: the disk with which it began, and the bytes that it has heard.
+pub(crate) struct Scene {
+    pub(crate) call: Call,
+    pub(crate) disk: Disk,
+    pub(crate) heard: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Call {
+    Send,
+    Receive,
+    Restore,
+}
+
+impl Call {
+    pub(crate) async fn make(self, host: &SimDataHost, stream: &mut DuplexStream) -> Result<(), Error> {
+        let files = host.files();
+        let mut site = host.site();
+        match self {
+            Self::Send => {
+                let sending = Sending {
+                    term: TERM,
+                    platform: String::new(),
+                    freezer: Arc::new(host.clone()),
+                    max_pause: Duration::from_secs(1),
+                    is_thorough: false,
+                    // A move has every frame of a copy, and flushes too.
+                    ending: Ending::Move { id: 1, stopped: Box::pin(ready(Ok(()))) },
+                    progress: Arc::default(),
+                };
+                site.send(&files, stream, sending).await.map(drop)
+            }
+            Self::Receive => site.receive(&files, stream, "").await.map(drop),
+            Self::Restore => {
+                let source = Source::Standby { stream, workload: WORKLOAD, term: TERM, taken: Still.wall() };
+                let mut restore = Restore::begin(&mut site, &files).await?;
+                restore.fetch(&files, source).await?;
+                restore.write(&files, 1).await
+            }
+        }
+    }
+}
+
+/// Passes the bytes of one direction on, and returns them.
+async fn tap(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) -> io::Result<Vec<u8>> {
+    let mut heard = Vec::new();
+    loop {
+        let start = heard.len();
+        if from.read_buf(&mut heard).await? == 0 {
+            to.shutdown().await?;
+            return Ok(heard);
+        }
+        to.write_all(&heard[start..]).await?;
+    }
+}
+
+/// Lets an owner make a call that its standby answers. Both must succeed.
+pub(crate) async fn converse(owner: &SimDataHost, call: Call, standby: &SimDataHost) -> [Scene; 2] {
+    let owners_disk = owner.disk();
+    let standbys_disk = standby.disk();
+    let (mut near, near_tap) = duplex(STREAM_BYTES);
+    let (mut far, far_tap) = duplex(STREAM_BYTES);
+    let (from_owner, to_owner) = split(near_tap);
+    let (from_standby, to_standby) = split(far_tap);
+    let asks = Box::pin(call.make(owner, &mut near));
+    let answers = Box::pin(Call::Receive.make(standby, &mut far));
+    let (asked, answered, owner_heard, standby_heard) =
+        tokio::join!(biased; asks, answers, tap(from_standby, to_owner), tap(from_owner, to_standby));
+    assert_eq!((asked, answered), (Ok(()), Ok(())));
+    [
+        Scene { call, disk: owners_disk, heard: owner_heard.expect("both ends are open") },
+        Scene { call: Call::Receive, disk: standbys_disk, heard: standby_heard.expect("both ends are open") },
+    ]
+}
+
+fn add_files(disk: &mut Disk) -> io::Result<()> {
+    disk.create(DATA, b"", Kind::Directory, b"")?;
+    disk.create(DATA, b"folder", Kind::Directory, b"")?;
+    disk.create(DATA, b"up", Kind::Symlink, b"..")?;
+    for path in ["folder/file", "cut", "grown", "reshaped"] {
+        disk.create(DATA, path.as_bytes(), Kind::File, format!("the bytes of {path}").as_bytes())?;
+    }
+    disk.link(DATA, b"grown", b"twin")
+}
+
+/// One change of each kind that a journal holds.
+fn change_files(disk: &mut Disk) -> io::Result<()> {
+    disk.rename(DATA, b"folder", b"moved")?;
+    disk.remove(DATA, b"reshaped")?;
+    disk.create(DATA, b"reshaped", Kind::Fifo, b"")?;
+    disk.create(DATA, b"new", Kind::File, b"new bytes")?;
+    let cut = disk.find(DATA, b"cut")?;
+    disk.resize(cut, 3);
+    let grown = disk.find(DATA, b"grown")?;
+    disk.modify(grown).content.write(128 << 10, b"after a hole");
+    disk.change(grown).attributes.push((b"user.mark".to_vec(), vec![1]));
+    Ok(())
+}
+
+async fn record_story() -> Story {
+    let mut disk = Disk::new();
+    disk.create(OWN, b"", Kind::Directory, b"").expect("the disk is empty");
+    let standby = SimDataHost::new(disk.clone());
+    assert_eq!(standby.has_copy().await, Ok(false));
+    let owner = SimDataHost::new(disk);
+    owner.call(add_files).expect("the names are free");
+    owner.site().found(&owner.files(), WORKLOAD, TERM).await.expect("the root is there");
+
+    let mut scenes = Vec::from(converse(&owner, Call::Send, &standby).await);
+    let first = picture(&owner.disk());
+    owner.call(change_files).expect("the files are there");
+    // The restore gets a copy of the owner's disk, so that the changes are left for the later copy.
+    let restored = SimDataHost::new(owner.disk());
+    scenes.extend(converse(&restored, Call::Restore, &standby).await);
+    assert_eq!(picture(&restored.disk()), first);
+
+    standby.lock().moments = Some(Vec::new());
+    scenes.extend(converse(&owner, Call::Send, &standby).await);
+    let moments = standby.lock().moments.take().expect("it was set");
+    Story { scenes, generations: [first, picture(&owner.disk())], moments, owner: owner.disk() }
+}
