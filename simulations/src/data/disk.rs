@@ -20,6 +20,9 @@ const TOP: Id = 0;
 
 pub(super) const TOTAL_BYTES: u64 = 100 << 30;
 
+/// Why a path with `..` is refused. The fuzz targets, which include this file, fail on it.
+pub(super) const LEAVES_ROOT: &str = "the path may leave its root";
+
 /// A directory and a name in it.
 type Slot = (Id, Vec<u8>);
 
@@ -227,7 +230,7 @@ impl Disk {
         let mut slot = (TOP, root.as_bytes().to_vec());
         for name in path.split(|byte| *byte == b'/').filter(|_| !path.is_empty()) {
             if matches!(name, b"" | b"." | b"..") {
-                return Err(ErrorKind::InvalidInput.into());
+                return Err(io::Error::new(ErrorKind::InvalidInput, LEAVES_ROOT));
             }
             let directory = self.at(&slot).ok_or(ErrorKind::NotFound)?;
             if self.inode(directory).kind != Kind::Directory {
