@@ -34,7 +34,7 @@ fn reached(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
 }
 
 fn listeners(port: u16) -> Vec<Listener> {
-    reached(own_listeners(), port)
+    reached(own_listeners(port), port)
 }
 
 /// Whether a process has a socket; nothing if the kernel does not show this process its files.

@@ -1,5 +1,7 @@
 //! Reads the listeners from the kernel's tables of TCP sockets.
 
+mod diagnosis;
+
 use std::{
     fs::File,
     io::{BufRead as _, BufReader},
@@ -22,8 +24,13 @@ pub(super) fn listeners_of(pid: u32) -> Vec<Listener> {
     read_tables(&format!("/proc/{pid}/net"))
 }
 
-pub(super) fn own_listeners() -> Vec<Listener> {
-    read_tables("/proc/self/net")
+/// The listeners on a port of this host. The tables give the same answer more slowly, where the kernel cannot be asked.
+pub(super) fn own_listeners(port: u16) -> Vec<Listener> {
+    diagnosis::listeners_on(port).unwrap_or_else(|_| {
+        let mut listeners = read_tables("/proc/self/net");
+        listeners.retain(|listener| listener.port == port);
+        listeners
+    })
 }
 
 fn read_tables(directory: &str) -> Vec<Listener> {
