@@ -1,0 +1,131 @@
+//! Tests of what a loss calls for.
+
+use data_encoding::HEXLOWER;
+use serde_json::json;
+
+use super::*;
+use crate::cli::setup::{facts::Facts, plan::tests as setup};
+
+pub(in super::super) fn loss(named: &[&str], vacant: &[&str]) -> Loss {
+    let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
+    Loss {
+        named: names(named),
+        declared: names(named),
+        vacant: names(vacant),
+        silent: Vec::new(),
+        unasked: Vec::new(),
+        way: Way::Majority,
+    }
+}
+
+/// `a` is the running node a on the host a, `x:b:7` is the node b with the number 7 on x, and `x:` is empty.
+fn host(word: &str) -> Seen {
+    let parts: Vec<&str> = word.split(':').collect();
+    let name = *parts.get(1).unwrap_or(&parts[0]);
+    let number: u64 = parts.get(2).map_or(1, |number| number.parse().unwrap());
+    let member = json!({
+        "cluster": "harbour", "fingerprint": "ff", "id": number, "name": name, "roles": ["control"], "is_running": true,
+    });
+    let member = if name.is_empty() { json!(null) } else { member };
+    let inspection = HEXLOWER.encode(json!({ "data": { "member": member } }).to_string().as_bytes());
+    let facts = Facts::parse(&format!("@postroad inspection {inspection}"));
+    Seen { target: parts[0].parse().unwrap(), dialled: String::new(), is_named: parts.len() > 1, facts }
+}
+
+fn fleet(voters: &str, is_backup: bool) -> Fleet {
+    let mut fleet = Fleet { level: Level(4), taken: is_backup.then_some(WallTime(0)), ..Fleet::default() };
+    for name in voters.split(' ').map(str::to_owned) {
+        let role = Role::Control;
+        let node = Enrolled {
+            name: name.clone(),
+            role,
+            address: Some(format!("{name}:9443")),
+            site: None,
+            machine: name.parse().ok(),
+            is_alive: false,
+            is_promoted: true,
+        };
+        fleet.roster.nodes.push(node);
+        fleet.numbers.insert(name.clone(), NodeId(1));
+        fleet.voters.push(name);
+    }
+    fleet
+}
+
+#[test]
+fn only_the_named_hosts_are_given_up_and_the_rest_decides_the_way() {
+    for (voters, is_backup, hosts, named, expected) in [
+        ("a b c", false, "a c x:", "b=x", "majority without b"),
+        ("a b c", false, "a c x:b", "b=x", "majority without "),
+        ("a b c", false, "a c x:b:7", "b=x", "RECOVERY_REFUSED"),
+        ("a b c", false, "a", "b c", "a alone without b, c"),
+        ("a b c", false, "a", "b", "RECOVERY_REFUSED"),
+        ("a b c", false, "a c", "d", "NODE_UNKNOWN"),
+        ("a b c d e", false, "a b", "c d e", "RECOVERY_REFUSED"),
+        ("a b c", true, "x: y:", "a b=x c=y", "x restores without a, b, c"),
+        ("a b c", true, "x: y:c", "a b=x c=y", "y restores without a, b"),
+        ("a b c", true, "x:", "a b=x", "RECOVERY_REFUSED"),
+        ("a b c", true, "x:", "a b c", "USAGE"),
+    ] {
+        let seen: Vec<Seen> = hosts.split(' ').map(host).collect();
+        let all: Vec<Off> = named.split(' ').map(|word| off(word).unwrap()).collect();
+        let found = match Loss::find(&"harbour".parse().unwrap(), &all, &fleet(voters, is_backup), &seen, &[]) {
+            Ok(Loss { way: Way::Majority, declared, .. }) => format!("majority without {}", list(&declared)),
+            Ok(Loss { way: Way::Alone { target, lost }, .. }) => format!("{target} alone without {}", some(lost)),
+            Ok(Loss { way: Way::Restore { target }, declared, .. }) => {
+                format!("{target} restores without {}", list(&declared))
+            }
+            Err(failure) => failure.code.into_owned(),
+        };
+        assert_eq!(found, expected, "{voters}; {hosts}; {named}");
+    }
+}
+
+#[test]
+fn a_new_host_that_would_clash_with_another_node_is_refused() {
+    let machine = "RELAY_EXISTS: Set another domain.host";
+    let taken = "ADDRESS_TAKEN: --off c=root@c";
+    // The address of a, which has no `domain.host`, is a:9443. Each new host has a name and a configuration.
+    for (named, hosts, expected) in [
+        ("b=x", &[("x", "")][..], ""),
+        ("b=b", &[("b", "domain.host = 'b'")], ""),
+        ("b=x", &[("x", "domain.host = 'c'")], machine),
+        ("b=x", &[("x", "domain.host = 'c'\nnode.name = 'c'")], ""),
+        ("b=x c", &[("x", "domain.host = 'c'")], machine),
+        ("b=x c=y", &[("x", "domain.host = 'rack'"), ("y", "domain.host = 'rack'")], machine),
+        ("b=x", &[("x", "relay.advertised = 'A:9443'")], "ADDRESS_TAKEN: --advertise root@x=ADDRESS"),
+        ("b=x", &[("x", "relay.advertised = 'a:7000'")], "RELAY_EXISTS: --advertise root@x=ADDRESS"),
+        ("b=x", &[("x", "relay.advertised = 'c:7000'")], ""),
+        // The record of a lost node keeps its address, with or without a new host.
+        ("b=c c", &[("c", "")], taken),
+        ("b=c c=b", &[("c", ""), ("b", "")], taken),
+    ] {
+        for is_backup in [false, true] {
+            let mut fleet = fleet("a b c", is_backup);
+            fleet.roster.nodes[0].machine = None;
+            let all: Vec<Off> = named.split(' ').map(|word| off(&word.replace('=', "=root@")).unwrap()).collect();
+            let seen: Vec<Seen> =
+                hosts.iter().map(|(name, text)| setup::host(name, &setup::configured(text))).collect();
+            let mut wanted = setup::wanted();
+            let mut loss = loss(&[], &[]);
+            for Off { node, target } in all {
+                loss.named.push(node.clone());
+                match target {
+                    Some(target) => wanted.names.push((target.to_string(), node)),
+                    None => loss.vacant.push(node),
+                }
+            }
+            loss.declared.clone_from(&loss.named);
+            if is_backup {
+                loss.way = Way::Restore { target: seen[0].target.clone() };
+            }
+            let failure = loss.plan_hosts(&mut wanted, &fleet, &seen).err();
+            let (code, advice) = expected.split_once(": ").unwrap_or_default();
+            let found = failure.as_ref().map_or("", |failure| &*failure.code);
+            assert_eq!(found, code, "{named}; {hosts:?}: {failure:?}");
+            if let Some(failure) = failure {
+                assert!(failure.hint.as_ref().is_some_and(|hint| hint.contains(advice)), "{failure:?}");
+            }
+        }
+    }
+}
