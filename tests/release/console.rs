@@ -133,6 +133,17 @@ fn adopt(operator: &mut Operator, bed: &EngineBed) {
     operator.open_form("workload/adopt", "shop");
     operator.fill("service", "web");
     operator.fill("port", "80");
+    operator.press("check");
+    let checked = operator.succeeded();
+    assert!(checked.contains("--project shop --service web --port 80"), "{checked}");
+    // No host of this bed is an ingress.
+    let refused = bed.hosts.say(0, "workload check shop --service web --port 80 --url http://shop.test");
+    assert_eq!(
+        (refused.exit, &refused.json["data"]["found"][0]["code"]),
+        (1, &json!("NO_INGRESS")),
+        "{}",
+        refused.text
+    );
     operator.press("run");
     let question = operator.question();
     assert!(question.contains("becomes the workload shop without a restart"), "{question}");

@@ -9,7 +9,7 @@ use postroad_client::{
     Client,
     options::{
         Argument,
-        workload::{Flags, mounts::describe, written},
+        workload::{Flags, data::has_standby, mounts::describe, written},
     },
     plan::{
         draft::Draft,
@@ -37,9 +37,10 @@ use postroad_services::workload::docker::definition::{host_uses, privileges, ser
 
 use super::{
     change,
-    check::{Report, finding},
+    check::{Report, addresses::find_taken, finding, standby},
     data::measure::Subject,
     examination::examine,
+    flags::OF_ADOPTION,
     follow::Following,
     images, mounts,
     place::{SELINUX, may_have_selinux},
@@ -126,7 +127,7 @@ impl Found {
         let node = &self.host.node;
         let anchor = containers.anchor().map(|anchor| match on.get(1) {
             Some(standby) => {
-                format!("{node} stays the owner of its data, and {standby} gets copies; it cannot fail over")
+                format!("{node} stays the owner of its data, and {standby} stands by; it cannot fail over")
             }
             None => format!("{name} {}, so it stays on {node} and cannot fail over", anchor.reason),
         });
@@ -170,6 +171,39 @@ impl Found {
         })
     }
 
+    /// The workload that the flags make of it, with its URLs, and still without its definition.
+    fn draft(&self, context: &Context, name: &Name, flags: &Flags) -> Result<Draft, Failure> {
+        let kind = if self.description.is_project { ContainerKind::Compose } else { flags.kind().unwrap_or_default() };
+        flags.check_kind(name, Some(kind))?;
+        let mut draft = Draft::new(name, flags.new_spec(Some(kind))?);
+        urls::spread(context, &mut draft, flags, None)?;
+        Ok(draft)
+    }
+
+    /// Adds what `adopt` would refuse of the service, the port and the URLs, and returns its warnings.
+    fn check_flags(
+        &self,
+        context: &Context,
+        name: &Name,
+        flags: &Flags,
+        obstacles: &mut Vec<Obstacle>,
+    ) -> Result<Vec<String>, Failure> {
+        let mut draft = self.draft(context, name, flags)?;
+        obstacles.extend(find_taken(&context.client()?, &draft.spec)?);
+        let warnings = std::mem::take(&mut draft.warnings);
+        // With an obstacle there may be no definition.
+        if self.description.obstacles.is_empty() {
+            draft.define(&self.description, flags, service_with_port)?;
+        }
+        Ok(warnings)
+    }
+
+    /// Its data, as that would be in a workload with this specification.
+    fn data<'a>(&'a self, name: &'a Name, spec: &'a WorkloadSpec) -> Subject<'a> {
+        let original = self.description.containers.iter().map(|container| container.id.clone()).collect();
+        Subject { name, spec, owner: &self.host.node, original }
+    }
+
     fn original(&self) -> Original {
         let containers = self.description.containers.iter().map(|container| OriginalContainer {
             id: container.id.clone(),
@@ -180,12 +214,26 @@ impl Found {
     }
 }
 
+fn as_obstacle(failure: Failure) -> Obstacle {
+    finding(&failure.code, failure.message, failure.hint.unwrap_or_default())
+}
+
 /// Checks a workload, or else the adoption of what has its name.
-pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &Which) -> Result<Output, Failure> {
+pub(super) fn check(
+    context: &Context,
+    name: &Name,
+    host: Option<&str>,
+    which: &Which,
+    flags: &Flags,
+) -> Result<Output, Failure> {
     let is_named = host.is_some() || which.container.is_some() || which.project.is_some();
+    let mut given = Vec::new();
+    for flag in OF_ADOPTION {
+        given.extend(flags.values(flag).into_iter().map(|value| Argument::new(flag, value)));
+    }
     let client = context.client()?;
     let unknown = match present::workload(&client, name) {
-        Ok(_) if is_named => return Err(taken(name)),
+        Ok(_) if is_named || !given.is_empty() => return Err(taken(name)),
         Ok((workload, _)) => return Ok(examine(&client, &workload).output(name, context.style)),
         Err(failure) if present::is_unknown_workload(&failure) => failure,
         Err(failure) => return Err(failure),
@@ -208,9 +256,16 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
     let description = &found.description;
     let mut obstacles = found.description.obstacles.clone();
     let containers = found.containers(name, &BTreeMap::new()).unwrap_or_else(|failure| {
-        obstacles.push(finding(&failure.code, failure.message.clone(), failure.hint.clone().unwrap_or_default()));
+        obstacles.push(as_obstacle(failure));
         ContainerSpec::default()
     });
+    let mut warnings = found.warnings.clone();
+    if !given.is_empty() {
+        match found.check_flags(context, name, flags, &mut obstacles) {
+            Ok(more) => warnings.extend(more),
+            Err(failure) => obstacles.push(as_obstacle(failure)),
+        }
+    }
     let is_anchored = containers.anchor().is_some();
     let lack = found.lack_of_spare(&page, &[], |_| true).filter(|_| !is_anchored);
     let stays = is_anchored || lack.is_some();
@@ -228,22 +283,23 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
         notes: found.notes(stays).cloned().chain(lack).chain(few_relays).collect(),
         has_outage: false,
     };
-    let can_have_standby = containers.anchor().is_some_and(|anchor| anchor.is_data());
+    let has_data = containers.anchor().is_some_and(|anchor| anchor.is_data());
     let spec = &WorkloadSpec { containers: Some(containers), ..WorkloadSpec::default() };
-    let original = description.containers.iter().map(|container| container.id.clone()).collect();
-    Subject { name, spec, owner: &found.host.node, original }.check(&client, &mut report);
+    found.data(name, spec).check(&client, &mut report);
+    let can_have_standby = has_data && report.notes.iter().all(|note| note.code != "AVAILABILITY_NOT_COPYABLE");
     let mut output = report.output(name, context.style);
     if output.exit.is_none() {
         let flag =
             written(&[Argument::new(if description.is_project { "project" } else { "container" }, &description.name)]);
-        let flags = if is_named { format!(" --host {}{flag}", found.host.node) } else { String::new() };
+        let place = if is_named { format!(" --host {}{flag}", found.host.node) } else { String::new() };
+        let given = written(&given);
         let on = if stays { "" } else { " --on any" };
-        output.human = format!("{}\nTo adopt it: postroad workload adopt {name}{on}{flags}", output.human);
+        output.human = format!("{}\nTo adopt it: postroad workload adopt {name}{on}{place}{given}", output.human);
         if can_have_standby {
             output.human.extend(["\nTo give its data a standby, add: --on ", &found.host.node, " --on NODE"]);
         }
     }
-    Ok(output.warn(found.warnings))
+    Ok(output.warn(warnings))
 }
 
 pub(super) fn taken(name: &Name) -> Failure {
@@ -268,13 +324,10 @@ pub(super) fn adopt(
     let page = jobs::engines(&client)?;
     let mut found = which.find(&client, name, Hosts::choose(&page, flags.host(), &plain.on)?)?;
     let flags = &if flags.has("on") { flags.clone() } else { flags.with("on", &found.host.node) };
-    let kind = if found.description.is_project { ContainerKind::Compose } else { flags.kind().unwrap_or_default() };
-    flags.check_kind(name, Some(kind))?;
     if !found.description.obstacles.is_empty() {
         return Err(refusal(&found.description.obstacles));
     }
-    let mut draft = Draft::new(name, flags.new_spec(Some(kind))?);
-    urls::spread(context, &mut draft, flags, None)?;
+    let mut draft = found.draft(context, name, flags)?;
     let node = found.host.node.clone();
     mounts::store_configs(context, &mut found.description, &draft, None, Some(&node))?;
     let kinds = draft.spec.containers.as_ref().map(|containers| containers.mount_kinds.clone()).unwrap_or_default();
@@ -300,10 +353,15 @@ pub(super) fn adopt(
     for line in found.lines(name, &containers, &on).into_iter().chain(mounted).chain(notes) {
         progress.line(printable(&line));
     }
-    confirm(
-        yes,
-        &format!("it becomes the workload {name} without a restart, and its own restart policy is turned off"),
-    )?;
+    let mut question =
+        format!("it becomes the workload {name} without a restart, and its own restart policy is turned off");
+    let spec = WorkloadSpec { containers: Some(containers), ..draft.spec.clone() };
+    if has_standby(&spec)
+        && let Some(warning) = standby::warn(&client, &found.data(name, &spec), &mut draft)
+    {
+        question = format!("{question}. But {warning}");
+    }
+    confirm(yes, &question)?;
     draft.pin(&client, &found.host, &description.images, &mut |progress| images::print(context, progress))?;
     let pins = || draft.spec.containers.iter().flat_map(|containers| containers.images.values());
     if let Some(lack) = found.lack_of_spare(&page, &on, |host| pins().all(|pin| pin.fits(&host.engine.platform))) {

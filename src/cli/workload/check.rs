@@ -1,6 +1,8 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
-pub(super) mod losses;
+pub(super) mod addresses;
+mod losses;
+pub(super) mod standby;
 pub(super) mod stored;
 
 use postroad_api::{
@@ -29,7 +31,7 @@ pub(super) const FORWARDED_HEADERS: &str = "visitors do not come from 127.0.0.1,
     X-Forwarded-Proto from any address; for gunicorn and uvicorn, set FORWARDED_ALLOW_IPS=*";
 
 /// The result of a check.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct Report {
     pub(super) promises: Vec<String>,
     /// The obstacles. With one, the exit status is not 0.
@@ -57,6 +59,8 @@ impl Report {
         }
         if self.found.is_empty() && self.has_outage {
             lines.push("  nothing is broken now, but it would not survive some of the losses above".to_owned());
+        } else if self.found.is_empty() && !self.notes.is_empty() {
+            lines.push("  nothing is broken now, but mind the notes above".to_owned());
         } else if self.found.is_empty() {
             lines.push(format!("  {} no problem was found", style.good("✓")));
         }
@@ -160,7 +164,7 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
 pub(super) fn promises(workload: &Workload) -> Vec<String> {
     let mut promises = rules_of_mode(workload);
     if let Some(status) = &workload.status {
-        promises.extend(losses::lines(status));
+        promises.extend(postroad_admin::model::losses::lines(status));
     }
     promises
 }
@@ -433,6 +437,7 @@ mod tests {
         let checked = output(&serde_json::from_value(workload).unwrap(), Style::default());
         let codes: Vec<_> = checked.data["notes"].as_array().unwrap().iter().map(|note| &note["code"]).collect();
         assert_eq!(codes, ["AVAILABILITY_UPDATE_GAP", "AVAILABILITY_UNTIED"]);
+        assert!(checked.human.ends_with("mind the notes above"), "{}", checked.human);
         assert_eq!(checked.exit, None);
     }
 

@@ -1,4 +1,4 @@
-//! What `workload check` and `show` say of losses: the verdict that the node has sent, and no forecast of their own.
+//! What `workload check` concludes from the verdict on losses that the node has sent. It has no forecast of its own.
 
 use postroad_api::{
     status::workload::{
@@ -7,11 +7,6 @@ use postroad_api::{
     },
     types::Workload,
 };
-
-/// One line for each loss that would change anything.
-pub(in crate::cli::workload) fn lines(status: &WorkloadStatus) -> Vec<String> {
-    postroad_admin::model::losses::lines(status)
-}
 
 /// Whether some loss would take the workload from its clients.
 pub(super) fn has_outage(workload: &Workload) -> bool {

@@ -1,0 +1,67 @@
+//! What `workload check` says of the URLs that a new workload is to get.
+
+use postroad_admin::model::addresses::{Address, Addresses};
+use postroad_api::{
+    Failure, endpoint,
+    types::{Obstacle, WorkloadSpec},
+};
+use postroad_client::{Client, answer::read};
+use postroad_cluster::{refusal::code, workload::ingress::HttpAddresses};
+use postroad_core::collect::Collect as _;
+
+use super::finding;
+
+/// The most rows that a page of addresses has.
+const ROWS_MAX: &str = "1000";
+
+/// An obstacle for each URL that another workload has on one of the same nodes.
+pub(in crate::cli::workload) fn find_taken(client: &Client, spec: &WorkloadSpec) -> Result<Vec<Obstacle>, Failure> {
+    let mut urls = Vec::new();
+    for addresses in spec.from.values().filter_map(|text| HttpAddresses::new(text)) {
+        for address in addresses.parse()? {
+            urls.push(address.url());
+        }
+    }
+    let mut found = Vec::new();
+    for url in urls.into_iter().collect_set() {
+        let request = endpoint::ADDRESSES_PAGE.request().query("q", without_scheme(&url)).query("limit", ROWS_MAX);
+        let page: Addresses = read(&client.send(request)?)?;
+        let is_rival = |known: &&Address| spec.from.contains_key(&known.node) && conflicts(known, &url);
+        if let Some(known) = page.addresses.iter().find(is_rival) {
+            let message = format!("{} sends requests to {url} to the workload {} already", known.node, known.name);
+            found.push(finding(code::LISTEN_TAKEN.as_str(), message, "Choose another name or path"));
+        }
+    }
+    Ok(found)
+}
+
+/// A link is no rival, since a workload may take its address over.
+fn conflicts(known: &Address, url: &str) -> bool {
+    known.kind == "workload" && without_scheme(&known.url) == without_scheme(url)
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, rest)| rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_url_is_taken_by_a_workload_with_its_name_and_path() {
+        for (kind, url, is_taken) in [
+            ("workload", "https://shop.test", true),
+            ("workload", "http://shop.test", true),
+            ("workload", "https://shop.test/api", false),
+            ("workload", "https://my.shop.test", false),
+            ("link", "https://shop.test", false),
+        ] {
+            let known = json!({ "url": url, "node": "a", "kind": kind, "name": "old", "state": "ok", "why": "" });
+            let known: Address = serde_json::from_value(known).unwrap();
+            assert_eq!(conflicts(&known, "https://shop.test"), is_taken, "{kind} {url}");
+        }
+    }
+}
