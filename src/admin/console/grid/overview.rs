@@ -120,6 +120,7 @@ pub(in crate::console) fn relays_with_buttons(page: &Overview) -> Grid {
             has_items.then(|| cell("more").fold(fold))
         })
         .done()
+        .class("traffic")
 }
 
 /// The next steps of taking a relay out of service, or back. A command other than a drain needs a connected relay.
@@ -173,6 +174,7 @@ fn describe_relay(relay: &Relay) -> Cell {
 pub fn nodes(cards: &[NodeCard]) -> Grid {
     Grid::new("Nodes")
         .about(cards.len().to_string())
+        .class("traffic")
         .of(cards)
         .column("node", |card| {
             cell(&card.name).to(Target::Node(card.name.clone())).and(card.leads.then(|| Cell::star("leader")))

@@ -96,24 +96,9 @@ fn field(input: &Input, values: &[&str], nodes: &[String]) -> Markup {
                         spellcheck="false";
                 }
             }
-            small id=(help) { (help_of(input)) }
+            small id=(help) { (input.help) }
         }
     }
-}
-
-/// The help of the command line, with the form's way of giving several values.
-fn help_of(input: &Input) -> String {
-    if input.kind == InputKind::Nodes && input.id == "on" {
-        return "The nodes that may run the workload, the preferred one first. With none ticked, any may. If the \
-                workload has data, a second node is its standby."
-            .to_owned();
-    }
-    let several = if input.kind == InputKind::Words { "put spaces between several" } else { "tick several" };
-    let mut help = input.help.replace("<https:", "https:").replace("org>", "org");
-    for repeated in ["can be repeated", "may be repeated", "Can be repeated"] {
-        help = help.replace(repeated, several);
-    }
-    help
 }
 
 /// The present values in their order, and then the other choices. A node that is down is among the present ones only.

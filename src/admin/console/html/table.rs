@@ -102,8 +102,9 @@ fn cell(cell: &Cell, column: &Column, is_labelled: bool, query: &Query) -> Marku
         Layout::Path => (Some("path"), None),
         Layout::Branch(level) => (Some("branch"), Some(level.min(LEVEL_MAX))),
     };
+    let label = is_labelled.then(|| column.wide_heading.unwrap_or(column.heading.as_str()));
     html! {
-        td class=[layout] data-level=[level] data-label=[is_labelled.then_some(&column.heading)] title=[&cell.tooltip] {
+        td class=[layout] data-level=[level] data-label=[label] title=[&cell.tooltip] {
             @if let Some(fold) = &cell.fold {
                 details data-keep=(fold.key) {
                     summary { (parts(cell, query)) }

@@ -21,6 +21,19 @@ impl Subject {
     }
 }
 
+/// The nodes that the inputs of a form offer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeChoice {
+    All,
+    TakingWorkloads,
+    /// Those that may run the form's workload.
+    Candidates,
+    /// The same without those that run it.
+    IdleCandidates,
+    /// The same as `Candidates`, and the node of its original.
+    CandidatesAndOriginal,
+}
+
 /// A command that changes nothing, and that a form offers beside its own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Preview {
@@ -49,6 +62,9 @@ pub(crate) struct Operation {
     pub(crate) fields: &'static [&'static str],
     /// The fields that the form needs although the command can do without them.
     pub(crate) needs: &'static [&'static str],
+    /// The form's own help for a field, where that of the command line speaks of repeating a flag.
+    pub(crate) helps: &'static [(&'static str, &'static str)],
+    pub(crate) nodes: NodeChoice,
     /// What the form warns of. It is empty if nothing is lost, or if the command names the loss itself and asks.
     pub(crate) loss: &'static str,
     pub(crate) preview: Option<Preview>,
@@ -69,6 +85,8 @@ impl Operation {
             subject,
             fields: &[],
             needs: &[],
+            helps: &[],
+            nodes: if matches!(subject, Subject::Workload) { NodeChoice::Candidates } else { NodeChoice::All },
             loss: "",
             preview: None,
             edits_workload: false,
@@ -118,6 +136,7 @@ pub(crate) const ACCEPT_ROLLBACK: Operation = Operation {
 pub(crate) const MOVE: Operation = Operation {
     fields: &["to"],
     needs: &["to"],
+    nodes: NodeChoice::IdleCandidates,
     loss: "In strict mode, the workload is down between its stop on one node and its start on the other.",
     ..Operation::new("workload/move", "Move", "workload move", Subject::Workload)
 };
@@ -182,6 +201,12 @@ const AVAILABILITY_FIELDS: &[&str] = &[
 
 pub(crate) const AVAILABILITY: Operation = Operation {
     fields: AVAILABILITY_FIELDS,
+    helps: &[(
+        "on",
+        "The nodes that may run the workload, the preferred one first. With none ticked, any may. If the workload has \
+         data, a second node is its standby",
+    )],
+    nodes: NodeChoice::TakingWorkloads,
     verb: "Save",
     preview: Some(Preview {
         label: "Check",
@@ -193,21 +218,24 @@ pub(crate) const AVAILABILITY: Operation = Operation {
     ..Operation::new("workload/availability", "Availability of", "workload set", Subject::Workload)
 };
 
+const ADOPT_FIELDS: &[&str] = &["workload", "project", "container", "host", "service", "port", "url"];
+
 pub(crate) const ADOPT: Operation = Operation {
-    fields: &["workload", "project", "container", "host", "service", "port", "url"],
+    fields: ADOPT_FIELDS,
+    helps: &[(
+        "url",
+        "An address such as https://shop.example.org on every ingress node; put spaces between several. One that ends \
+         in #service=NAME or #port=PORT leads to that service or port",
+    )],
     verb: "Adopt",
-    preview: Some(Preview {
-        label: "Check",
-        command: "workload check",
-        flags: &[],
-        fields: &["workload", "project", "container", "host"],
-    }),
+    preview: Some(Preview { label: "Check", command: "workload check", flags: &[], fields: ADOPT_FIELDS }),
     ..Operation::new("workload/adopt", "Adopt a container or a project", "workload adopt", Subject::Nothing)
 };
 
 pub(crate) const DISABLE: Operation = Operation {
     fields: &["on"],
     needs: &["on"],
+    nodes: NodeChoice::CandidatesAndOriginal,
     verb: "Disable",
     loss: "It no longer outlives its node. On the node of an adopted original, that is given back, and the workload is \
            removed.",
@@ -269,6 +297,7 @@ pub(crate) const PAUSE_UPDATE: Operation =
 
 pub(crate) const RETRY_UPDATE: Operation = Operation {
     fields: &["skip", "force"],
+    helps: &[("skip", "Leave the ticked nodes out")],
     verb: "Retry",
     ..Operation::new("update/retry", "Retry the update", "update retry", Subject::Update)
 };
@@ -293,6 +322,11 @@ pub(crate) const UNMARK_CHECKER: Operation = Operation {
 
 pub(crate) const ADD_LINK: Operation = Operation {
     fields: &["name", "from", "to", "spread"],
+    helps: &[(
+        "from",
+        "A node that accepts connections, and the address that it listens on; put spaces between several. With a URL \
+         such as https://example.org, the node is an HTTP ingress",
+    )],
     verb: "Add",
     ..Operation::new("link/add", "Add a link", "link add", Subject::Nothing)
 };

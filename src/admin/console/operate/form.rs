@@ -217,6 +217,14 @@ mod tests {
     }
 
     #[test]
+    fn no_deletion_of_data_answers_its_own_question() {
+        let discarding = form(&catalog::DISCARD_DATA, &[("discard", true, InputKind::Node)]);
+        assert_eq!(line(&discarding, "discard=fra&yes=on").as_deref(), Ok("postroad workload data shop --discard fra"));
+        let releasing = form(&catalog::RELEASE_COPIES, &[]);
+        assert_eq!(line(&releasing, "yes=on").as_deref(), Ok("postroad workload data shop --release"));
+    }
+
+    #[test]
     fn a_form_with_another_stamp_is_refused() {
         let form = form(&catalog::STOP, &[]);
         assert!(form.check_stamp(&Values::parse("stamp=7")).is_ok());

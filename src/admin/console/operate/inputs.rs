@@ -106,10 +106,14 @@ fn description(operation: &Operation, command: &Command) -> Description {
     for id in operation.fields {
         let Some(argument) = find_argument(command, id) else { continue };
         let value_name = argument.get_value_names().and_then(<[_]>::first).map(ToString::to_string).unwrap_or_default();
+        let help = match operation.helps.iter().find(|(field, _)| field == id) {
+            Some((_, own)) => (*own).to_owned(),
+            None => argument.get_help().map(ToString::to_string).unwrap_or_default(),
+        };
         inputs.push(Input {
             id,
             flag: argument.get_long().map(str::to_owned),
-            help: argument.get_help().map(ToString::to_string).unwrap_or_default(),
+            help,
             kind: kind(argument, &value_name),
             is_required: argument.is_required_set() || operation.needs.contains(id),
             value_name,

@@ -16,7 +16,10 @@ use std::{
 use postroad_api::envelope;
 use postroad_client::ssh::sudo;
 use postroad_cluster::{id::Name, printable::plain_line};
-use postroad_host::output::{errors::Failure, result::Output};
+use postroad_host::{
+    output::{errors::Failure, result::Output},
+    system::OWN_PROGRAM,
+};
 use postroad_runtime::locks::lock;
 use serde::Serialize;
 use tokio::{
@@ -32,9 +35,6 @@ use super::{
     form::Words,
     inputs::check_program,
 };
-
-/// This program, even if an update has replaced its file.
-const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// The commands that run at a time: a few operators, each with a log and a form. Each is a process of some megabytes.
 const PROCESSES_MAX: usize = 16;

@@ -15,7 +15,7 @@ use super::source::Source;
 use crate::{
     console::{
         operate::{
-            catalog::{self, Operation, Subject},
+            catalog::{NodeChoice, Operation, Subject},
             form::{Form, present_values},
             inputs::describe,
         },
@@ -51,26 +51,31 @@ impl Source {
 
     /// The nodes that a form offers.
     pub(super) async fn nodes_for(&self, form: &Form, overview: Option<&Overview>) -> Vec<String> {
-        if form.operation.edits_workload {
-            if let Ok(page) = self.model::<HostPage>(&endpoint::HOST_LIST.request().call.address()).await {
-                return page.hosts.into_iter().filter(|host| host.takes_workloads).map(|host| host.node).collect();
+        match form.operation.nodes {
+            NodeChoice::All => {}
+            NodeChoice::TakingWorkloads => {
+                if let Ok(page) = self.model::<HostPage>(&endpoint::HOST_LIST.request().call.address()).await {
+                    return page.hosts.into_iter().filter(|host| host.takes_workloads).map(|host| host.node).collect();
+                }
             }
-        } else if form.operation.subject == Subject::Workload
-            && let Ok(workload) = self.model::<Workload>(&endpoint::WORKLOAD_SHOW.pattern.path_with(&form.of)).await
-            && let Some(status) = workload.status
-        {
-            return nodes_of_workload(form.operation, &status);
+            NodeChoice::Candidates | NodeChoice::IdleCandidates | NodeChoice::CandidatesAndOriginal => {
+                if let Ok(workload) = self.model::<Workload>(&endpoint::WORKLOAD_SHOW.pattern.path_with(&form.of)).await
+                    && let Some(status) = workload.status
+                {
+                    return nodes_of_workload(form.operation.nodes, &status);
+                }
+            }
         }
+        // Where the answer is missing, the command refuses a node that does not fit.
         overview.iter().flat_map(|overview| &overview.cards).map(|card| card.name.clone()).collect()
     }
 }
 
-/// The nodes that may run a workload, and that of its original. It does not move to where it is.
-fn nodes_of_workload(operation: &Operation, status: &WorkloadStatus) -> Vec<String> {
+fn nodes_of_workload(choice: NodeChoice, status: &WorkloadStatus) -> Vec<String> {
     let mut nodes: Vec<String> = status.candidates.iter().map(|candidate| candidate.node.clone()).collect();
-    if operation.id == catalog::MOVE.id {
+    if choice == NodeChoice::IdleCandidates {
         nodes.retain(|node| status.replicas.iter().all(|replica| replica.node != *node));
-    } else if operation.id == catalog::DISABLE.id
+    } else if choice == NodeChoice::CandidatesAndOriginal
         && let Some(original) = &status.original
         && !nodes.contains(&original.node)
     {
@@ -97,5 +102,27 @@ fn state_of(subject: Subject, name: &str) -> (Option<String>, &'static [&'static
         Subject::Server => (Some(endpoint::SERVER_SHOW.pattern.path_with(name)), &["/made", "/changed"]),
         Subject::Update => (Some(endpoint::UPDATE_PAGE.pattern.path_with("")), &["/run/id", "/run/is_restore"]),
         Subject::Nothing => (None, &[]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::console::operate::catalog::{DISABLE, MOVE, PROMOTE};
+
+    #[test]
+    fn a_form_offers_the_nodes_that_its_command_takes() {
+        for (operation, original, expected) in
+            [(PROMOTE, "c", "a b"), (MOVE, "c", "b"), (DISABLE, "c", "a b c"), (DISABLE, "a", "a b")]
+        {
+            let status = json!({
+                "name": "shop", "state": "running", "wanted": 1, "failover": "fast", "voters": [],
+                "copies": [{ "node": "a", "epoch": 7, "since": 0, "is_old": false, "usage": { "starts": 1 } }],
+                "candidates": [{ "node": "a" }, { "node": "b" }],
+                "original": { "node": original, "name": "shop", "state": "adopted" },
+            });
+            let nodes = nodes_of_workload(operation.nodes, &serde_json::from_value(status).unwrap());
+            assert_eq!(nodes.join(" "), expected, "{}", operation.id);
+        }
     }
 }

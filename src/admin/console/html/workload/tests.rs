@@ -99,13 +99,26 @@ fn the_page_has_what_the_status_calls_for() {
         (json!({ "rollout": rollout("proving") }), "aria-current=\"step\">Prove revision 3"),
         (json!({ "rollout": rollout("replacing"), "wanted": 2 }), "aria-current=\"step\">Replace the other"),
         (json!({ "data": { "owner": "a", "change": { "step": "stopping" } } }), "aria-current=\"step\">Stop it on a"),
-        (json!({ "has_data": true, "kept_copies": [{ "kind": "before-restore" }] }), "/do/workload/release?of=shop"),
         (json!({ "ran_last": ["b"] }), "href=\"/workloads/shop?on=b\""),
         (json!({ "has_data": true, "kept_copies": [{ "id": "1-4" }] }), "/do/workload/restore?at=1-4&amp;of=shop"),
         (json!({ "backup": { "last": { "snapshot": "0123456789" } } }), "/do/workload/restore?at=01234567&amp;"),
     ] {
         let page = page(&changes, &Query::default());
         assert!(page.contains(expected), "{expected} is not in {page}");
+    }
+}
+
+#[test]
+fn only_what_was_set_aside_can_be_deleted() {
+    let replaced = json!({ "owner": "a", "replaced": [{ "node": "b", "since": 0 }] });
+    for (changes, can_discard, can_release) in [
+        (json!({ "has_data": true, "data": { "owner": "a" } }), false, false),
+        (json!({ "has_data": true, "data": replaced }), true, false),
+        (json!({ "has_data": true, "kept_copies": [{ "kind": "before-restore" }] }), false, true),
+    ] {
+        let page = page(&changes, &Query::default());
+        assert_eq!(page.contains("/do/workload/discard?discard=b&amp;of=shop"), can_discard, "{changes}");
+        assert_eq!(page.contains("/do/workload/release?of=shop"), can_release, "{changes}");
     }
 }
 
