@@ -59,7 +59,10 @@ pub fn serve(port: u16) -> io::Result<()> {
     }
     let epoch = std::env::var("POSTROAD_EPOCH").unwrap_or_default();
     let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{epoch}", epoch.len());
-    for client in TcpListener::bind((Ipv4Addr::LOCALHOST, port))?.incoming() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    // This gives the console a log to show. The server needs no reader of it.
+    let _ = writeln!(io::stdout(), "listening on port {port}, with epoch {epoch}");
+    for client in listener.incoming() {
         // A client that is gone needs no answer.
         let _ = client.and_then(|mut client| {
             client.set_read_timeout(Some(Duration::from_secs(1)))?;
