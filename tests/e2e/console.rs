@@ -2,21 +2,16 @@
 //! and for scripts. Its actions are in `console_acting.rs` and `console_operating.rs`.
 
 mod terminal;
+mod traces;
 mod traffic;
 
-use std::{
-    path::Path,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use postroad_test_support::{
     browser::{Browser, Mode},
     console::{all_are_heard, json, keyboard::save_picture, request},
     demo::DemoFleet,
-    paths, ports,
     programs::there,
-    skip::skip,
     wait::eventually,
 };
 use rustix::process::{Signal, kill_process};
@@ -51,6 +46,11 @@ const HURT: [(&str, &str); 6] = [
     ("hurt-actors", "/actors?node=par"),
 ];
 
+/// The buttons that only sideways scrolling of their table would show.
+const BUTTONS_OFF_SCREEN: &str = "return [...document.querySelectorAll('a[href^=\"/do/\"]')]\
+    .filter(button => button.checkVisibility() && button.getBoundingClientRect().right > innerWidth)\
+    .map(button => button.getAttribute('href')).join()";
+
 #[test]
 fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
     let fleet = DemoFleet::start(1);
@@ -58,16 +58,16 @@ fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
     all_are_heard(&console);
     scripts(&fleet, &console);
     strangers(&console);
-    let trace = followed(&fleet, &console);
+    let trace = traces::followed(&fleet, &console);
     alerts_of_others(&fleet, &console);
-    replayed(&fleet, &console);
+    traces::replayed(&fleet, &console);
     let mut browser = there("chromedriver").then(Browser::start);
     if let Some(browser) = &mut browser {
         let of_trace = format!("/trace/{trace}");
         check_pages(browser, &console, &[&PAGES[..], &[("trace", of_trace.as_str())]].concat());
         keys(browser, &console);
-        time_travel(browser, &console);
-        timeline(browser, &console, &trace);
+        traces::time_travel(browser, &console);
+        traces::timeline(browser, &console, &trace);
         without_scripts(browser, &console);
         silence(browser, &fleet, &console, &trace);
     }
@@ -82,112 +82,6 @@ fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
     if there("tmux") {
         traffic.in_terminal(&fleet);
     }
-}
-
-/// The steps of a trace, as node, place and kind.
-fn steps(page: &Value) -> Vec<(String, String, String)> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let steps = page["data"]["steps"].as_array().unwrap();
-    steps.iter().map(|step| (text(&step["node"]), text(&step["place"]), text(&step["kind"]))).collect()
-}
-
-/// One request across nodes: a new link, from the command to the listener on another node, and a message of a
-/// relay's session. Returns the trace of the link.
-fn followed(fleet: &DemoFleet, console: &str) -> String {
-    let port = ports::free_port();
-    let from = format!("web=127.0.0.1:{port}");
-    let made = fleet.run("control-2", &["link", "add", "spare", "--from", &from, "--to", "db=127.0.0.1:9"]);
-    let trace = made["trace"].as_str().unwrap_or_else(|| panic!("a change says its trace: {made}")).to_owned();
-    let wanted = [
-        ("control-2", "api", "POST /api/links"),
-        ("web", "node/self", "snapshot"),
-        ("db", "node/self", "snapshot"),
-        ("web", "node/links/link-2", "listening"),
-    ];
-    let mut page = Value::Null;
-    eventually("the link is followed to its listener", || {
-        page = json(console, &format!("/trace/{trace}"));
-        let steps = steps(&page);
-        let came = wanted.iter().all(|(node, place, kind)| {
-            steps.iter().any(|(of, at, what)| (of.as_str(), at.as_str(), what.as_str()) == (*node, *place, *kind))
-        });
-        // Each control node applies it, sooner or later.
-        came && steps.iter().filter(|(_, _, what)| what.contains("apply link_add")).count() == 3
-            && page["data"]["silent"] == Value::Array(Vec::new())
-    });
-    let steps = page["data"]["steps"].as_array().unwrap();
-    let is = |value: &Value, text: &str| value.as_str().is_some_and(|value| value.contains(text));
-    assert!(steps.iter().any(|step| step["place"] == "group" && is(&step["kind"], "propose link_add")), "{page}");
-    assert!(steps.iter().any(|step| step["place"] == "node/leader"), "the leader's actor hears of it: {page}");
-    // Steps name their cause, and are in the order of time.
-    let listening = steps.iter().find(|step| step["kind"] == "listening").unwrap();
-    assert!(listening["cause"].is_number() && listening["took_us"].is_number(), "{listening}");
-    let times: Vec<u64> = steps.iter().map(|step| step["after_us"].as_u64().unwrap()).collect();
-    assert!(times.is_sorted(), "{times:?}");
-    // The command prints the same on any node, in the same JSON. A node that takes a second to answer is left out.
-    eventually("the command shows the steps", || {
-        let told = fleet.run("web", &["trace", &trace]);
-        assert_eq!((&told["version"], &told["data"]["id"]), (&Value::from(1), &Value::from(trace.as_str())));
-        told["data"]["steps"].as_array().unwrap().len() >= wanted.len()
-    });
-    // Every message has a trace, and a ping's crosses to the relay.
-    eventually("the trace of a ping has both of its nodes", || {
-        let actor = json(console, "/actor/node/sessions/relay-1?node=web");
-        let messages = actor["data"]["messages"].as_array().unwrap();
-        let Some(pong) = messages.iter().find(|message| message["kind"] == "pong") else { return false };
-        let ping = json(console, &format!("/trace/{}", pong["trace"].as_str().unwrap()));
-        ping["data"]["nodes"] == serde_json::json!(["web", "control-1"])
-    });
-    assert_eq!(fleet.run("db", &["trace", "0000000000000001"])["data"]["steps"], Value::Array(Vec::new()));
-    let (status, _, _) = request(console, "GET", "/trace/none", "Accept: application/json\r\n");
-    assert_eq!(status, 400);
-    trace
-}
-
-/// The recording of an actor, replayed by the simulations' own program.
-fn replayed(fleet: &DemoFleet, console: &str) {
-    let simulations = Path::new(paths::program()).with_file_name("simulations");
-    if !simulations.exists() {
-        skip(format!("{} is not built", simulations.display()));
-        return;
-    }
-    let directory = tempfile::tempdir().unwrap();
-    let replay = |file: &Path| {
-        let output = Command::new(&simulations).arg("replay").arg(file).output().unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        (output.status.success(), format!("{}{}", text(&output.stdout), text(&output.stderr)))
-    };
-    let actors = [
-        ("web", "node/control"),
-        ("web", "node/self"),
-        ("web", "node/sessions/relay-1"),
-        ("web", "node/links"),
-        ("fra", "node/relay"),
-        ("control-1", "node/leader"),
-    ];
-    for (number, (node, path)) in actors.into_iter().enumerate() {
-        let file = directory.path().join(format!("{number}.recording.json"));
-        let saved = fleet.run("control-1", &["actor", path, "--on", node, "--save", &file.display().to_string()]);
-        assert!(saved["error"].is_null(), "{saved}");
-        let (good, text) = replay(&file);
-        assert!(good, "{path} of {node}: {text}");
-        let last = saved["data"]["last"].as_u64().unwrap();
-        assert!(last == 0 || text.contains(&format!("#{last} ")), "{path} of {node} is played to its end: {text}");
-    }
-    // The browser's link saves the same kind of file, for any state that can be shown.
-    let known = json(console, "/actor/node/control?node=web")["data"]["known"].clone();
-    let at = known[0].as_u64().unwrap() + 2;
-    let (status, head, body) = request(console, "GET", &format!("/recording/node/control?node=web&at={at}"), "");
-    assert_eq!((status, head.contains("attachment; filename=\"control.recording.json\"")), (200, true), "{head}");
-    let file = directory.path().join("saved.json");
-    std::fs::write(&file, &body).unwrap();
-    let (good, text) = replay(&file);
-    assert!(good && text.contains(&format!("#{at} ")), "{text}");
-    // A changed recording is detected.
-    let mut changed: Value = serde_json::from_str(&body).unwrap();
-    changed["behavior"] = Value::from("relay");
-    std::fs::write(&file, changed.to_string()).unwrap();
-    assert!(!replay(&file).0, "what is no recording of a relay does not play as one");
 }
 
 /// Pages, API and commands return the same JSON; metrics are in Prometheus' format.
@@ -320,6 +214,9 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
                 let over = browser
                     .number("return document.documentElement.scrollWidth - document.documentElement.clientWidth");
                 assert!(over <= 0.0, "{path} is {over} pixels wider than {width}");
+                if width == 390 {
+                    assert_eq!(browser.text(BUTTONS_OFF_SCREEN), "", "{path}");
+                }
                 let failed = browser.number("return document.querySelectorAll('.failure').length");
                 assert_eq!(failed > 0.0, *name == "nothing", "{path}");
                 let paper = browser.text("return getComputedStyle(document.body).backgroundColor");
@@ -364,65 +261,6 @@ fn keys(browser: &mut Browser, console: &str) {
     assert!(browser.number("return window.here || 0") > 0.0, "the page was never reloaded");
 }
 
-/// The state after each message, recomputed from the journal, by keys and by the slider.
-fn time_travel(browser: &mut Browser, console: &str) {
-    browser.open(&format!("{console}/actor/node/control?node=web"));
-    eventually("the slider is there", || {
-        browser.number("return document.querySelectorAll('.time input[type=range]').length") > 0.0
-    });
-    let last = browser.number("return Number(document.querySelector('.time input[type=range]').max)");
-    browser.keys("[");
-    eventually("a message back is in the address", || {
-        browser.text("return location.search").contains(&format!("at={}", last - 1.0))
-    });
-    eventually("the state of then is shown", || {
-        browser.text("return document.querySelector('.state-view h2').innerText").contains("recomputed")
-    });
-    let first = json(console, "/actor/node/control?node=web")["data"]["known"][0].as_u64().unwrap();
-    let then = json(console, &format!("/actor/node/control?node=web&at={}", first + 1));
-    let now = json(console, "/actor/node/control?node=web");
-    assert_ne!(then["data"]["raw"], now["data"]["raw"], "the past differs from the present");
-    let recording = json(console, "/recording/node/control?node=web");
-    assert_eq!(
-        (&recording["behavior"], &recording["recording"]),
-        (&Value::from("control"), &Value::from(1)),
-        "{recording}"
-    );
-}
-
-/// A message is followed by a click on an actor's page, and each step links back to its actor.
-fn timeline(browser: &mut Browser, console: &str, trace: &str) {
-    browser.open(&format!("{console}/trace/{trace}"));
-    eventually("the timeline is drawn", || {
-        browser.number("return document.querySelectorAll('svg.timeline rect.turn').length") > 5.0
-    });
-    let lanes = browser
-        .text("return [...document.querySelectorAll('svg.timeline text.node')].map(it => it.textContent).join()");
-    for node in ["control-2", "web", "db"] {
-        assert!(lanes.split(',').any(|lane| lane == node), "{node} has no lane in {lanes}");
-    }
-    browser.run("window.here = 1");
-    browser.run("document.querySelector('table.steps td.path a').click()");
-    eventually("a step leads to its actor", || browser.text("return location.pathname").starts_with("/actor/"));
-    eventually("at that message", || browser.text("return location.search").contains("at="));
-    browser.open(&format!("{console}/actor/node/sessions/relay-1?node=web"));
-    eventually("messages are there", || browser.number("return document.querySelectorAll('a.trace').length") > 0.0);
-    browser.run("window.here = 1");
-    browser.keys("jf");
-    eventually("f follows the marked message", || browser.text("return location.pathname").starts_with("/trace/"));
-    assert!(browser.number("return window.here || 0") > 0.0, "the page was not reloaded");
-    let id = browser.text("return location.pathname").trim_start_matches("/trace/").to_owned();
-    // One script does both, since an update of the live page empties a field that has no focus.
-    browser.run(&format!(
-        "document.querySelector('input[name=id]').value = '{trace}'; \
-         document.querySelector('form[action=\"/trace\"] button').click()"
-    ));
-    eventually("another trace is found by its number", || {
-        let path = browser.text("return location.pathname");
-        path == format!("/trace/{trace}") && path != format!("/trace/{id}")
-    });
-}
-
 /// Pages work without scripts, by links and forms.
 fn without_scripts(browser: &mut Browser, console: &str) {
     browser.scripts(false);
@@ -449,7 +287,6 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
         json(console, page);
     }
     browser.open(&format!("{console}/"));
-    browser.run("window.here = 1");
     for process in stopped {
         kill_process(process, Signal::STOP).unwrap();
     }
@@ -501,8 +338,7 @@ fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str)
     kill_process(fleet.pid(), Signal::STOP).unwrap();
     kill_process(killed, Signal::KILL).unwrap();
     eventually("the killed node is seen", || {
-        let text = browser.text("return document.querySelector('#live').innerText");
-        text.contains("silent") || text.contains("unreachable")
+        browser.number("return document.querySelectorAll('tr.silent[data-row=\"node ams\"]').length") > 0.0
     });
     kill_process(fleet.pid(), Signal::CONT).unwrap();
     eventually("it is back after its restart", || {

@@ -1,7 +1,9 @@
 //! The operations of the console: who may run them and what the audit records, and an operator's work in a browser.
 
 use std::{
+    fs,
     net::{TcpListener, TcpStream},
+    os::unix::fs::symlink,
     thread,
 };
 
@@ -128,6 +130,8 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
     let mut requests: Vec<(String, Option<String>)> = Vec::new();
     for path in operation_paths() {
         let address = form_address(&path);
+        let page = reader.get(&address).text();
+        assert!(!page.contains("be repeated") && !page.contains("&lt;http"), "{address} has the help of a flag");
         let form = reader.open_form(&address);
         requests.push((address, Some(form)));
     }
@@ -197,6 +201,26 @@ fn a_question_is_declined_and_confirmed(hosts: &Hosts, operator: &Caller, other:
 }
 
 #[test]
+fn save_asks_before_it_adds_a_standby_that_cannot_be_relied_on() {
+    let mut cluster = cluster(2, "--on ams-1");
+    cluster.0.join_as(1, "fra-1", "node");
+    let data = cluster.0.path("rows");
+    fs::create_dir(&data).unwrap();
+    symlink(cluster.0.path("elsewhere"), data.join("journal")).unwrap();
+    cluster.add("db", "/bin/sleep 600", &format!("--on ams-1 --data-in {}", data.display()));
+    let hosts = &cluster.0;
+    let operator = Caller::at(&operator_url(hosts, 0));
+
+    let mut saving = operator.submit("/do/workload/availability?of=db", "on=ams-1&on=fra-1");
+    let question = saving.event("question");
+    let text = question["text"].as_str().unwrap();
+    assert!(text.contains("cannot rely on a standby") && text.contains("AVAILABILITY_NOT_COPYABLE"), "{text}");
+    operator.post("/answer", &format!("id={}&answer=", question["id"])).text();
+    assert_eq!(saving.event("ended")["is_done"], false);
+    assert_eq!(hosts.say(0, "workload show db").done()["spec"]["on"], json!(["ams-1"]));
+}
+
+#[test]
 fn an_operator_works_by_keyboard_alone_on_a_narrow_screen() {
     if !there("chromedriver") {
         return;
@@ -239,4 +263,26 @@ fn an_operator_works_by_keyboard_alone_on_a_narrow_screen() {
     operator.go("/");
     operator.add_relay(hosts, 2, "par-1");
     assert_eq!(operator.browser.complaints(), [""; 0]);
+
+    a_reader_enters_a_token(hosts, &mut operator, &Caller::at(&url).console);
+}
+
+fn a_reader_enters_a_token(hosts: &Hosts, reader: &mut Operator, console: &str) {
+    const INPUT: &str = "dialog[open] .rights input";
+    reader.browser.run("localStorage.clear()");
+    reader.browser.open(&format!("{console}/workloads/api"));
+    reader.sees("header .operator", "read-only");
+    reader.open_form("workload/stop", "api");
+    reader.keys_at(INPUT, &token(hosts, "eve", "act"));
+    reader.press("run");
+    reader.sees("dialog[open] .outcome", "This is no token with the role operate");
+    assert_ne!(workload(hosts)["status"]["state"], "stopped");
+
+    reader.keys_at(INPUT, &token(hosts, "bob", "operate"));
+    reader.press("run");
+    // Until then, the form shows the refusal of the first token.
+    reader.sees("dialog[open] .outcome", "Done.");
+    reader.sees("header .operator", "bob");
+    assert_eq!(workload(hosts)["status"]["state"], "stopped");
+    assert_eq!(reader.browser.run("return localStorage.length"), 0, "the token ends with its tab");
 }
