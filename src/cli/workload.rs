@@ -106,7 +106,8 @@ enum Verb {
         workload: Name,
         #[command(flatten)]
         flags: Parsed<flags::Set>,
-        /// Do not ask for confirmation if a mount gets another source, a Compose file is left out, or --url turns ACME on
+        /// Do not ask for confirmation if a mount gets another source, a Compose file is left out, a standby could
+        /// not be relied on, or --url turns ACME on
         #[arg(long)]
         yes: bool,
         /// Change nothing, and show the plan and what a check would find; not with --image, --compose or --mount
@@ -381,7 +382,7 @@ impl Command {
             Verb::Show { workload, verbose } => show(context, workload, *verbose),
             Verb::Explain { workload } => explain(context, workload),
             Verb::Check { workload: Some(workload), host, which, flags, .. } if !flags.has("compose") => {
-                adopt::check(context, workload, host.as_deref(), which)
+                adopt::check(context, workload, host.as_deref(), which, &flags.flags())
             }
             Verb::Check { workload, host, flags, verbose, .. } => {
                 preview::check(context, workload.as_ref(), host.as_deref(), flags.flags(), *verbose)

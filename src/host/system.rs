@@ -34,3 +34,7 @@ pub mod runtimes;
 pub mod signals;
 pub mod systemd;
 pub mod web;
+
+/// This program, also after an update has replaced its file.
+#[doc(hidden)]
+pub const OWN_PROGRAM: &str = "/proc/self/exe";

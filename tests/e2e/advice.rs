@@ -54,7 +54,9 @@ fn errors_and_problems_name_hosts() {
     hosts.signal(1, Signal::TERM);
     let status = hosts.until(0, "status", |status| hint(status, "NODE_SILENT").is_some());
     assert_no_id(&status["problems"].to_string());
-    assert_no_id(&hosts.say(0, "workload logs app --on web-1").failed(4, "NODE_SILENT"));
+    let logs = hosts.say(0, "workload logs app --on web-1").failed(4, "NODE_SILENT");
+    assert!(logs.contains("web-1 is unreachable, and so is the log"), "{logs}");
+    assert_no_id(&logs);
 }
 
 #[test]

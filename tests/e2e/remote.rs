@@ -295,4 +295,5 @@ fn files_the_terminal_and_the_browser_are_the_local_ones() {
     laptop.say("--context ssh://forced console --web").failed(3, "HOST_FORCES_COMMAND");
     web::the_browser_is_redirected_once(&laptop);
     web::its_key_operates_as_the_user(&laptop);
+    web::a_context_on_this_machine_operates(&laptop);
 }

@@ -249,6 +249,8 @@ fn a_restart_confirms_a_new_lease_at_once() {
         order(&world, ReplicaOrder::Restart).await;
         confirmed(&world, seconds(30)).await;
         stays(&world, &[host(WEB)], 15).await;
+        let state = world.control().unwrap().control().consensus.as_ref().unwrap().state();
+        assert!(state.audit.iter().any(|line| line.what.contains("runs only under its lease")), "{:?}", state.audit);
         world.crash(WEB);
         alone_until(&world, "the second node takes over", 11, || places(&world) == [host(DB)]).await;
     });

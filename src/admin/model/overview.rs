@@ -11,10 +11,16 @@ pub use postroad_api::page::overview::{LastReport, NodeCard, Overview};
 use postroad_cluster::{
     failure_domain::FailureDomain,
     id::{NodeId, Role},
+    printable::some,
 };
 use postroad_core::{collect::StableSort, time::WallTime};
 
-use super::{alerts, fleet_checks::lints, incidents::incidents, survival};
+use super::{
+    alerts,
+    fleet_checks::lints,
+    incidents::{Incident, incidents},
+    survival,
+};
 
 /// A percentile of the stalls, as text.
 pub fn within(stall: &Stall, percent: u64) -> String {
@@ -49,8 +55,27 @@ fn describe_state(severity: Severity, problems: &[Problem]) -> String {
     let severity = severity.as_str();
     match &incidents(problems)[..] {
         [] => severity.to_owned(),
-        [worst] => format!("{severity}: {}", worst.cause.message),
-        [worst, more @ ..] => format!("{severity}: {}, and {} more", worst.cause.message, words(more.len() as u64)),
+        [worst] => format!("{severity}: {}", headline(worst, problems)),
+        [worst, more @ ..] => {
+            format!("{severity}: {}, and {} more", headline(worst, problems), words(more.len() as u64))
+        }
+    }
+}
+
+/// Clients notice what is down, so that comes before the lost host that is its cause.
+fn headline(worst: &Incident<'_>, problems: &[Problem]) -> String {
+    let cause = &worst.cause.message;
+    if worst.cause.code == "WORKLOAD_DOWN" {
+        return cause.clone();
+    }
+    let workloads = problems.iter().filter(|problem| problem.code == "WORKLOAD_DOWN");
+    let links = worst.consequences.iter().filter(|problem| problem.code == "LINK_DOWN");
+    let mut down: Vec<&str> = workloads.map(|problem| problem.subject.as_str()).collect();
+    down.extend(links.map(|problem| problem.subject.as_str()));
+    match down.as_slice() {
+        [] => cause.clone(),
+        [only] => format!("{only} is down; {cause}"),
+        several => format!("{} are down; {cause}", some(several)),
     }
 }
 
@@ -137,6 +162,28 @@ fn rank(roles: &[Role]) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_is_down_comes_before_the_lost_host() {
+        let problem = |(severity, code, subject, message): (Severity, &str, &str, &str)| {
+            let [code, subject, message] = [code, subject, message].map(str::to_owned);
+            Problem { severity, code, subject, since: WallTime(0), message, hint: String::new(), local: false }
+        };
+        let lost = (Severity::Degraded, "NODE_SILENT", "node fra", "fra is silent");
+        let shop = (Severity::Failing, "WORKLOAD_DOWN", "workload shop", "workload shop does not run: fra is lost");
+        let api = (Severity::Failing, "WORKLOAD_DOWN", "workload api", "workload api does not run: it exits");
+        let link = (Severity::Failing, "LINK_DOWN", "link sql", "link sql carries nothing: fra does not report");
+        for (problems, expected) in [
+            (vec![lost], "fra is silent"),
+            (vec![lost, shop], "workload shop is down; fra is silent"),
+            (vec![lost, link, shop], "workload shop, link sql are down; fra is silent"),
+            (vec![lost, link, api], "workload api, link sql are down; fra is silent, and one more"),
+            (vec![lost, api], "workload api does not run: it exits, and one more"),
+        ] {
+            let problems: Vec<Problem> = problems.into_iter().map(problem).collect();
+            assert_eq!(describe_state(Severity::Failing, &problems), format!("failing: {expected}"));
+        }
+    }
 
     #[test]
     #[expect(deprecated, reason = "programs may still call it")]

@@ -7,13 +7,15 @@ use postroad_client::{
     answer::with_exact_spec,
     options::workload::{Flags, addresses, changes::changes, data::has_standby, undo},
     plan::{
-        Present, Step, Wanted, carry_out, draft::Draft, goal::Goal, outcome::Outcome, plan, present, rollout::Subject,
+        Present, Step, Wanted, carry_out, data::owner, draft::Draft, goal::Goal, outcome::Outcome, plan, present,
+        rollout::Subject,
     },
 };
 use postroad_cluster::{id::Name, workload::ingress::HttpAddresses};
 use postroad_host::output::progress::ProgressOutput;
 
 use super::{
+    check::standby,
     data, file,
     flags::Sending,
     follow::{Follower, Following},
@@ -60,7 +62,9 @@ fn await_addition(context: &Context, draft: Draft, answer: Output, following: &F
     }
     warnings.extend(if has_https { certificate::warnings(context, &name) } else { closed_ingresses(&read(&output)?) });
     warnings.extend(replica_warnings(&read(&output)?));
-    done.lines.extend(data::introduction(&read(&output)?));
+    if !done.fields.contains_key(standby::OBSTACLES) {
+        done.lines.extend(data::introduction(&read(&output)?));
+    }
     Ok(done.add_to(output).warn(warnings))
 }
 
@@ -117,6 +121,17 @@ pub(super) fn set(
     if update.warning.is_some() && passphrase::is_interactive() {
         confirm(yes, "the workload loses the settings of the files that are left out")?;
     }
+    if has_standby(&draft.spec) && !has_standby(&before.spec) {
+        let spec = &draft.spec.clone();
+        let owner = owner(&before).map_or("", String::as_str);
+        let subject = data::measure::Subject { name, spec, owner, original: Vec::new() };
+        // A script is not asked, and gets the warning with the result.
+        if let Some(question) = standby::warn(&context.client()?, &subject, &mut draft)
+            && passphrase::is_interactive()
+        {
+            confirm(yes, &question)?;
+        }
+    }
     mounts::provide(context, &mut draft, yes)?;
     urls::publish(context, &mut draft, flags, Some(&before), Some(yes))?;
     if !flags.has("url") {
@@ -172,7 +187,8 @@ fn await_change(
         }
         output.warnings.extend(addresses::odd_paths(&after.spec.from));
     }
-    if after.spec.on != before.spec.on || has_standby(&after.spec) != has_standby(&before.spec) {
+    let has_other_nodes = after.spec.on != before.spec.on || has_standby(&after.spec) != has_standby(&before.spec);
+    if has_other_nodes && !draft.done.fields.contains_key(standby::OBSTACLES) {
         output.human.extend(data::introduction(&after).iter().flat_map(|line| ["\n", line]));
     }
     output = draft.done.add_to(output);

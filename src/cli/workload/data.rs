@@ -1,6 +1,6 @@
 //! `postroad workload data`: who has a workload's data, how old its copy is, and deleting what a node no longer needs.
 
-mod fencing;
+pub(super) mod fencing;
 pub(super) mod follow;
 pub(super) mod kept;
 pub(super) mod measure;

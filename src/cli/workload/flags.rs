@@ -31,6 +31,9 @@ const REST: &str = "Failover and updates";
 /// The heading of the flags that say how a command asks and waits.
 pub(super) const OF_COMMAND: &str = "This command";
 
+/// The options of `adopt` that `check` takes too.
+pub(super) const OF_ADOPTION: [&str; 3] = ["service", "port", "url"];
+
 fn under_headings(mut arguments: Vec<Arg>) -> Vec<Arg> {
     let mut sorted = Vec::new();
     for (heading, flags) in HEADINGS {
@@ -89,22 +92,24 @@ impl Table for Adopt {
     }
 }
 
-/// The options of `add` that decide how a project differs from Compose.
+/// The options of `add` that decide how a project differs from Compose. Some are also those of an adoption.
 #[derive(Debug)]
 pub(super) struct Check;
 
 impl Table for Check {
     fn arguments() -> Vec<Arg> {
-        const OF_PROJECT: [&str; 8] = ["service", "port", "url", "on", "replicas", "mode", "mount", "env"];
+        const OF_PROJECT: [&str; 5] = ["on", "replicas", "mode", "mount", "env"];
         let mut arguments = Vec::new();
         for field in &TABLE {
             if field.flag == "compose" {
                 arguments.push(argument(field).conflicts_with_all(["container", "project"]));
+            } else if OF_ADOPTION.contains(&field.flag) {
+                arguments.push(argument(field));
             } else if OF_PROJECT.contains(&field.flag) {
                 arguments.push(argument(field).requires("compose"));
             }
         }
-        arguments.into_iter().map(|argument| argument.help_heading("Before add")).collect()
+        arguments.into_iter().map(|argument| argument.help_heading("Before add or adopt")).collect()
     }
 }
 

@@ -12,7 +12,11 @@ use clap::Args;
 use postroad_actors::ports::replica::OutputPlace;
 use postroad_api::{endpoint, status::workload::WorkloadStatus, types::WorkloadOutput};
 use postroad_client::plan::present;
-use postroad_cluster::{id::Name, printable::plain_line, refusal::Kind};
+use postroad_cluster::{
+    id::Name,
+    printable::plain_line,
+    refusal::{Kind, code},
+};
 use postroad_core::time::WallTime;
 use postroad_host::output::{errors::Failure, format::now, result::Output};
 use postroad_services::workload::{output_log, replicas::output_file};
@@ -122,12 +126,26 @@ impl Logs {
         place: &str,
     ) -> Result<(WorkloadOutput, Vec<String>), Failure> {
         let request = endpoint::WORKLOAD_OUTPUT.request(&self.workload).query("node", node).query(side, place);
-        let (mut part, output) = context.call(request)?;
+        let (mut part, output) = context.call(request).map_err(|failure| self.explain_silence(node, failure))?;
         // No node speaks under another one's name.
         if !node.is_empty() {
             node.clone_into(&mut part.node);
         }
-        Ok((part, output.warnings))
+        let mut warnings = Vec::new();
+        if !output.warnings.is_empty() {
+            warnings.push(format!("{} is unreachable, and so is its log. These lines were read earlier", part.node));
+        }
+        Ok((part, warnings))
+    }
+
+    /// The node's own words are about a page of the console, and its copies.
+    fn explain_silence(&self, node: &str, failure: Failure) -> Failure {
+        if failure.code != code::NODE_SILENT.as_str() {
+            return failure;
+        }
+        let message = format!("{node} is unreachable, and so is the log that {} has written there", self.workload);
+        Failure { message, ..failure }
+            .hint("The log can be read again once that host is back. See what is known of it: postroad status")
     }
 
     /// Prints these lines, and what is added. A node that does not answer is asked again.

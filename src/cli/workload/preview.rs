@@ -33,7 +33,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::differences::{Difference, Project};
-use super::{adopt, check::finding, images, mounts};
+use super::{
+    adopt,
+    check::{addresses::find_taken, finding},
+    images, mounts,
+};
 use crate::cli::Context;
 
 /// The screen into which the result fits without `--verbose`.
@@ -85,6 +89,7 @@ pub(super) fn check(
     }
     let port_warning = draft.mounts.port_warning.clone();
     preview.found.extend(mounts::ports::find_busy(&client, &name, &draft.mounts));
+    preview.found.extend(find_taken(&client, &draft.spec)?);
     match mounts::provide(context, &mut draft, true) {
         Ok(()) => {}
         Err(failure) if failure.kind == Kind::Refused => preview.found.extend(obstacles(failure)),

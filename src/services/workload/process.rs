@@ -14,7 +14,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 /// This program, also after an update has replaced its file.
-pub const OWN_PROGRAM: &str = "/proc/self/exe";
+pub const OWN_PROGRAM: &str = postroad_host::system::OWN_PROGRAM;
 
 /// The first word of the command lines that only this program uses.
 pub(super) const KEEPER: &str = "keeper";

@@ -30,7 +30,14 @@ fn check_and_status_name_a_link_that_leads_out_of_the_data() {
     let data = fleet.create_data(1);
     symlink("/srv/wal", data.join("pg_wal")).unwrap();
     symlink("/srv/data/pg_wal", data.join("inward")).unwrap();
-    add_app(&fleet);
+    let run = fleet.program("app", IDLE);
+    fleet.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} --on fra-1")).done();
+    let set = "workload set app --on par-1 --failover fast --copy-every 2 --max-pause 20";
+    let set = fleet.hosts().command(0, &set.split(' ').collect::<Vec<_>>()).output().unwrap();
+    let said = String::from_utf8_lossy(&[set.stdout, set.stderr].concat()).into_owned();
+    assert!(set.status.success() && said.contains("app cannot rely on a standby if fra-1 is lost"), "{said}");
+    assert!(!said.contains("you recover by a promotion"), "{said}");
+    fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
 
     let words = "pg_wal in /srv/data is a symbolic link to /srv/wal";
     let checked = fleet.hosts().say(0, "workload check app");

@@ -360,7 +360,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
     ),
     ("what_does_not_arrive_is_said in tests/e2e/alert.rs", &["ALERT_NOT_CONFIGURED"]),
     (
-        "other_machines_need_a_token_and_tls_to_read in tests/e2e/console_acting.rs",
+        "other_machines_need_a_token_and_tls_to_read in tests/e2e/console_acting/single.rs",
         &["TOKEN_MISSING", "TOKEN_WRONG", "CONSOLE_KEY_EXPOSED", "CONSOLE_NO_TLS"],
     ),
 ];

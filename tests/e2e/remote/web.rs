@@ -13,7 +13,7 @@ use postroad_test_support::{
 };
 use serde_json::Value;
 
-use super::laptop::Laptop;
+use super::laptop::{Laptop, script};
 
 fn start(laptop: &Laptop, line: &str) -> Process {
     Process::start("the console", &mut laptop.command(line), &laptop.path("console.log")).unwrap()
@@ -67,4 +67,18 @@ pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
     reader.post("/logs/app", "").refused(403, "TOKEN_MISSING");
     reader.get("/api/console/workloads/app/output?node=fra-1").refused(403, "TOKEN_MISSING");
     assert_eq!(kim.post("/logs/app", "").event("line"), "began");
+}
+
+/// Only the `postroad` on the path finds the node, as only sudo does for a user of its host. So a button must go
+/// through the context, and not take its target for `--context localhost`.
+pub(super) fn a_context_on_this_machine_operates(laptop: &Laptop) {
+    let login = laptop.path("login-ams-1");
+    script(&laptop.path("bin/postroad"), &format!("SSH_ORIGINAL_COMMAND=\"postroad $*\" exec {}", login.display()));
+    laptop.say("context add here localhost").done();
+    let mut console = start(laptop, "--json --context here console --web");
+    let printed = |text: &str| text.lines().find_map(|line| serde_json::from_str::<Value>(line).ok());
+    let answer = console.says(PATIENCE, printed).unwrap();
+    let kim = Caller::at(answer["data"]["operator_url"].as_str().unwrap_or_else(|| panic!("{answer}")));
+    kim.submit("/do/link/remove?of=db", "").done();
+    laptop.say("link show db").failed(3, "LINK_UNKNOWN");
 }

@@ -115,7 +115,12 @@ pub(crate) fn apply(
             }
             Change::LeaseConfirmed => {
                 known.unleased = None;
-                news.push(format!("workload {name} can fail over from now on"));
+                // A workload with data has a lease and no failover. Entries of earlier levels apply as they did.
+                if cluster.check_level(Level(4)).is_ok() {
+                    news.push(format!("workload {name} runs only under its lease from now on"));
+                } else {
+                    news.push(format!("workload {name} can fail over from now on"));
+                }
             }
             Change::StopProved { last } => {
                 if scheduling(&known.spec, known.ownership.as_deref(), cluster) == Scheduling::Placements {

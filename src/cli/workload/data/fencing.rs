@@ -3,7 +3,7 @@
 use postroad_cluster::workload::limits::VOTERS_MIN;
 
 /// `voters` are the names of those relays. They may not be chosen yet.
-pub(super) fn describe_price(workload: &str, voters: &[&str]) -> String {
+pub(in crate::cli::workload) fn describe_price(workload: &str, voters: &[&str]) -> String {
     let condition = if voters.len() < VOTERS_MIN {
         "a majority of the relays that vote on its lease. Without that majority".to_owned()
     } else {

@@ -1,5 +1,6 @@
 //! What `workload show` says of the losses that a workload survives, and of the relays that vote on its lease.
 
+use postroad_admin::model::losses;
 use postroad_api::{
     status::workload::{WorkloadState, WorkloadStatus},
     types::{Workload, WorkloadSpec},
@@ -7,7 +8,7 @@ use postroad_api::{
 use postroad_cluster::{printable::printable, workload::record::FailoverSpeed};
 use postroad_host::output::result::Style;
 
-use crate::cli::workload::check::{losses, promises};
+use crate::cli::workload::check::promises;
 
 pub(super) fn describe(workload: &Workload, verbose: bool, style: Style, line: &mut impl FnMut(&str, String)) {
     let Some(status) = &workload.status else { return };
