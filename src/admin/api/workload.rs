@@ -7,6 +7,7 @@ use postroad_actors::{
 };
 use postroad_api::{
     endpoint,
+    status::certificate::CertificateStatus,
     types::{RolloutRecord, Workload, WorkloadHistory, WorkloadOrder, WorkloadPage, WorkloadRevision},
 };
 use postroad_cluster::{
@@ -23,7 +24,7 @@ use postroad_cluster::{
         revision::Template,
     },
 };
-use postroad_core::level::Level;
+use postroad_core::{collect::Collect as _, level::Level};
 use postroad_host::output::errors::Failure;
 use postroad_trust::SecretValue;
 use serde_json::json;
@@ -42,6 +43,7 @@ mod restore;
 
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_PAGE.pattern, &ApiState::workload_page),
+    serve(endpoint::WORKLOAD_LIST.pattern, &ApiState::workload_list),
     serve(endpoint::WORKLOAD_ADD.pattern, &ApiState::workload_add),
     serve(endpoint::WORKLOAD_SHOW.pattern, &ApiState::workload_show),
     serve(endpoint::WORKLOAD_HISTORY.pattern, &ApiState::workload_history),
@@ -84,6 +86,22 @@ impl ApiState {
         let (_, warnings) = self.state().await?;
         let workloads = self.status().await.into_inner().workloads;
         Ok(endpoint::WORKLOAD_PAGE.answer(&WorkloadPage { now: self.context().wall(), workloads }).warn(warnings))
+    }
+
+    /// Every workload with its specification. Each request for a single one computes the status of all, so a command
+    /// that needs them all asks here. It waits for reports that a new leader still lacks.
+    async fn workload_list(&self, _: &ApiRequest) -> ApiResult {
+        if !self.consensus()?.state().workloads.workloads.is_empty() {
+            self.settled_facts().await;
+        }
+        let (state, warnings) = self.state().await?;
+        let Status { workloads, certificates, .. } = self.status().await.into_inner();
+        let mut statuses = workloads.into_iter().map(|status| (status.name.clone(), status)).collect_map();
+        let mut all = Vec::new();
+        for (name, record) in &state.workloads.workloads {
+            all.push(to_api_workload(&state, name, record, statuses.remove(name), &certificates));
+        }
+        Ok(endpoint::WORKLOAD_LIST.answer(&all).warn(warnings))
     }
 
     async fn workload_show(&self, call: &ApiRequest) -> ApiResult {
@@ -334,27 +352,37 @@ impl ApiState {
     async fn workload(&self, text: &str, entry: Option<u64>) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let (name, record) = find(&state, text)?;
-        let Status { workloads, mut certificates, .. } = self.status().await.into_inner();
+        let Status { workloads, certificates, .. } = self.status().await.into_inner();
         let status = workloads.into_iter().find(|status| status.name == *name);
-        certificates.retain(|known| known.workloads.contains(name));
-        let history = record.history();
-        let rollouts = history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| named(&state, node)));
-        let workload = Workload {
-            name: name.clone(),
-            spec: described(&state, &record.spec),
-            made: record.made,
-            changed: record.changed.0,
-            status,
-            certificates,
-            rollouts: rollouts.collect(),
-            as_of: state.version.0,
-            entry,
-        };
+        let workload = Workload { entry, ..to_api_workload(&state, name, record, status, &certificates) };
         Ok(endpoint::WORKLOAD_SHOW.answer(&workload).warn(warnings))
     }
 
     async fn workload_status(&self, name: &Name) -> Option<WorkloadStatus> {
         self.status().await.into_inner().workloads.into_iter().find(|status| status.name == *name)
+    }
+}
+
+/// A workload of the cluster's state, as the API shows it. `certificates` are those of all workloads.
+fn to_api_workload(
+    state: &ClusterState,
+    name: &Name,
+    record: &WorkloadRecord,
+    status: Option<WorkloadStatus>,
+    certificates: &[CertificateStatus],
+) -> Workload {
+    let history = record.history();
+    let rollouts = history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| named(state, node)));
+    Workload {
+        name: name.clone(),
+        spec: described(state, &record.spec),
+        made: record.made,
+        changed: record.changed.0,
+        status,
+        certificates: certificates.iter().filter(|known| known.workloads.contains(name)).cloned().collect(),
+        rollouts: rollouts.collect(),
+        as_of: state.version.0,
+        entry: None,
     }
 }
 

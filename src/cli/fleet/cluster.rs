@@ -10,7 +10,7 @@ use postroad_client::{
     Client,
     answer::read_to_change,
     options::{balancer, link::LinkOptions},
-    plan::present::is_unknown_workload,
+    plan::present::{is_unknown_workload, workloads_to_change},
 };
 use postroad_cluster::{id::Name, media::table::Table, refusal::code, setting::shown_name};
 use postroad_core::collect::Collect as _;
@@ -67,8 +67,8 @@ impl Configuration {
         for kind in [Kind::Setting, Kind::Acme, Kind::Link, Kind::Balancer, Kind::Server, Kind::Media] {
             all.read_part(client, kind, "")?;
         }
-        for status in client.call(endpoint::WORKLOAD_PAGE.request())?.0.workloads {
-            all.read_part(client, Kind::Workload, status.name.as_str())?;
+        for workload in workloads_to_change(client)? {
+            all.workloads.insert(workload.name.clone(), workload);
         }
         Ok(all)
     }

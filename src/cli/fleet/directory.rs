@@ -181,12 +181,16 @@ impl Files {
     }
 
     pub(super) fn source(&self, kind: Kind, name: &str) -> Option<&Source> {
+        fn of<'a, T>(all: &'a Declared<T>, name: &str) -> Option<&'a Source> {
+            all.get(&name.parse::<Name>().ok()?).map(|(source, _)| source)
+        }
         match kind {
             Kind::Setting | Kind::Acme => self.cluster.as_ref(),
-            _ => self
-                .resources()
-                .find(|resource| resource.0 == kind && resource.1.as_str() == name)
-                .map(|(_, _, source)| source),
+            Kind::Link => of(&self.links, name),
+            Kind::Balancer => of(&self.balancers, name),
+            Kind::Server => of(&self.servers, name),
+            Kind::Workload => of(&self.workloads, name),
+            Kind::Media => None,
         }
     }
 }

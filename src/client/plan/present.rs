@@ -59,6 +59,32 @@ pub fn workload_to_change(client: &Client, name: &Name) -> Result<(Workload, Out
     Ok((read_to_change::<_, WorkloadSpec>(&with_exact_spec(answer.clone()))?, answer))
 }
 
+/// Every workload as [`workload_to_change`] gives it. A node of an earlier release is asked for each by itself.
+#[doc(hidden)]
+pub fn workloads_to_change(client: &Client) -> Result<Vec<Workload>, Failure> {
+    let answer = match client.send(endpoint::WORKLOAD_LIST.request()) {
+        Err(failure) if failure.code == "NODE_TOO_OLD" => return workloads_one_by_one(client),
+        answer => answer?,
+    };
+    let mut workloads = Vec::new();
+    for item in read::<Vec<Value>>(&answer)? {
+        workloads.push(read_to_change::<_, WorkloadSpec>(&with_exact_spec(Output::new(item, "")))?);
+    }
+    Ok(workloads)
+}
+
+fn workloads_one_by_one(client: &Client) -> Result<Vec<Workload>, Failure> {
+    let mut workloads = Vec::new();
+    for status in client.call(endpoint::WORKLOAD_PAGE.request())?.0.workloads {
+        match workload_to_change(client, &status.name) {
+            Ok((workload, _)) => workloads.push(workload),
+            Err(failure) if is_unknown_workload(&failure) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(workloads)
+}
+
 /// Whether a request has failed because there is no such workload.
 pub fn is_unknown_workload(failure: &Failure) -> bool {
     failure.code == code::WORKLOAD_UNKNOWN.as_str()
