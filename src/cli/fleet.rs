@@ -6,6 +6,7 @@
 //! | read what is wanted, and what is present | `directory`, `cluster` |
 //! | find what differs | `changes` |
 //! | check it by the cluster's own rules, and put it in order | `rehearsal` |
+//! | find what can be made side by side | `stages` |
 //! | what files cannot hold | `needs` |
 
 pub mod apply;
@@ -17,3 +18,4 @@ mod forms;
 mod needs;
 pub mod plan;
 mod rehearsal;
+mod stages;

@@ -252,6 +252,38 @@ fn a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked() {
     say(&hosts, "link show pg").done();
 }
 
+fn write_workload(hosts: &Hosts, name: &str, run: &str) {
+    let text = format!("[workload]\nname = \"{name}\"\nrun = \"{run}\"\non = \"fra-1, par-1\"\n");
+    write(hosts, &format!("f/workloads/{name}.toml"), text);
+}
+
+#[test]
+fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
+    let hosts = fleet();
+    write_workload(&hosts, "a", "/bin/sleep 600");
+    write_workload(&hosts, "b", "/bin/sleep 600");
+    let output = say(&hosts, "apply f --yes");
+    let at = |line: &str| output.text.find(line).unwrap_or_else(|| panic!("no {line:?} in {}", output.text));
+    assert!(at("workload b is added") < at("workload a runs on"), "{}", output.text);
+    assert_eq!(output.done()["applied"], 2);
+
+    write_workload(&hosts, "c", "/bin/false");
+    write_workload(&hosts, "d", "/bin/sleep 600");
+    write_workload(&hosts, "e", "/bin/false");
+    say(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
+    let files = hosts.path("f").display().to_string();
+    let output = hosts.command(0, &["apply", files.as_str(), "--yes", "--prune"]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(5), "{text}");
+    let stop = format!(
+        "apply has stopped at workload c in {files}/workloads/c.toml; 1 of 4 changes were made; also added, and not \
+         seen to run: e. Run it again to go on"
+    );
+    assert!(text.contains("workload d runs on") && text.contains(&stop), "{text}");
+    assert_eq!(planned(&say(&hosts, "plan f --prune")), ["remove server other"]);
+    assert_eq!(say(&hosts, "apply f --yes --prune").done()["applied"], 1);
+}
+
 #[test]
 fn an_error_in_any_file_names_its_line_and_key_and_nothing_is_applied() {
     let (hosts, port) = (fleet(), free_ports(1)[0]);

@@ -1,9 +1,17 @@
 //! `postroad apply`: makes the cluster what the files of a fleet say.
 
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
 use clap::Args;
 use postroad_api::{Failure, Output, endpoint, segment, types::SettingSet};
 use postroad_client::plan::carry_out;
-use postroad_cluster::{printable::printable, setting::stored_name};
+use postroad_cluster::{
+    printable::{printable, some},
+    setting::stored_name,
+};
 use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
@@ -13,18 +21,26 @@ use super::{
     directory::located,
     forms::Kind,
     plan::{ID_BYTES, Plan, Scope},
+    stages,
 };
 use crate::cli::{
     Context, confirm,
-    workload::{Following, file::declared},
+    workload::{
+        Following,
+        file::{additions::Additions, declared},
+    },
 };
+
+/// How long new workloads are added before those under way are looked at again. Each look reads the status of all.
+const ADDING_MAX: Duration = Duration::from_secs(1);
 
 /// Make the cluster what the files of a fleet say, after showing the changes
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad apply fleet\n\n\
                         All files are checked first, and an error in one changes nothing. Each workload is followed \
-                        until it runs, and the first failure ends the command. Run it again to go on: what is as its \
-                        file says is not touched. Data and secrets are never removed.")]
+                        until it runs, and new ones start side by side. After the first failure nothing more is \
+                        begun. Run it again to go on: what is as its file says is not touched. Data and secrets are \
+                        never removed.")]
 pub struct Command {
     #[command(flatten)]
     scope: Scope,
@@ -75,30 +91,45 @@ impl Command {
                 self.stale(&format!("somebody has changed {} meanwhile, so nothing was changed", kind.title(name)))
             );
         }
-        for (done, change) in plan.changes.iter().enumerate() {
-            let rest = || format!("{done} of {} changes were made before it", plan.changes.len());
-            let result = self.carry_out(context, &plan, done).map_err(|failure| {
-                let source = plan.files.source(change.kind, &change.name).filter(|_| change.action != Action::Remove);
-                let place = source.map(|source| located(source, &failure).location.to_string());
-                let place = place.map(|place| format!("{place}: ")).unwrap_or_default();
-                let message = format!("{place}{}: {}; {}", change.title(), failure.message, rest());
-                let details = json!({ "applied": done, "cause": failure.details });
-                Failure { message: printable(&message).into_owned(), details, ..failure }
-            })?;
-            output.warnings.extend(
-                result.warnings.iter().map(|warning| printable(&format!("{}: {warning}", change.title())).into_owned()),
-            );
-            let text = result.human.lines().map(printable).collect::<Vec<_>>().join("\n");
-            if result.exit.is_some() {
-                output.data["outcome"] = result.data["outcome"].clone();
-                let human =
-                    format!("{text}\napply has stopped at {}; {}. Run it again to go on", change.title(), rest());
-                return Ok(Output { human, exit: result.exit, ..output });
+        let mut tally = Tally { plan: &plan, progress, output, applied: 0, failed: None, also_failed: Vec::new() };
+        for stage in stages::find(&plan.changes) {
+            if stage.len() > 1 && !self.following.detach {
+                self.add_together(context, stage.into(), &mut tally);
+                continue;
             }
-            progress.line(if text.is_empty() { format!("{} {}", change.title(), past(change)) } else { text });
-            output.data["applied"] = json!(done + 1);
+            for place in stage {
+                if tally.failed.is_none() {
+                    tally.note(place, self.carry_out(context, &plan, place));
+                }
+            }
         }
-        Ok(Output { human: format!("applied {}", plan.summary()), ..output })
+        tally.into_result()
+    }
+
+    /// Adds the new workloads at these places, and follows them together. After a failure it adds no more, and follows
+    /// those under way to their end, because the next `apply` would not look at them.
+    fn add_together(&self, context: &Context, mut coming: VecDeque<usize>, tally: &mut Tally<'_>) {
+        let plan = tally.plan;
+        let mut additions = Additions::new(context, &self.following);
+        while !additions.is_empty() || (tally.failed.is_none() && !coming.is_empty()) {
+            let began = Instant::now();
+            while tally.failed.is_none() && additions.has_room() && began.elapsed() < ADDING_MAX {
+                let Some(place) = coming.pop_front() else { break };
+                let change = &plan.changes[place];
+                let Work::Workload(prepared) = &change.work else {
+                    tally.note(place, self.carry_out(context, plan, place));
+                    continue;
+                };
+                let checked = self.check_again(context, plan, place);
+                match checked.and_then(|()| additions.add(place, (**prepared).clone(), self.yes)) {
+                    Ok(()) => tally.progress.line(format!("{} {}", change.title(), past(change))),
+                    Err(failure) => tally.note(place, Err(failure)),
+                }
+            }
+            for (place, result) in additions.follow(tally.failed.is_some()) {
+                tally.note(place, result);
+            }
+        }
     }
 
     fn stale(&self, message: &str) -> Failure {
@@ -106,18 +137,24 @@ impl Command {
             .hint(format!("Review the new plan: postroad plan {}", self.scope.written()))
     }
 
-    fn carry_out(&self, context: &Context, plan: &Plan, place: usize) -> Result<Output, Failure> {
+    /// Checks a resource before its change, because an earlier rollout may have taken minutes. The second half of a split
+    /// change is not checked, since its first half has changed the resource.
+    fn check_again(&self, context: &Context, plan: &Plan, place: usize) -> Result<(), Failure> {
         let change = &plan.changes[place];
-        let client = context.client()?;
-        // The resource is checked again, because an earlier rollout may have taken minutes. The second half of a split
-        // change is not checked, since its first half has changed the resource.
         if place > 0 && !matches!(change.work, Work::Links(..)) {
             let mut now = Configuration::default();
-            now.read_part(&client, change.kind, &change.name)?;
+            now.read_part(&context.client()?, change.kind, &change.name)?;
             if now.stamp(change.kind, &change.name) != plan.cluster.configuration.stamp(change.kind, &change.name) {
                 return Err(self.stale("somebody has changed it meanwhile"));
             }
         }
+        Ok(())
+    }
+
+    fn carry_out(&self, context: &Context, plan: &Plan, place: usize) -> Result<Output, Failure> {
+        self.check_again(context, plan, place)?;
+        let change = &plan.changes[place];
+        let client = context.client()?;
         match &change.work {
             Work::Setting(value) => {
                 let body = SettingSet { value: value.to_string() };
@@ -130,14 +167,87 @@ impl Command {
             Work::Workload(prepared) => {
                 // The first half of a split change is not awaited: the workload may need its later links to become
                 // healthy.
-                let is_half = |later: &Change| later.kind == Kind::Workload && later.name == change.name;
-                let waits = !plan.changes[place + 1..].iter().any(is_half);
+                let waits = !stages::is_first_half(&plan.changes, place);
                 prepared.clone().carry_out(context, self.yes, &self.following, waits)
             }
             Work::Links(name, spec) => declared::link(context, name, spec, &self.following),
             Work::NoWorkload(name) => declared::remove(context, name),
         }
     }
+}
+
+/// What has become of the changes so far.
+struct Tally<'a> {
+    plan: &'a Plan,
+    progress: ProgressOutput,
+    output: Output,
+    /// How many changes have ended well.
+    applied: usize,
+    /// The place and the result of the first change that has not.
+    failed: Option<(usize, Result<Output, Failure>)>,
+    /// The workloads that were under way then, and have not ended well either.
+    also_failed: Vec<String>,
+}
+
+impl Tally<'_> {
+    /// Takes the result of the change at this place.
+    fn note(&mut self, place: usize, result: Result<Output, Failure>) {
+        let plan = self.plan;
+        let change = &plan.changes[place];
+        let titled = |text: &str| printable(&format!("{}: {text}", change.title())).into_owned();
+        if let Ok(ended) = &result {
+            self.output.warnings.extend(ended.warnings.iter().map(String::as_str).map(titled));
+        }
+        match result {
+            Ok(ended) if ended.exit.is_none() => {
+                let text = printable_text(&ended);
+                self.progress.line(if text.is_empty() { format!("{} {}", change.title(), past(change)) } else { text });
+                self.applied += 1;
+            }
+            first if self.failed.is_none() => self.failed = Some((place, first)),
+            later => {
+                self.progress.line(match later {
+                    Ok(ended) => printable_text(&ended),
+                    Err(failure) => titled(&failure.message),
+                });
+                self.also_failed.push(change.name.clone());
+            }
+        }
+    }
+
+    fn into_result(self) -> Result<Output, Failure> {
+        let Self { plan, mut output, applied, failed, also_failed, .. } = self;
+        output.data["applied"] = json!(applied);
+        let Some((place, result)) = failed else {
+            return Ok(Output { human: format!("applied {}", plan.summary()), ..output });
+        };
+        let change = &plan.changes[place];
+        let source = plan.files.source(change.kind, &change.name).filter(|_| change.action != Action::Remove);
+        let mut rest = format!("{applied} of {} changes were made", plan.changes.len());
+        if !also_failed.is_empty() {
+            rest = format!("{rest}; also added, and not seen to run: {}", some(&also_failed));
+        }
+        match result {
+            Ok(ended) => {
+                output.data["outcome"] = ended.data["outcome"].clone();
+                output.data["stopped_at"] = json!(place);
+                let file = source.map(|source| format!(" in {}", source.path.display())).unwrap_or_default();
+                let stop = format!("apply has stopped at {}{file}; {rest}. Run it again to go on", change.title());
+                let human = format!("{}\n{}", printable_text(&ended), printable(&stop));
+                Ok(Output { human, exit: ended.exit, ..output })
+            }
+            Err(failure) => {
+                let file = source.map(|source| format!("{}: ", located(source, &failure).location)).unwrap_or_default();
+                let message = format!("{file}{}: {}; {rest}", change.title(), failure.message);
+                let details = json!({ "applied": applied, "stopped_at": place, "cause": failure.details });
+                Err(Failure { message: printable(&message).into_owned(), details, ..failure })
+            }
+        }
+    }
+}
+
+fn printable_text(output: &Output) -> String {
+    output.human.lines().map(printable).collect::<Vec<_>>().join("\n")
 }
 
 fn question(plan: &Plan) -> String {

@@ -1,5 +1,6 @@
 //! A workload as a file describes it.
 
+pub(in crate::cli) mod additions;
 pub(in crate::cli) mod declared;
 
 use std::{path::Path, sync::LazyLock};

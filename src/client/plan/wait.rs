@@ -11,6 +11,7 @@ use postroad_api::{
     types::Workload,
 };
 use postroad_cluster::{id::Name, workload::limits::BEFORE_ROLLOUT_TIMEOUT};
+use postroad_core::time::WallTime;
 
 use super::{goal::Goal, present, starting::StartTime};
 use crate::Client;
@@ -24,7 +25,10 @@ const FAILING_MAX: Duration = Duration::from_secs(6);
 
 /// How long a command waits while hosts get images, beside its other waits. Few pulls take longer.
 const PREPARING_MAX: Duration = Duration::from_mins(15);
-const ASK_EVERY: Duration = Duration::from_millis(300);
+
+/// The pause between two answers, by which a wait counts its time.
+#[doc(hidden)]
+pub const ASK_EVERY: Duration = Duration::from_millis(300);
 
 /// When a command says what it waits for. Most changes are done by then.
 const EXPLAINED_AFTER: Duration = Duration::from_secs(9);
@@ -78,53 +82,117 @@ pub fn wait(
     deadline: Option<Instant>,
     report: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Waited, Failure> {
-    let mut last_failure = before.and_then(WorkloadStatus::last_failure);
-    let mut failures = 0;
-    let mut start_time = StartTime::default();
-    let mut progressed = Instant::now();
-    let mut waited = Duration::ZERO;
-    let mut preparing = Duration::ZERO;
-    let mut last_epochs = Vec::new();
-    let mut same_answers = 0;
-    let mut last_counts: Option<Counts> = None;
-    let mut is_explained = false;
-    let mut spare_answers = 0;
+    let mut wait = Wait::new(before, goal);
     loop {
         let (workload, answer) = present::workload(client, name)?;
-        let Some(status) = &workload.status else { return Ok(Waited { is_reached: false, workload, answer }) };
+        if let Some(is_reached) = wait.judge(&workload, deadline, report) {
+            return Ok(Waited { is_reached, workload, answer });
+        }
+        sleep(ASK_EVERY);
+    }
+}
+
+/// What a wait remembers from one answer to the next. It sends no request, so one answer can serve many waits.
+#[doc(hidden)]
+pub struct Wait<'a> {
+    before: Option<&'a WorkloadStatus>,
+    goal: Goal<'a>,
+    last_failure: Option<WallTime>,
+    last_epochs: Vec<u64>,
+    same_answers: usize,
+    last_counts: Option<Counts>,
+    spare_answers: usize,
+    spent: Spent,
+}
+
+/// How much of its patience a wait has used up.
+struct Spent {
+    failures: usize,
+    start_time: StartTime,
+    progressed: Instant,
+    waited: Duration,
+    preparing: Duration,
+    is_explained: bool,
+}
+
+impl Spent {
+    fn nothing() -> Self {
+        Self {
+            failures: 0,
+            start_time: StartTime::default(),
+            progressed: Instant::now(),
+            waited: Duration::ZERO,
+            preparing: Duration::ZERO,
+            is_explained: false,
+        }
+    }
+}
+
+impl<'a> Wait<'a> {
+    /// `before` is the workload's status before the change.
+    pub fn new(before: Option<&'a WorkloadStatus>, goal: Goal<'a>) -> Self {
+        Self {
+            before,
+            goal,
+            last_failure: before.and_then(WorkloadStatus::last_failure),
+            last_epochs: Vec::new(),
+            same_answers: 0,
+            last_counts: None,
+            spare_answers: 0,
+            spent: Spent::nothing(),
+        }
+    }
+
+    /// Takes an answer about a workload that may be held up by others, and returns whether the goal is reached. Neither
+    /// the time nor a failure counts against the workload.
+    pub fn is_reached_early(&mut self, workload: &Workload) -> bool {
+        let verdict = self.judge(workload, None, &mut |_| {});
+        self.spent = Spent::nothing();
+        verdict == Some(true)
+    }
+
+    /// Takes the next answer. If the wait ends with it, returns whether the goal is reached.
+    pub fn judge(
+        &mut self,
+        workload: &Workload,
+        deadline: Option<Instant>,
+        report: &mut dyn FnMut(Progress<'_>),
+    ) -> Option<bool> {
+        let Some(status) = &workload.status else { return Some(false) };
+        let spent = &mut self.spent;
         let epochs: Vec<u64> = status.replicas.iter().map(|replica| replica.epoch).collect();
-        same_answers = if last_epochs == epochs { same_answers + 1 } else { 1 };
-        let is_steady = epochs.is_empty() || same_answers >= STEADY_ANSWERS;
-        last_epochs = epochs;
-        let is_starting = matches!(goal, Goal::Added | Goal::Running);
+        self.same_answers = if self.last_epochs == epochs { self.same_answers + 1 } else { 1 };
+        let is_steady = epochs.is_empty() || self.same_answers >= STEADY_ANSWERS;
+        self.last_epochs = epochs;
+        let is_starting = matches!(self.goal, Goal::Added | Goal::Running);
         if is_starting && status.failed_command().is_some() {
-            return Ok(Waited { is_reached: false, workload, answer });
+            return Some(false);
         }
         let awaits_command = is_starting && status.awaits_command;
-        let is_at_goal = goal.is_reached(before, status) && !awaits_command;
+        let is_at_goal = self.goal.is_reached(self.before, status) && !awaits_command;
         let counts = Counts {
             serving: status.serving().count(),
             outdated: status.replicas.iter().filter(|replica| replica.is_old).count(),
-            from_before: count_from_before(before, status),
+            from_before: count_from_before(self.before, status),
             is_on_trial: status.is_restart_on_trial,
         };
-        if last_counts != Some(counts) && !is_at_goal {
+        if self.last_counts != Some(counts) && !is_at_goal {
             let has_advanced = |last: Counts| last.serving != counts.serving || last.outdated != counts.outdated;
-            if status.wanted > 1 && last_counts.is_some_and(has_advanced) {
-                report(Progress::Advanced(&workload));
+            if status.wanted > 1 && self.last_counts.is_some_and(has_advanced) {
+                report(Progress::Advanced(workload));
             }
-            last_counts = Some(counts);
-            waited = Duration::ZERO;
-            start_time = StartTime::default();
-            progressed = Instant::now();
+            self.last_counts = Some(counts);
+            spent.waited = Duration::ZERO;
+            spent.start_time = StartTime::default();
+            spent.progressed = Instant::now();
         }
-        if status.last_failure() > last_failure {
-            last_failure = status.last_failure();
-            failures += 1;
+        if status.last_failure() > self.last_failure {
+            self.last_failure = status.last_failure();
+            spent.failures += 1;
         }
         // A single failure may be an old one, or that of a program which has started before its database.
-        let may_still_start = failures <= 1 && start_time.spend(&workload, ASK_EVERY);
-        let is_failing = failures > 0 && !may_still_start;
+        let may_still_start = spent.failures <= 1 && spent.start_time.spend(workload, ASK_EVERY);
+        let is_failing = spent.failures > 0 && !may_still_start;
         let awaits_stop = counts.from_before > 0;
         let limit = if is_failing {
             FAILING_MAX
@@ -134,33 +202,32 @@ pub fn wait(
             WAIT_MAX
         };
         let limit = limit + if status.is_restart_on_trial { workload.spec.prove_after() } else { Duration::ZERO };
-        let is_preparing = preparing < PREPARING_MAX
+        let is_preparing = spent.preparing < PREPARING_MAX
             && status.is_wanted()
             && status.candidates.iter().any(|candidate| candidate.is_preparing);
         let runs_command = awaits_command && status.command_node.is_some();
-        let is_preparing = is_preparing || runs_command && preparing < PREPARING_MAX + BEFORE_ROLLOUT_TIMEOUT;
+        let is_preparing = is_preparing || runs_command && spent.preparing < PREPARING_MAX + BEFORE_ROLLOUT_TIMEOUT;
         let is_reached = is_steady && is_at_goal;
-        if is_reached && status.awaits_spare() && spare_answers < SPARE_ANSWERS_MAX {
-            spare_answers += 1;
-            sleep(ASK_EVERY);
-            continue;
+        if is_reached && status.awaits_spare() && self.spare_answers < SPARE_ANSWERS_MAX {
+            self.spare_answers += 1;
+            return None;
         }
-        let has_halted = goal == Goal::Replaced && status.restart_error.is_some();
-        let is_late = waited >= limit || deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        let has_halted = self.goal == Goal::Replaced && status.restart_error.is_some();
+        let is_late = spent.waited >= limit || deadline.is_some_and(|deadline| Instant::now() >= deadline);
         if is_reached || has_halted || is_late || is_steady && !is_preparing && status.has_no_node_left() {
-            return Ok(Waited { is_reached, workload, answer });
+            return Some(is_reached);
         }
-        if progressed.elapsed() >= EXPLAINED_AFTER && !is_explained {
-            is_explained = true;
-            report(Progress::Slow { workload: &workload, awaits_stop });
+        if spent.progressed.elapsed() >= EXPLAINED_AFTER && !spent.is_explained {
+            spent.is_explained = true;
+            report(Progress::Slow { workload, awaits_stop });
         }
-        sleep(ASK_EVERY);
         // Images do not help a replica that fails.
         if is_preparing && !is_failing {
-            preparing += ASK_EVERY;
+            spent.preparing += ASK_EVERY;
         } else if !may_still_start {
-            waited += ASK_EVERY;
+            spent.waited += ASK_EVERY;
         }
+        None
     }
 }
 
@@ -202,4 +269,28 @@ pub fn give_back(
         sleep(ASK_EVERY);
     }
     Ok((false, last))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_workload_that_waits_for_others_keeps_all_its_time() {
+        let status = json!({
+            "name": "api", "state": "down", "wanted": 1, "failover": "fast", "copies": [], "candidates": [], "voters": [],
+        });
+        let workload = json!({ "name": "api", "spec": {}, "made": 0, "changed": 1, "status": status });
+        let workload: Workload = serde_json::from_value(workload).unwrap();
+        for early_answers in [0, 1_000] {
+            let mut wait = Wait::new(None, Goal::Added);
+            for _ in 0..early_answers {
+                assert!(!wait.is_reached_early(&workload));
+            }
+            let pauses = (0..1_000_u32).find(|_| wait.judge(&workload, None, &mut |_| {}).is_some()).unwrap();
+            assert_eq!(ASK_EVERY * pauses, WAIT_MAX, "after {early_answers} early answers");
+        }
+    }
 }

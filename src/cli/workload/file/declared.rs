@@ -196,6 +196,17 @@ pub(in crate::cli) fn arguments(
 }
 
 impl Prepared {
+    /// Makes what the workload needs before it is sent, and may ask for that. Returns its draft, and what it is now.
+    pub(super) fn provide(self, context: &Context, yes: bool) -> Result<(Draft, Option<Workload>), Failure> {
+        let Self { mut draft, before, flags, .. } = self;
+        mounts::provide(context, &mut draft, yes)?;
+        // Confirming a plan does not accept the terms of an ACME authority, so those need their own question. After
+        // `--yes` nobody expects a question, so none is asked.
+        let asks = !(yes && passphrase::is_interactive());
+        urls::publish(context, &mut draft, &flags, before.as_ref(), asks.then_some(false))?;
+        Ok((draft, before))
+    }
+
     /// Sends the workload. If it `waits`, it does so until it runs or its rollout has ended.
     pub(in crate::cli) fn carry_out(
         self,
@@ -205,12 +216,7 @@ impl Prepared {
         waits: bool,
     ) -> Result<Output, Failure> {
         let following = &Following { detach: following.detach || !waits, ..following.clone() };
-        let Self { mut draft, before, flags, .. } = self;
-        mounts::provide(context, &mut draft, yes)?;
-        // Confirming a plan does not accept the terms of an ACME authority, so those need their own question. After
-        // `--yes` nobody expects a question, so none is asked.
-        let asks = !(yes && passphrase::is_interactive());
-        urls::publish(context, &mut draft, &flags, before.as_ref(), asks.then_some(false))?;
+        let (draft, before) = self.provide(context, yes)?;
         match before {
             Some(before) => change::set_draft(context, &before, draft, following, Subject::deploy, Undo::LeftOut),
             None => change::add_draft(context, draft, following),
