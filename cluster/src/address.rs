@@ -108,6 +108,11 @@ pub(crate) fn listener_free<'a>(
     taken: impl Iterator<Item = (&'static str, &'a Name, &'a String)>,
 ) -> Result<(), Refusal> {
     for (kind, name, listen) in taken {
+        // Nearly all have another port, which takes much less time to read than a whole address.
+        let port = listen.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        if port.is_some_and(|port| port != address.port()) {
+            continue;
+        }
         if listen_addresses(listen).is_ok_and(|mut others| others.any(|other| listeners_conflict(other, address))) {
             return Err(Refusal::new(
                 code::LISTEN_TAKEN,

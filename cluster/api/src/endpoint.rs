@@ -241,6 +241,7 @@ endpoints! {
 
     // Workloads
     WORKLOAD_PAGE: Fixed, GET "console/workloads", () => WorkloadPage;
+    WORKLOAD_LIST: Fixed, GET "workloads", () => Vec<Workload>;
     WORKLOAD_ADD: Fixed, POST "workloads", WorkloadAdd => Workload;
     WORKLOAD_SHOW: Named, GET "console/workloads/{name}", () => Workload;
     WORKLOAD_OUTPUT: Named, GET "console/workloads/{name}/output", () => WorkloadOutput;

@@ -25,10 +25,12 @@ pub const EXACT_SPEC: &str = "spec_bytes";
 pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
     let malformed = || Failure::failed("ANSWER_MALFORMED", "the answer does not come from a postroad node");
     let mut envelope: Value = serde_json::from_slice(body).map_err(|_| malformed())?;
-    let spec = envelope.pointer("/data/spec").cloned();
+    let specs: Vec<Option<Value>> = items(&mut envelope).iter().map(|item| item.get("spec").cloned()).collect();
     make_printable(&mut envelope);
-    if let Some(spec) = spec.filter(|spec| *spec != envelope["data"]["spec"]) {
-        envelope["data"][EXACT_SPEC] = spec.to_string().into_bytes().into();
+    for (item, spec) in items(&mut envelope).iter_mut().zip(specs) {
+        if let Some(spec) = spec.filter(|spec| *spec != item["spec"]) {
+            item[EXACT_SPEC] = spec.to_string().into_bytes().into();
+        }
     }
     let text = |value: &Value| value.as_str().map(str::to_owned);
     if let Some(error) = envelope.get_mut("error").map(Value::take) {
@@ -46,6 +48,15 @@ pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
     let trace = envelope["trace"].as_str().and_then(|trace| trace.parse().ok());
     let data = envelope.get_mut("data").map(Value::take).ok_or_else(malformed)?;
     Ok(Output { data, warnings, trace, ..Output::default() })
+}
+
+/// The items of an answer that is a list, or else its data as the only item.
+fn items(envelope: &mut Value) -> &mut [Value] {
+    match envelope.get_mut("data") {
+        Some(Value::Array(list)) => list.as_mut_slice(),
+        Some(data) => std::slice::from_mut(data),
+        None => &mut [],
+    }
 }
 
 /// Makes each string one plain line. Answers quote what any node of the fleet has reported, and once that is part of a

@@ -50,13 +50,20 @@ pub(super) fn add_draft(context: &Context, draft: Draft, following: &Following) 
 }
 
 fn await_addition(context: &Context, draft: Draft, answer: Output, following: &Following) -> Result<Output, Failure> {
+    if following.detach {
+        let output = draft.done.add_to(at_once(answer, Outcome::Detached)?);
+        return Ok(output.warn(draft.warnings).warn(addresses::odd_paths(&draft.spec.from)));
+    }
+    let output = wait(context, &draft.name, None, Goal::Added, following.timeout)?;
+    conclude_addition(context, draft, output)
+}
+
+/// The result of an addition, from the output of its wait.
+pub(super) fn conclude_addition(context: &Context, draft: Draft, output: Output) -> Result<Output, Failure> {
     let Draft { name, spec, original, mut warnings, mut done, .. } = draft;
     warnings.extend(addresses::odd_paths(&spec.from));
-    if following.detach {
-        return Ok(done.add_to(at_once(answer, Outcome::Detached)?).warn(warnings));
-    }
-    let has_https = !read::<Workload>(&answer)?.certificates.is_empty();
-    let output = waited(wait(context, &name, None, Goal::Added, following.timeout)?);
+    let has_https = !read::<Workload>(&output)?.certificates.is_empty();
+    let output = waited(output);
     if original.is_some() && output.exit.is_some() {
         return Err(give_back::undo_adoption(context, &read(&output)?));
     }

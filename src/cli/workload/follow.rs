@@ -32,7 +32,7 @@ use crate::cli::{Context, read};
 pub(in crate::cli) struct Following {
     /// Return once the cluster has accepted the change, without waiting for its rollout
     #[arg(long)]
-    pub(super) detach: bool,
+    pub(in crate::cli) detach: bool,
     /// Stop following the rollout after this many seconds, with exit status 5; the rollout continues [default: follow
     /// it to its end]
     #[arg(long, value_name = "SECONDS", conflicts_with = "detach", value_parser = clap::value_parser!(u32).range(1..))]

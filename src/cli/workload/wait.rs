@@ -30,8 +30,18 @@ pub(super) fn wait(
     let deadline = timeout_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds.into()));
     let printer = ProgressOutput::new(context.style, context.global.json);
     let mut report = |progress: Progress<'_>| printer.line(describe(progress));
-    let Waited { is_reached, workload, answer: mut output } =
-        plan::wait::wait(&context.client()?, name, before, goal, deadline, &mut report)?;
+    let waited = plan::wait::wait(&context.client()?, name, before, goal, deadline, &mut report)?;
+    conclude(context, name, before, waited)
+}
+
+/// Says how the workload is at the end of a wait.
+pub(super) fn conclude(
+    context: &Context,
+    name: &Name,
+    before: Option<&WorkloadStatus>,
+    waited: Waited,
+) -> Result<Output, Failure> {
+    let Waited { is_reached, workload, answer: mut output } = waited;
     let Some(status) = &workload.status else { return Ok(output) };
     output.human = text::state(&workload);
     output.warnings.extend(kills(&workload, before, status));
@@ -75,7 +85,7 @@ fn last_output(context: &Context, workload: &Workload) -> Option<String> {
     Some(lines.join("\n"))
 }
 
-fn describe(progress: Progress<'_>) -> String {
+pub(super) fn describe(progress: Progress<'_>) -> String {
     match progress {
         Progress::Advanced(workload) => text::state(workload),
         Progress::Slow { workload, awaits_stop } => {
