@@ -14,10 +14,14 @@
 //! `-- data` has only copies, moves and backups of data, beside rsync over ssh and restic, and takes some 30 minutes. Its
 //! steps `first`, `later`, `pause`, `gap`, `files`, `earlier` and `backup` can be named after it, and `quick` tries them
 //! with a twentieth of the data.
+//!
+//! `-- sites` has only a hundred small sites on three nodes: their cost at rest, `plan`, `apply`, and the death of a
+//! host. It needs busybox, takes some six minutes, and prints its goals.
 
 mod containers;
 mod data;
 mod project;
+mod sites;
 
 use std::{
     fs,
@@ -117,6 +121,9 @@ fn main() {
     let is_named = |name: &str| std::env::args().any(|word| word == name);
     if is_named("data") {
         return data::run(is_named);
+    }
+    if is_named("sites") {
+        return sites::run();
     }
     if is_named("containers") {
         return containers::run(if is_named("quick") { CONTAINER_ROUNDS_QUICK } else { CONTAINER_ROUNDS });

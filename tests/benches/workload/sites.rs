@@ -1,0 +1,92 @@
+//! What a hundred small sites cost on three nodes that are control nodes and relays: at rest, in `plan` and `apply`,
+//! and when a host dies. Each figure stands beside that of a small fleet, because the goals are ratios.
+
+mod bed;
+mod processes;
+
+use std::{thread::sleep, time::Duration};
+
+use postroad_test_support::{
+    bench::{
+        figures::median,
+        report::{Report, Table},
+    },
+    ports::free_ports,
+    workloads::NAMES,
+};
+use serde_json::json;
+
+use self::bed::SiteBed;
+
+const SITES: usize = 100;
+
+/// The default of `--prove-after`. Until then a replica is checked every second, and so it is not idle.
+const TRIAL: Duration = Duration::from_mins(1);
+
+pub(crate) fn run() {
+    let mut report = Report::default();
+    // The small fleet has a cluster of its own, so that the large one begins with an empty log.
+    let mut bed = SiteBed::start();
+    let ports = free_ports(SITES / 10);
+    let single_applies = [0, 1, 2].map(|site| bed.apply(&bed.write_sites(site..=site, &ports)));
+    let one_failover = bed.fail_over(&ports[..3]);
+    let files = bed.write_sites(0..ports.len(), &ports);
+    bed.apply(&files);
+    let plan_of_few = bed.plan(&files, 0);
+    drop(bed);
+
+    let mut bed = SiteBed::start();
+    let without_sites = bed.cpu_at_rest();
+    // These files are never applied, so their ports need not be free. A cluster may have 200 workloads with a lease.
+    let ports: Vec<u16> = (20_000..20_500).collect();
+    let seconds = [20, 200].map(|count| bed.plan(&bed.write_sites(0..count, &ports), count));
+    compare(&mut report, "plan of new workloads", [20, 200], seconds, 10.0);
+    let seconds = [50, 500].map(|count| bed.plan(&bed.write_links(&ports[..count]), count));
+    compare(&mut report, "plan of new links", [50, 500], seconds, 10.0);
+
+    let ports = free_ports(SITES);
+    let files = bed.write_sites(0..SITES, &ports);
+    let seconds = [median(&single_applies), bed.apply(&files)];
+    compare(&mut report, "apply of new workloads", [1, SITES], seconds, 10.0);
+
+    sleep(TRIAL);
+    bed.await_all(|site| site["state"] == "running" && site["rollout"]["state"] == "done");
+    report_rest(&mut report, &without_sites, &bed.cpu_at_rest());
+    let seconds = [plan_of_few, bed.plan(&files, 0)];
+    compare(&mut report, "plan of applied workloads", [SITES / 10, SITES], seconds, 10.0);
+
+    let seconds = [one_failover, bed.fail_over(&ports)];
+    compare(&mut report, "failover of a dead host's workloads", [1, SITES.div_ceil(3)], seconds, 2.0);
+    report.finish();
+}
+
+/// Prints the seconds that few and many have taken, and their ratio beside its goal.
+fn compare(report: &mut Report, what: &str, counts: [usize; 2], seconds: [f64; 2], ratio_max: f64) {
+    let mut table = Table::new(["count", "seconds"]);
+    for (count, seconds) in counts.iter().zip(seconds) {
+        table.row([count.to_string(), format!("{seconds:.3}")]);
+    }
+    report.part(what, &format!("\n{what}"), &table, json!({ "counts": counts, "seconds": seconds }));
+    report.goal(&format!("{what}, {} to {}", counts[1], counts[0]), seconds[1] / seconds[0], ratio_max, " ×");
+}
+
+fn report_rest(report: &mut Report, without_sites: &[f64; 6], with_sites: &[f64; 6]) {
+    let mut table = Table::new(["% of a core", "no sites", &format!("{SITES} sites"), "ratio"]);
+    let mut worst = 0.0_f64;
+    for (host, name) in NAMES.iter().enumerate() {
+        let before = without_sites[host];
+        let node = with_sites[host];
+        let keepers = with_sites[NAMES.len() + host];
+        let ratio = node / before;
+        worst = worst.max(ratio);
+        table.row([(*name).to_owned(), format!("{before:.2}"), format!("{node:.2}"), format!("{ratio:.1}")]);
+        table.row(["  its keepers".to_owned(), "-".to_owned(), format!("{keepers:.2}"), String::new()]);
+    }
+    report.part(
+        "rest",
+        "\nCPU time at rest",
+        &table,
+        json!({ "without_sites": without_sites, "with_sites": with_sites }),
+    );
+    report.goal(&format!("CPU time of the worst node, {SITES} idle sites to none"), worst, 5.0, " ×");
+}

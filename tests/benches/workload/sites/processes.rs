@@ -1,0 +1,101 @@
+//! The processes of a host, found by descent from its supervisor, and their CPU time.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::fd::OwnedFd,
+    path::PathBuf,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use postroad_test_support::hosts::PATIENCE;
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
+};
+
+const MEASURE_FOR: Duration = Duration::from_secs(30);
+
+pub(super) struct HostProcesses {
+    /// The supervisor and its worker.
+    pub(super) node: Vec<Pid>,
+    /// Each keeper, and the first process that stands between it and its replica.
+    pub(super) keepers: Vec<Pid>,
+    pub(super) replicas: Vec<Pid>,
+}
+
+impl HostProcesses {
+    pub(super) fn below(supervisor: Pid) -> Self {
+        let workers = children(&[supervisor]);
+        let keepers = children(&workers);
+        let first_processes = children(&keepers);
+        let replicas = children(&first_processes);
+        Self { node: [vec![supervisor], workers].concat(), keepers: [keepers, first_processes].concat(), replicas }
+    }
+
+    /// Handles of the keepers and replicas. Unlike an id, a handle never comes to mean another process.
+    pub(super) fn open_sites(&self) -> Vec<OwnedFd> {
+        let all = self.keepers.iter().chain(&self.replicas);
+        all.filter_map(|pid| pidfd_open(*pid, PidfdFlags::empty()).ok()).collect()
+    }
+}
+
+/// Signals the processes and waits for their end. Those that take too long are killed.
+pub(super) fn end(handles: &[OwnedFd], signal: Signal) {
+    for handle in handles {
+        let _ = pidfd_send_signal(handle, signal);
+    }
+    let deadline = Instant::now() + PATIENCE;
+    for handle in handles {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let _ = poll(&mut [PollFd::new(handle, PollFlags::IN)], left.try_into().ok().as_ref());
+        let _ = pidfd_send_signal(handle, Signal::KILL);
+    }
+}
+
+/// The percent of one core that each group of processes uses, all in the same seconds.
+///
+/// A thread that ends takes its `schedstat` along, and a worker's threads for blocking calls end after ten idle
+/// seconds. So the threads are read every second, and each counts with its last reading.
+pub(super) fn cpu_percents<const N: usize>(groups: &[Vec<Pid>; N]) -> [f64; N] {
+    let mut readings: BTreeMap<PathBuf, (usize, u64)> = BTreeMap::new();
+    let mut read_nanoseconds = || {
+        for (group, processes) in groups.iter().enumerate() {
+            for thread in processes.iter().copied().flat_map(threads) {
+                let text = fs::read_to_string(thread.join("schedstat")).unwrap_or_default();
+                if let Some(nanoseconds) = text.split_whitespace().next() {
+                    readings.insert(thread, (group, nanoseconds.parse().unwrap()));
+                }
+            }
+        }
+        let mut sums = [0_u64; N];
+        for (group, nanoseconds) in readings.values() {
+            sums[*group] += nanoseconds;
+        }
+        sums
+    };
+    let first = read_nanoseconds();
+    let began = Instant::now();
+    let mut last = first;
+    while began.elapsed() < MEASURE_FOR {
+        sleep(Duration::from_secs(1));
+        last = read_nanoseconds();
+    }
+    let elapsed = began.elapsed().as_nanos() as f64;
+    std::array::from_fn(|group| 100.0 * (last[group] - first[group]) as f64 / elapsed)
+}
+
+fn threads(process: Pid) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
+    entries.into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn children(parents: &[Pid]) -> Vec<Pid> {
+    let mut found = Vec::new();
+    for thread in parents.iter().copied().flat_map(threads) {
+        let list = fs::read_to_string(thread.join("children")).unwrap_or_default();
+        found.extend(list.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)));
+    }
+    found
+}
