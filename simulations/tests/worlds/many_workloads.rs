@@ -1,4 +1,6 @@
-//! As many workloads with a lease as a cluster may have, all on the same two nodes.
+//! Many workloads with a lease: as many as a cluster may have on two nodes, and a hundred on three control nodes.
+
+use std::time::Duration;
 
 use postroad_cluster::{
     id::Name,
@@ -11,7 +13,7 @@ use postroad_simulations::{
 
 use crate::{
     support::{ms, run, seconds, until},
-    workload::{AMS, DB, FRA, PAR, WEB, change, spec, world_with},
+    workload::{AMS, DB, FRA, PAR, WEB, change, spec, three_controls, world_with},
 };
 
 fn all_run_on(world: &World, names: &[Name], index: usize) -> bool {
@@ -42,4 +44,44 @@ fn av50_all_leases_of_a_node_are_kept_across_an_ocean_and_move_when_it_dies() {
         tokio::time::sleep(seconds(10)).await;
         assert_eq!((world.replicas.started(), world.replicas.doubles()), (2 * LEASED_MAX, Vec::new()));
     });
+}
+
+/// Spreads so many workloads over three control nodes, and crashes the host of the first and of every third after it.
+/// Returns the time until all run again.
+async fn fail_over(count: usize, kills_leader: bool) -> Duration {
+    let mut world = three_controls(91, ["ams", "fra", "par"]).await;
+    let leader = world.leader().unwrap();
+    let victim = if kills_leader { leader } else { (leader + 1) % 3 };
+    let names: Vec<Name> = (0..count).map(|number| format!("w-{number}").parse().unwrap()).collect();
+    for (number, name) in names.iter().enumerate() {
+        let on = [0, 1, 2].map(|rank| (victim + number + rank) % 3);
+        let spec = Box::new(spec(&world, &on, "one"));
+        change(&world, WorkloadAction::Put { name: name.clone(), spec, changed: None }).await;
+    }
+    until("all run", seconds(15), || names.iter().all(|name| world.replicas.running(name).is_some())).await;
+    // Each begins on its preferred node, and only then may the others take it over.
+    tokio::time::sleep(seconds(15)).await;
+    let lost: Vec<Name> = names.iter().step_by(3).cloned().collect();
+    assert!(all_run_on(&world, &lost, victim));
+    assert_eq!(world.leader(), Some(leader));
+
+    world.crash(victim);
+    let has_moved = |name: &Name| world.replicas.places(name).iter().any(|place| *place != host(victim));
+    let took = until("all have moved", seconds(30), || lost.iter().all(has_moved)).await;
+    // A replica whose renewals were crowded out by the takeovers would end within this time.
+    tokio::time::sleep(seconds(10)).await;
+    assert!(names.iter().all(|name| world.replicas.places(name).len() == 1));
+    assert_eq!(world.replicas.started(), count + lost.len(), "no other replica has restarted");
+    assert_eq!(world.replicas.doubles(), Vec::<String>::new());
+    took
+}
+
+#[test]
+fn a_third_of_a_hundred_workloads_move_within_twice_the_time_of_one() {
+    for kills_leader in [false, true] {
+        let one = run(move || fail_over(1, kills_leader));
+        let many = run(move || fail_over(100, kills_leader));
+        println!("with the leader: {kills_leader}; one: {one:?}, a third of 100: {many:?}");
+        assert!(many <= 2 * one, "with the leader: {kills_leader}; {many:?} against {one:?}");
+    }
 }
