@@ -82,11 +82,6 @@ fn report_rest(report: &mut Report, without_sites: &[f64; 6], with_sites: &[f64;
         table.row([(*name).to_owned(), format!("{before:.2}"), format!("{node:.2}"), format!("{ratio:.1}")]);
         table.row(["  its keepers".to_owned(), "-".to_owned(), format!("{keepers:.2}"), String::new()]);
     }
-    report.part(
-        "rest",
-        "\nCPU time at rest",
-        &table,
-        json!({ "without_sites": without_sites, "with_sites": with_sites }),
-    );
+    report.part("rest", "\nCPU time at rest", &table, json!({ "before": without_sites, "after": with_sites }));
     report.goal(&format!("CPU time of the worst node, {SITES} idle sites to none"), worst, 5.0, " ×");
 }
