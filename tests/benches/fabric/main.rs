@@ -64,7 +64,10 @@ fn run(chosen: &[&str], size: Size) -> Result<(), String> {
         report = in_namespace(report, move |_, report| at_rest(size, |rest| rest.nodes(report)))?;
     }
     if chosen.contains(&"web") {
-        report = in_namespace(report, move |_, report| web::measure(&runtime()?, size, report))?;
+        report = in_namespace(report, move |_, report| {
+            let (runtime, echo) = begin()?;
+            web::measure(&runtime, echo, size, report)
+        })?;
     }
     if chosen.contains(&"distance") {
         distance::measure(size, &mut report)?;
@@ -146,11 +149,14 @@ fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), Strin
     let (runtime, target) = begin()?;
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
     let mut tools = vec![tools::raw(target)];
-    // HAProxy last: the nearer to Postroad in each round, the less the machine has drifted.
-    let starters: [Starter; 5] = [tools::stunnel, tools::rathole, tools::iroh, ssh::forward, tools::haproxy];
+    let starters: [Starter; 3] = [tools::stunnel, tools::rathole, tools::iroh];
     for start in starters {
         tools.extend(start(directory.path(), target)?);
     }
+    // Tools that are compared follow each other: the nearer in each round, the less the machine has drifted.
+    tools.push(runtime.block_on(tools::between_relays(target))?);
+    tools.extend(ssh::forward(directory.path(), target)?);
+    tools.extend(tools::haproxy(directory.path(), target)?);
     tools.push(runtime.block_on(tools::postroad(target))?);
     let compared = Comparison { runtime: &runtime, tools: &tools, size }.run(chosen, report);
     for tool in tools {

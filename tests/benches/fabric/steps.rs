@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use crate::{
     load,
     rounds::{self, ByPart, Case, Series, Work, in_turn, ratios},
-    tools::{self, HAPROXY, POSTROAD, Tool},
+    tools::{self, BETWEEN_RELAYS, HAPROXY, POSTROAD, Tool},
 };
 
 /// The size of each step.
@@ -77,6 +77,9 @@ pub(crate) const AT_A_TIME: usize = 8;
 /// Into how many flows the transfer is also split, one after the other. The smallest get no lane of their own.
 const SPLITS: [u64; 4] = [25, 125, 500, 1_000];
 
+/// A link between two relays may cost this share of the CPU time of ssh.
+const BETWEEN_RELAYS_GOAL: f64 = 0.9;
+
 /// The tools of a run, which all stay up while one of them is under load.
 pub(crate) struct Comparison<'a> {
     pub(crate) runtime: &'a Runtime,
@@ -126,6 +129,11 @@ impl Comparison<'_> {
         Case { name, tool, load: Box::new(load) }
     }
 
+    /// The name of a tool's case in which the transfer is split into so many flows.
+    fn split_name(&self, tool: &str, count: u64) -> String {
+        format!("{tool}, flows of {} MB", (self.size.bytes / count) as f64 / 1e6)
+    }
+
     fn bulk(&self, report: &mut Report) -> Result<(), String> {
         let eight_flows = |name: &str| format!("{name}, 8 flows at a time");
         let one = self.tools.iter().map(|tool| self.transfer(tool.name.to_owned(), tool, (1, 1)));
@@ -133,9 +141,9 @@ impl Comparison<'_> {
         let eight = both.map(|tool| self.transfer(eight_flows(tool.name), tool, (1, 8)));
         let mut all = in_turn(&one.chain(eight).collect::<Vec<_>>(), self.size.rounds)?;
         for count in SPLITS {
-            let name = |tool: &Tool| format!("{}, flows of {} MB", tool.name, (self.size.bytes / count) as f64 / 1e6);
-            let both = self.tools.iter().filter(|tool| [POSTROAD, tools::SSH].contains(&tool.name));
-            let split: Vec<_> = both.map(|tool| self.transfer(name(tool), tool, (count, 1))).collect();
+            let name = |tool: &Tool| self.split_name(tool.name, count);
+            let compared = self.tools.iter().filter(|tool| [POSTROAD, BETWEEN_RELAYS, tools::SSH].contains(&tool.name));
+            let split: Vec<_> = compared.map(|tool| self.transfer(name(tool), tool, (count, 1))).collect();
             // No goal depends on them.
             all.extend(in_turn(&split, self.size.rounds.min(3))?);
         }
@@ -162,6 +170,12 @@ impl Comparison<'_> {
             println!("    HAProxy's 8 flows: {:.2} × its one", median(&ratios));
         }
         goals(&all, Series::relay_cpu, "CPU of the relay alone for a byte", 0.45, report);
+        for count in SPLITS {
+            let name = self.split_name(BETWEEN_RELAYS, count);
+            if let (Some(link), Some(ssh)) = (find(&all, &name), find(&all, &self.split_name(tools::SSH, count))) {
+                println!("  {name}: {:.2} × the CPU of ssh -L", median(&ratios(&link.cpu(), &ssh.cpu())));
+            }
+        }
         Ok(())
     }
 
@@ -228,7 +242,7 @@ impl Comparison<'_> {
     fn idle(&self, report: &mut Report) -> Result<(), String> {
         let mut table = Table::new(["idle connections", "count", "KiB each", "of which"]);
         let (mut json, mut ours) = (Vec::new(), Vec::new());
-        for tool in self.tools.iter().filter(|tool| !tool.parts.is_empty()) {
+        for tool in self.tools.iter().filter(|tool| !tool.parts.is_empty() && tool.name != BETWEEN_RELAYS) {
             // Others have a thread for each, or a limit of their own.
             let wanted = if tool.name == POSTROAD { self.size.idle } else { self.size.idle * 2 / 5 };
             let count = wanted.min(connections_max());
@@ -293,4 +307,13 @@ fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &st
             rounds::goal(report, &format!("{what}, as a multiple of that of {other}"), &ratios, 1.0);
         }
     }
+    if let (Some(link), Some(ssh)) = (of(BETWEEN_RELAYS), of(tools::SSH)) {
+        goal_between_relays(report, what, &ratios(&link, &ssh));
+    }
+}
+
+/// Judges the ratios of a link between two relays to ssh.
+pub(crate) fn goal_between_relays(report: &mut Report, what: &str, ratios: &[f64]) {
+    let what = format!("{what} between relays, as a multiple of that of ssh -L");
+    rounds::goal(report, &what, ratios, BETWEEN_RELAYS_GOAL);
 }

@@ -113,6 +113,17 @@ impl Tool {
         Ok(())
     }
 
+    /// Adds a second link between the same two nodes, and uses that from now on. The first one must lead to an echo.
+    pub(crate) async fn link_to(&mut self, target: SocketAddr) -> Result<(), String> {
+        let fleet = self.fleet.as_mut().ok_or_else(|| format!("{} has no cluster", self.name))?;
+        self.address = loopback(ports(1)?[0]);
+        let from = format!("{CONSUMER}={}", self.address);
+        let to = format!("{TARGET}={target}");
+        let step = fleet.step(setup::FIRST, &["link", "add", "second", "--from", &from, "--to", &to], None);
+        step.map_err(|error| said(&error))?.run().await.map_err(|error| said(&error))?;
+        Ok(())
+    }
+
     pub(crate) async fn stop(mut self) {
         if let Some(fleet) = &mut self.fleet {
             fleet.stop().await;
@@ -149,8 +160,26 @@ pub(crate) const POSTROAD: &str = "postroad";
 
 /// A Postroad cluster with a link to the target.
 pub(crate) async fn postroad(target: SocketAddr) -> Result<Tool, String> {
+    linked_fleet(&NODES, "relay", target).await
+}
+
+/// The fleet that most users have: three control nodes, each of which is a relay too.
+const CONTROL_NODES: [Planned; 3] =
+    [(setup::FIRST, Role::Control, "1"), (CONSUMER, Role::Control, "2"), (TARGET, Role::Control, "3")];
+
+/// Its name in the tables.
+pub(crate) const BETWEEN_RELAYS: &str = "postroad between relays";
+
+/// Three control nodes, with a link to the target between two of them.
+pub(crate) async fn between_relays(target: SocketAddr) -> Result<Tool, String> {
+    let tool = linked_fleet(&CONTROL_NODES, "third", target).await?;
+    Ok(Tool { name: BETWEEN_RELAYS, ..tool })
+}
+
+/// `others` names the part of the nodes that are no end of the link.
+async fn linked_fleet(nodes: &[Planned], others: &'static str, target: SocketAddr) -> Result<Tool, String> {
     let failed = |error: Failure| said(&error);
-    let mut fleet = Fleet::of(PathBuf::from(paths::program()), &NODES, false).map_err(failed)?;
+    let mut fleet = Fleet::of(PathBuf::from(paths::program()), nodes, false).map_err(failed)?;
     let story = ProgressOutput::new(Style { colour: false }, true);
     setup::set_up(&mut fleet, &story, target.port()).await.map_err(failed)?;
     let pids = |is_of: &dyn Fn(&str) -> bool| {
@@ -161,7 +190,7 @@ pub(crate) async fn postroad(target: SocketAddr) -> Result<Tool, String> {
     let ends = [CONSUMER, TARGET];
     let parts = vec![
         ("consumer", pids(&|name| name == CONSUMER)),
-        ("relay", pids(&|name| !ends.contains(&name))),
+        (others, pids(&|name| !ends.contains(&name))),
         ("target", pids(&|name| name == TARGET)),
     ];
     let address = loopback(fleet.link_port);

@@ -27,9 +27,9 @@ use tokio::{
 use crate::{
     cluster::{GrowingCluster, Node, until},
     load,
-    rounds::{self, Case, Work, in_turn, ratios},
+    rounds::{self, Case, Series, Work, in_turn, ratios},
     ssh,
-    steps::{AT_A_TIME, REST, Size},
+    steps::{AT_A_TIME, REST, Size, goal_between_relays},
     tools::{self, START_WITHIN, loopback, write},
 };
 
@@ -47,7 +47,8 @@ const LOADS: [Requests; 3] = [
     Requests { name: "100 kB on a kept connection", bytes: 100 << 10, keeps_connections: true },
 ];
 
-pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Result<(), String> {
+/// `echo` is the target of the other steps, by which a new fleet proves its first link.
+pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &mut Report) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
     let Some((_nginx, target)) = nginx(directory.path())? else { return Ok(()) };
     let Some(ssh) = ssh::forward(directory.path(), target)? else { return Ok(()) };
@@ -60,7 +61,10 @@ pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Res
         ("target", vec![cluster.pid(server)]),
     ];
     let link = tools::link(cluster.link(consumer, server, target)?, parts);
-    for tool in [&ssh, &link] {
+    let mut between_relays = runtime.block_on(tools::between_relays(echo))?;
+    runtime.block_on(between_relays.link_to(target))?;
+    let compared = [&between_relays, &ssh, &link];
+    for tool in compared {
         let warm_up = || runtime.block_on(LOADS[0].send(tool.address, Duration::from_millis(200)));
         until("a tool carries requests", || warm_up().map_err(|error| error.to_string()))?;
     }
@@ -69,7 +73,7 @@ pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Res
     let mut table = Table::new(["from nginx, 8 at a time", "", "a second", "CPU µs", "of which"]);
     let (mut json, mut goals) = (Vec::new(), Vec::new());
     for requests in LOADS {
-        let cases = [&ssh, &link].map(|tool| {
+        let cases = compared.map(|tool| {
             let load = move || {
                 let began = Instant::now();
                 let count = runtime.block_on(requests.send(tool.address, size.duration))? as f64;
@@ -77,19 +81,22 @@ pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Res
             };
             Case { name: tool.name.to_owned(), tool, load: Box::new(load) }
         });
-        let both = in_turn(&cases, size.rounds.max(3))?;
-        for series in &both {
+        let all = in_turn(&cases, size.rounds.max(3))?;
+        for series in &all {
             let (rate, cpu, parts) = (series.figure(0), series.cpu(), series.cpu_by_part());
             let (load, tool) = (requests.name.to_owned(), series.name.clone());
             json.push(json!({ "load": load, "tool": tool, "per_second": rate, "cpu_us": cpu, "parts": parts.json() }));
             table.row([load, tool, format!("{rate:.0}"), format!("{:.0}", median(&cpu)), parts.text(0)]);
         }
-        goals.push((requests.name, ratios(&both[1].cpu(), &both[0].cpu())));
+        let to_ssh = |series: &Series| ratios(&series.cpu(), &all[1].cpu());
+        goals.push((requests.name, to_ssh(&all[2]), to_ssh(&all[0])));
     }
     report.part("web", "Answers of a web server", &table, json!(json));
-    for (name, ratios) in goals {
-        rounds::goal(report, &format!("CPU for {name}, as a multiple of that of ssh -L"), &ratios, 1.0);
+    for (name, through_third_host, between_ends) in goals {
+        rounds::goal(report, &format!("CPU for {name}, as a multiple of that of ssh -L"), &through_third_host, 1.0);
+        goal_between_relays(report, &format!("CPU for {name}"), &between_ends);
     }
+    runtime.block_on(between_relays.stop());
     println!();
     Ok(())
 }
