@@ -28,7 +28,7 @@ use postroad_cluster::{
 };
 use postroad_core::time::Clock;
 use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit};
-use tokio::task::JoinHandle;
+use tokio::{sync::oneshot, task::JoinHandle};
 
 pub use self::socket::SwitchSocket;
 use self::{
@@ -39,7 +39,10 @@ pub use crate::tcp_fallback::TcpStatus;
 use crate::{
     network::{Network, TcpStream, UdpSocket},
     packet::{Header, PacketType},
-    tcp_fallback::ListeningSocket,
+    tcp_fallback::{
+        ListeningSocket,
+        stream::{ArrivingLane, LaneConnection},
+    },
 };
 
 /// The largest buffer that one receive fills.
@@ -176,14 +179,14 @@ fn add(counter: &AtomicU64, number: usize) {
 #[derive(Debug)]
 struct Shared {
     table: Mutex<Table>,
-    lanes: Mutex<Pairing<TcpStream>>,
+    lanes: Mutex<Pairing<LaneConnection>>,
     totals: Totals,
     quic: Arc<SwitchSocket>,
     clock: Arc<dyn Clock>,
 }
 
 impl Shared {
-    fn lanes(&self) -> MutexGuard<'_, Pairing<TcpStream>> {
+    fn lanes(&self) -> MutexGuard<'_, Pairing<LaneConnection>> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -300,6 +303,15 @@ impl Switch {
             return Err(Refusal::new(code::CHANNEL_CLOSED, "the session has no such channel", "Open it again"));
         }
         self.shared.lanes().admit(now, admission, tokens)
+    }
+
+    /// Shows the token of a lane whose end is this relay's own node, and returns the connection of the other end once
+    /// that has come. The relay counts, limits and ends it like any lane. Nothing if the token is unknown or expires.
+    #[doc(hidden)]
+    pub async fn join_own_lane(&self, token: LaneToken) -> Option<TcpStream> {
+        let (node, joined) = oneshot::channel();
+        self.tcp.as_ref()?.pass_lane(ArrivingLane { token, connection: LaneConnection::Own(node) }).await;
+        joined.await.ok()
     }
 
     /// Closes the direction of a channel whose packets arrive with `token`; false if there is none.

@@ -8,7 +8,8 @@ use postroad_simulations::{lanes::Tampering, network::PathCondition};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    AMS, End, Fleet, Flow, cases, ended, fill, ms, receive, receive_some, run, seconds, send, shut, until, within,
+    AMS, End, FAR_PORT, Fleet, Flow, NEAR_PORT, cases, ended, fill, ms, receive, receive_some, run, seconds, send,
+    shut, until, within,
 };
 
 const MIB: usize = 1 << 20;
@@ -148,6 +149,55 @@ fn an_application_that_pauses_on_a_lane_holds_no_drain_up() {
         fleet.crash(relay);
         assert_eq!(within("all arrives", seconds(5), receive(&mut *flow.far.read, 5, 0, waiting)).await, Ok(()));
     });
+}
+
+/// A flow between the control node and `db`, whose near end sends on a lane through the control node's relay.
+async fn flow_on_own_lane(relay_sends: bool) -> (Fleet, Flow) {
+    let mut fleet = Fleet::new(222, PathCondition::default(), 1).await;
+    fleet.world.link("own", &[AMS], NEAR_PORT, fleet.db, FAR_PORT).await.unwrap();
+    fleet.web = AMS;
+    fleet.settled().await;
+    let mut flow = fleet.open().await;
+    if !relay_sends {
+        std::mem::swap(&mut flow.near, &mut flow.far);
+    }
+    transfer(&mut flow, 4 * MIB).await;
+    assert_eq!(lane_relay(&fleet).await, AMS);
+    (fleet, flow)
+}
+
+#[test]
+fn a_relay_that_is_an_end_of_a_lane_counts_it_without_a_connection_to_itself_and_is_left_when_it_drains() {
+    for relay_sends in [true, false] {
+        run(move || async move {
+            let (fleet, mut flow) = flow_on_own_lane(relay_sends).await;
+            assert_eq!(fleet.world.lanes.seen().records == 0, relay_sends, "only the other end has connected");
+            let at_relay = || fleet.status(AMS).relay_service.unwrap();
+            assert_eq!(at_relay().lanes, 1);
+            assert!(at_relay().bytes > 3 * MIB as u64, "{}", at_relay().bytes);
+
+            fleet.world.propose(Action::RelayDrain { relay: fleet.id(AMS), draining: true }).await.unwrap();
+            let gap = transfer(&mut flow, 8 * MIB).await;
+            assert!(gap <= ms(50), "{gap:?}");
+            assert_ne!(lane_relay(&fleet).await, AMS);
+            assert_eq!(at_relay().lanes, 0);
+        });
+    }
+}
+
+// The two ends lose each other, and each still reaches the other relay.
+#[test]
+fn a_lane_of_an_end_that_is_its_relay_fails_over_to_a_third_host() {
+    for relay_sends in [true, false] {
+        run(move || async move {
+            let (fleet, mut flow) = flow_on_own_lane(relay_sends).await;
+            fleet.cut_both(AMS, fleet.db, true);
+            let gap = transfer(&mut flow, 12 * MIB).await;
+            assert!(gap <= ms(1_500), "{gap:?}");
+            assert_ne!(lane_relay(&fleet).await, AMS);
+            until("the relay has no lane", seconds(10), || fleet.status(AMS).relay_service.unwrap().lanes == 0).await;
+        });
+    }
 }
 
 // A relay that carries a flow's bytes is not shown as empty.

@@ -1,4 +1,5 @@
 //! Opens lanes for large flows: the sender gets two tokens from a relay and hands one to the receiver, and both connect.
+//! An end that is the relay itself takes over the other end's connection instead.
 
 use std::{
     fmt,
@@ -35,6 +36,7 @@ use postroad_transport::{
     lane::{Lane, LaneOwner, LaneSlot, LaneSource, OpeningLane, trunk::Outbox},
     network::{Pending, TcpStream},
     node_socket::UsableChannel,
+    switch::Switch,
     tcp_fallback::stream::{greet_for_lane, is_joined},
 };
 
@@ -205,18 +207,35 @@ impl ListedLane {
         }
     }
 
+    /// The switch of the lane's relay, if that relay is this node.
+    fn own_switch(&self) -> Option<&Switch> {
+        if self.channel.relay == self.context.node.me { self.context.switch.as_deref() } else { None }
+    }
+
     async fn connect_sender(&self, flow: u64) -> Result<(TcpStream, Stream), OpenError> {
+        if let Some(switch) = self.own_switch() {
+            let [own, other] = self.request_tokens().await?;
+            let joined = async { switch.join_own_lane(own).await.ok_or(OpenError::PeerAbsent) };
+            let both = async { tokio::try_join!(biased; joined, self.invite(flow, other)) };
+            return self.in_time(both, OpenError::PeerAbsent).await;
+        }
         let (mut tcp, [own, other]) = tokio::try_join!(self.connect(), self.request_tokens())?;
         self.greet(&mut tcp, own).await?;
         Ok((tcp, self.in_time(self.invite(flow, other), OpenError::PeerAbsent).await?))
     }
 
-    async fn connect_receiver(&self, token: LaneToken, stream: &mut Stream) -> Result<TcpStream, OpenError> {
+    /// The receiver's connection, once the relay has joined it with the sender's.
+    async fn join_sender(&self, token: LaneToken) -> Result<TcpStream, OpenError> {
+        if let Some(switch) = self.own_switch() {
+            return switch.join_own_lane(token).await.ok_or(OpenError::PeerAbsent);
+        }
         let mut tcp = self.connect().await?;
         self.greet(&mut tcp, token).await?;
-        if !is_joined(&mut *tcp.read).await {
-            return Err(OpenError::PeerAbsent);
-        }
+        if is_joined(&mut *tcp.read).await { Ok(tcp) } else { Err(OpenError::PeerAbsent) }
+    }
+
+    async fn connect_receiver(&self, token: LaneToken, stream: &mut Stream) -> Result<TcpStream, OpenError> {
+        let tcp = self.join_sender(token).await?;
         let (send, _) = stream.halves().ok_or(OpenError::Declined)?;
         send.write_all(&[READY]).await.map_err(|_| OpenError::Declined)?;
         Ok(tcp)
@@ -253,6 +272,10 @@ impl LaneOwner for ListedLane {
     /// Checks whether the lane's relay has died, by dialling it again. The lane's remaining bytes wait for the circuit,
     /// which may use the same relay, and a refused connection shows the relay's death sooner than a timeout does.
     fn disconnected(&self) {
+        // This node's own relay lives, although the node may be unable to dial its public address.
+        if self.own_switch().is_some() {
+            return;
+        }
         let context = Arc::clone(&self.context);
         let key = self.circuit.key;
         let channel = self.channel;

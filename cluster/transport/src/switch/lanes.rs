@@ -1,7 +1,9 @@
-//! Lanes through this relay: it joins the connections of their two ends, and moves bytes that it cannot read.
+//! Lanes through this relay: it joins the connections of their two ends, and moves bytes that it cannot read. If one
+//! end is the relay's own node, that node gets the other end's connection, and the relay moves nothing.
 
 use std::{
-    io,
+    convert::Infallible,
+    io::{self, IoSlice},
     pin::pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -10,13 +12,16 @@ use std::{
 
 use postroad_cluster::{id::ChannelToken, relays::lane::pairing::Admission};
 use postroad_core::time::Timer;
-use tokio::{sync::mpsc, task::JoinSet};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+};
 
 use super::{Shared, add};
 use crate::{
-    network::{Network, Pipe, TcpRead, TcpStream},
+    network::{Network, Pipe, TcpRead, TcpStream, TcpWrite},
     splice::{SpliceTimeouts, Splicer},
-    tcp_fallback::stream::{ArrivingLane, LANE_JOINED},
+    tcp_fallback::stream::{ArrivingLane, LANE_JOINED, LaneConnection, announce_joined},
 };
 
 /// How often tokens expire, and silent lanes are checked for whether their channel is still open.
@@ -40,8 +45,8 @@ pub(super) async fn serve(mut arriving: mpsc::Receiver<ArrivingLane>, shared: Ar
                 check = next_check(&shared);
             }
             arrived = arriving.recv() => {
-                let Some(ArrivingLane { token, tcp }) = arrived else { return };
-                if let Some((admission, ends)) = shared.lanes().arrive(token, tcp) {
+                let Some(ArrivingLane { token, connection }) = arrived else { return };
+                if let Some((admission, ends)) = shared.lanes().arrive(token, connection) {
                     joined.spawn(join(Arc::clone(&shared), splicer.clone(), admission, ends));
                 }
             }
@@ -49,38 +54,73 @@ pub(super) async fn serve(mut arriving: mpsc::Receiver<ArrivingLane>, shared: Ar
     }
 }
 
-/// Moves bytes between both ends until one has ended, or their channel has.
-async fn join(shared: Arc<Shared>, splicer: Splicer, admission: Admission, ends: [TcpStream; 2]) -> Admission {
+/// Keeps a lane until one of its ends has ended, or their channel has.
+async fn join(shared: Arc<Shared>, splicer: Splicer, admission: Admission, ends: [LaneConnection; 2]) -> Admission {
     let channel = admission.channel;
-    let [sender, receiver] = ends.map(|tcp| {
-        let read = Box::new(Metered { read: tcp.read, shared: Arc::clone(&shared), channel, pause: None });
-        TcpStream { read, ..tcp }
-    });
-    let mut path = pin!(splicer.splice(sender, receiver, vec![LANE_JOINED]).in_bulk());
+    let mut path = pin!(carry(&shared, splicer, channel, ends));
     while shared.table().sender(channel.0, shared.clock.now()).is_some() {
         tokio::select! {
             biased;
             () = next_check(&shared) => {}
-            _ = &mut path => break,
+            () = &mut path => break,
         }
     }
     admission
 }
 
-/// A connection that is counted as its channel, read no faster than that may send, and not at all once that is closed.
-struct Metered {
-    read: Box<dyn TcpRead>,
+/// Connects the sender with the receiver, and completes when one of them has ended. Dropping it ends the lane.
+async fn carry(shared: &Arc<Shared>, splicer: Splicer, channel: ChannelToken, ends: [LaneConnection; 2]) {
+    match ends {
+        [LaneConnection::Tcp(sender), LaneConnection::Tcp(receiver)] => {
+            let [sender, receiver] = [sender, receiver].map(|tcp| {
+                let read = Box::new(MeteredRead { read: tcp.read, meter: Meter::new(shared, channel), lent: None });
+                TcpStream { read, ..tcp }
+            });
+            splicer.splice(sender, receiver, vec![LANE_JOINED]).in_bulk().await;
+        }
+        [LaneConnection::Own(node), LaneConnection::Tcp(mut receiver)] => {
+            if announce_joined(&mut *receiver.write).await.is_ok() {
+                lend(shared, channel, receiver, node).await;
+            }
+        }
+        [LaneConnection::Tcp(sender), LaneConnection::Own(node)] => lend(shared, channel, sender, node).await,
+        // Only a faulty peer hands both tokens to this node.
+        [LaneConnection::Own(_), LaneConnection::Own(_)] => {}
+    }
+}
+
+/// Gives a connection to the relay's own node, and completes when the node has dropped it.
+async fn lend(shared: &Arc<Shared>, channel: ChannelToken, tcp: TcpStream, node: oneshot::Sender<TcpStream>) {
+    let (lender, lent) = mpsc::channel(1);
+    let read = Box::new(MeteredRead { read: tcp.read, meter: Meter::new(shared, channel), lent: Some(lent) });
+    let write = Box::new(MeteredWrite { write: tcp.write, meter: Meter::new(shared, channel) });
+    if node.send(TcpStream { peer: tcp.peer, read, write }).is_ok() {
+        lender.closed().await;
+    }
+}
+
+/// Counts one direction of a lane as its channel, holds it to that channel's rate, and fails once the channel is closed.
+struct Meter {
     shared: Arc<Shared>,
     channel: ChannelToken,
     pause: Option<Timer>,
 }
 
-impl Metered {
-    fn meter(&mut self, read: impl FnOnce(&mut dyn TcpRead) -> io::Result<usize>) -> io::Result<usize> {
-        if self.pause.is_some() {
-            return Err(io::ErrorKind::WouldBlock.into());
+impl Meter {
+    fn new(shared: &Arc<Shared>, channel: ChannelToken) -> Self {
+        Self { shared: Arc::clone(shared), channel, pause: None }
+    }
+
+    /// Ready once the rate allows further bytes.
+    fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
         }
-        let bytes = read(&mut *self.read)?;
+        Poll::Ready(())
+    }
+
+    fn count(&mut self, bytes: usize) -> io::Result<usize> {
         let now = self.shared.clock.now();
         let next = self.shared.table().count_lane(self.channel.0, bytes as u64, now);
         let next = next.ok_or(io::ErrorKind::ConnectionAborted)?;
@@ -90,20 +130,66 @@ impl Metered {
     }
 }
 
-impl TcpRead for Metered {
-    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(pause) = &mut self.pause {
-            ready!(pause.as_mut().poll(context));
-            self.pause = None;
+/// What an end of a lane sends to the relay.
+struct MeteredRead {
+    read: Box<dyn TcpRead>,
+    meter: Meter,
+    /// Present while the relay's own node reads. It closes when the relay ends the lane, and tells the relay of a drop.
+    lent: Option<mpsc::Receiver<Infallible>>,
+}
+
+impl MeteredRead {
+    fn read_by(&mut self, read: impl FnOnce(&mut dyn TcpRead) -> io::Result<usize>) -> io::Result<usize> {
+        if self.meter.pause.is_some() {
+            return Err(io::ErrorKind::WouldBlock.into());
         }
+        let bytes = read(&mut *self.read)?;
+        self.meter.count(bytes)
+    }
+}
+
+impl TcpRead for MeteredRead {
+    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(lent) = &mut self.lent
+            && lent.poll_recv(context).is_ready()
+        {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        ready!(self.meter.poll_pause(context));
         self.read.poll_readable(context)
     }
 
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.meter(|read| read.try_read(buffer))
+        self.read_by(|read| read.try_read(buffer))
     }
 
     fn try_fill(&mut self, pipe: &mut Pipe, bytes_max: usize) -> io::Result<usize> {
-        self.meter(|read| read.try_fill(pipe, bytes_max))
+        self.read_by(|read| read.try_fill(pipe, bytes_max))
+    }
+}
+
+/// What the relay's own node sends to the other end of a lane.
+struct MeteredWrite {
+    write: Box<dyn TcpWrite>,
+    meter: Meter,
+}
+
+impl TcpWrite for MeteredWrite {
+    fn poll_write(&mut self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        ready!(self.meter.poll_pause(context));
+        let bytes = ready!(self.write.poll_write(context, slices))?;
+        Poll::Ready(self.meter.count(bytes))
+    }
+
+    fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write.poll_shutdown(context)
+    }
+
+    fn reset(&mut self) {
+        self.write.reset();
+    }
+
+    fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.write.poll_closed(context)
     }
 }

@@ -28,7 +28,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
 };
 
-use super::stream::{self, ArrivingLane, Outbox, Purpose};
+use super::stream::{self, ArrivingLane, LaneConnection, Outbox, Purpose};
 use crate::{
     address::{TCP_PEERS, canonical, number_of, numbered},
     datagram_queue::DatagramQueue,
@@ -153,6 +153,11 @@ impl ListeningSocket {
         }
     }
 
+    /// Passes an end of a lane to the switch, as if it had connected.
+    pub(crate) async fn pass_lane(&self, lane: ArrivingLane) {
+        self.shared.pass_lane(lane).await;
+    }
+
     pub(crate) fn status(&self) -> TcpStatus {
         let streams = self.shared.streams();
         TcpStatus { streams: streams.open.len(), failure: streams.failure.clone() }
@@ -162,6 +167,11 @@ impl ListeningSocket {
 impl Shared {
     fn streams(&self) -> MutexGuard<'_, Streams> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn pass_lane(&self, lane: ArrivingLane) {
+        // An error means that the switch has ended.
+        let _ = self.lanes.send(lane).await;
     }
 
     fn sleep(&self, duration: Duration) -> Timer {
@@ -239,8 +249,7 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
         () = shared.sleep(HANDSHAKE_TIMEOUT) => None,
     };
     if let Some(Purpose::Lane(token)) = purpose {
-        // An error means that the switch has ended.
-        let _ = shared.lanes.send(ArrivingLane { token, tcp }).await;
+        shared.pass_lane(ArrivingLane { token, connection: LaneConnection::Tcp(tcp) }).await;
     } else if purpose.is_some() {
         let address = numbered(TCP_PEERS, listed.number);
         let heard = AtomicBool::default();

@@ -11,7 +11,7 @@ use postroad_cluster::{
     limits::{TCP_PACKET_BYTES_MAX, TCP_QUEUE_BYTES},
 };
 use quinn::udp::Transmit;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::{
     network::{TcpRead, TcpStream, TcpWrite},
@@ -39,7 +39,15 @@ pub enum Purpose {
 /// One end of a lane that has connected to its relay.
 pub(crate) struct ArrivingLane {
     pub(crate) token: LaneToken,
-    pub(crate) tcp: TcpStream,
+    pub(crate) connection: LaneConnection,
+}
+
+/// How one end of a lane reaches its relay.
+#[derive(Debug)]
+pub(crate) enum LaneConnection {
+    Tcp(TcpStream),
+    /// The end is the relay's own node, which waits here for the connection of the other end.
+    Own(oneshot::Sender<TcpStream>),
 }
 
 /// The length before each packet.
@@ -145,6 +153,11 @@ pub(super) async fn greet(write: &mut dyn TcpWrite) -> io::Result<()> {
 /// Those of the connection.
 pub async fn greet_for_lane(write: &mut dyn TcpWrite, token: LaneToken) -> io::Result<()> {
     write_all(write, &[&FOR_LANE[..], &token.0.to_be_bytes()].concat()).await
+}
+
+/// Tells the receiver of a lane that it is joined with its sender.
+pub(crate) async fn announce_joined(write: &mut dyn TcpWrite) -> io::Result<()> {
+    write_all(write, &[LANE_JOINED]).await
 }
 
 /// Whether the relay has joined the receiver of a lane with its sender.
