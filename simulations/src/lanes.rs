@@ -56,6 +56,8 @@ impl Tampering {
 /// key stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
+    /// Reads of records or acknowledgements. A relay that is the sender of a lane reads only the latter.
+    pub reads: u64,
     /// Records that were long enough to tell.
     pub records: u64,
     /// Those whose key stream was seen before, or that had none.
@@ -194,6 +196,7 @@ impl TcpRead for Tapped {
         if count == 0 || !self.greeting.starts_with(&FOR_LANE) {
             return Ok(count);
         }
+        lock(&self.tap.0).seen.reads += 1;
         self.inspect(&buffer[..count]);
         let passed = if self.suffered == Some(Tampering::Swallow) { 0 } else { self.tamper(&mut buffer[..count]) };
         if passed == 0 { Err(ErrorKind::WouldBlock.into()) } else { Ok(passed) }

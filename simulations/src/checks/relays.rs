@@ -173,7 +173,7 @@ impl Check for LaneCheck {
         let seen = input.world.lanes.seen();
         let mut nodes = input.world.hosts.iter().filter_map(|host| Some(&host.node.as_ref()?.relays().flows));
         for (is_broken, what) in [
-            (seen.records == 0 && input.flows.len() > 2 * HOSTS, "no flow had a lane"),
+            (seen.reads == 0 && input.flows.len() > 2 * HOSTS, "no flow had a lane"),
             (seen.readable > 0, "records were not encrypted, or with a key stream that was used before"),
             (seen.hijacked > 0, "a token worked twice"),
             (nodes.any(|flows| flows.is_empty() && flows.has_lanes()), "a lane has outlived its flow"),
