@@ -1,13 +1,19 @@
 //! Many workloads with a lease: as many as a cluster may have on two nodes, and a hundred on three control nodes.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use postroad_cluster::{
     id::Name,
     workload::{WorkloadAction, limits::LEASED_MAX},
 };
 use postroad_simulations::{
-    network::PathCondition,
+    network::{Datagram, PathCondition},
     world::{World, host},
 };
 
@@ -84,4 +90,37 @@ fn a_third_of_a_hundred_workloads_move_within_twice_the_time_of_one() {
         println!("with the leader: {kills_leader}; one: {one:?}, a third of 100: {many:?}");
         assert!(many <= 2 * one, "with the leader: {kills_leader}; {many:?} against {one:?}");
     }
+}
+
+/// The packets that a holder sends in ten seconds at rest, and the moments at which its timers fire.
+async fn work_at_rest(count: usize) -> [u64; 2] {
+    let world = world_with(92, &[WEB, DB]).await;
+    let names: Vec<Name> = (0..count).map(|number| format!("w-{number}").parse().unwrap()).collect();
+    for name in &names {
+        let spec = Box::new(spec(&world, &[WEB, DB], "one"));
+        change(&world, WorkloadAction::Put { name: name.clone(), spec, changed: None }).await;
+        // Each lease begins at another moment.
+        tokio::time::sleep(ms(37)).await;
+    }
+    until("all run", seconds(15), || all_run_on(&world, &names, WEB)).await;
+    tokio::time::sleep(seconds(15)).await;
+
+    let packets = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&packets);
+    world.fabric.tamper(Some(Box::new(move |datagram: Datagram| {
+        counted.fetch_add(u64::from(datagram.from.ip() == host(WEB).ip()), Ordering::Relaxed);
+        vec![datagram]
+    })));
+    let wake_ups_before = world.hosts[WEB].clock.wake_ups();
+    tokio::time::sleep(seconds(10)).await;
+    [packets.load(Ordering::Relaxed), world.hosts[WEB].clock.wake_ups() - wake_ups_before]
+}
+
+#[test]
+fn the_leases_of_a_node_share_their_packets_and_their_wake_ups() {
+    let [packets_of_one, wake_ups_of_one] = run(|| work_at_rest(1));
+    let [packets, wake_ups] = run(|| work_at_rest(30));
+    println!("{packets} packets against {packets_of_one}, and {wake_ups} wake-ups against {wake_ups_of_one}");
+    assert!(packets <= 3 * packets_of_one, "{packets} packets against {packets_of_one}");
+    assert!(wake_ups <= 3 * wake_ups_of_one, "{wake_ups} wake-ups against {wake_ups_of_one}");
 }
