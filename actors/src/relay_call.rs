@@ -13,6 +13,10 @@ pub(crate) type AnswerFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, Strin
 pub(crate) trait RelayCaller: Send + Sync {
     /// Sends a request over this node's session with the relay.
     fn call(&self, relay: NodeId, request: Vec<u8>) -> AnswerFuture;
+
+    /// The same in one call with the others of this moment. That suits only a request which seldom waits for the
+    /// relay's disk, because the answers come back together.
+    fn call_together(&self, relay: NodeId, request: Vec<u8>) -> AnswerFuture;
 }
 
 /// Answers requests of nodes, on a relay.

@@ -112,6 +112,15 @@ impl RelayCaller for RelaysContext {
             session.leases.ask(&session.connection, level, request).await
         })
     }
+
+    fn call_together(&self, relay: NodeId, request: Vec<u8>) -> AnswerFuture {
+        let session = self.session(relay);
+        let level = self.node.snapshot().map_or(Level::FIRST, |accepted| accepted.content.level);
+        Box::pin(async move {
+            let session = session.ok_or("there is no session with the relay")?;
+            session.leases.ask_together(&session.connection, level, request).await
+        })
+    }
 }
 
 impl RelaysContext {

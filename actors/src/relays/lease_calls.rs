@@ -1,5 +1,5 @@
-//! Requests about leases on one session. Those that a node makes at the same moment travel in one call, since a call costs
-//! both ends far more than a request does.
+//! Requests about leases on one session. The polls and renewals of one moment travel in one call, since a call costs both
+//! ends far more than a request does. Other requests join them only when the session has no room for a further call.
 
 use std::{
     collections::VecDeque,
@@ -23,10 +23,6 @@ use tokio::{
 };
 
 use crate::relay_call::AnswerFuture;
-
-/// The format level from which requests wait for each other. Earlier relays hold back all answers of a call for as long
-/// as one of them waits for the disk, so they get several requests at once only when the session has no room.
-const GATHERS_FROM: Level = Level(4);
 
 /// How long the answers of a call about leases wait for one of them, so that a slow disk costs the other leases no
 /// renewal. By then an election has failed, and a holder with the fastest failover asks again.
@@ -53,9 +49,24 @@ impl Default for LeaseCalls {
 }
 
 impl LeaseCalls {
+    /// Sends a request in a call of its own if there is room for one, and returns its answer.
+    pub(super) async fn ask(self: &Arc<Self>, connection: &Connection, level: Level, request: Vec<u8>) -> Answer {
+        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+            return self.ask_together(connection, level, request).await;
+        };
+        let (sender, answer) = oneshot::channel();
+        call(connection.clone(), vec![(request, sender)], place).await;
+        receive(answer).await
+    }
+
     /// Queues a request for the relay, and returns its answer. Calls have tasks of their own, so a caller that gives up
     /// takes no other lease's request along.
-    pub(super) async fn ask(self: &Arc<Self>, connection: &Connection, level: Level, request: Vec<u8>) -> Answer {
+    pub(super) async fn ask_together(
+        self: &Arc<Self>,
+        connection: &Connection,
+        level: Level,
+        request: Vec<u8>,
+    ) -> Answer {
         let (sender, answer) = oneshot::channel();
         let is_first = {
             let mut waiting = lock(&self.waiting);
@@ -68,14 +79,12 @@ impl LeaseCalls {
         if is_first {
             tokio::spawn(in_context(context(), Arc::clone(self).send_waiting(connection.clone(), level)));
         }
-        answer.await.unwrap_or_else(|_| Err("the node is stopping".to_owned()))
+        receive(answer).await
     }
 
     /// Begins calls, with the oldest requests first, until none waits.
     async fn send_waiting(self: Arc<Self>, connection: Connection, level: Level) {
-        if level >= GATHERS_FROM {
-            self.gather().await;
-        }
+        self.gather().await;
         let batch_max = if level == Level::FIRST { 1 } else { LEASE_BATCH_MAX };
         while let Ok(place) = Arc::clone(&self.places).acquire_owned().await {
             let (batch, is_last) = {
@@ -104,6 +113,10 @@ impl LeaseCalls {
             count = count_now;
         }
     }
+}
+
+async fn receive(answer: oneshot::Receiver<Answer>) -> Answer {
+    answer.await.unwrap_or_else(|_| Err("the node is stopping".to_owned()))
 }
 
 /// Makes one call, and passes each answer to whoever has asked.

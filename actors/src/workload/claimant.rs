@@ -16,7 +16,7 @@ use postroad_cluster::{
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
 };
-use postroad_core::{codec, time::MonotonicTime};
+use postroad_core::{codec, level::Level, time::MonotonicTime};
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
 use super::{Workloads, lifecycle::Ending, replicas::Asked};
@@ -32,6 +32,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A node polls and renews at multiples of this time on its clock, so the requests of all its leases leave together. The
 /// interval of every lease is a multiple of it.
 const BEAT: Duration = Terms::FAST.interval;
+
+/// The format level from which leases keep to the beat. An earlier relay holds back all answers of a call for as long as
+/// one of them waits for its disk.
+const BEATS_FROM: Level = Level(4);
 
 /// The last beat before a wait has ended, or that end itself if the wait is shorter than a beat. It is never later, and
 /// an early poll or renewal does no harm.
@@ -49,8 +53,8 @@ pub(super) struct ClaimantHandler {
     workload: Name,
     /// Until when a request that fails, for example for lack of a session, is retried.
     retries_until: MonotonicTime,
-    /// Whether the last effect was a poll or a renewal, so that a timer that follows is for the next one.
-    is_repeating: bool,
+    /// Whether the present effect is a poll or a renewal that keeps to the beat. A timer right after it is for the next.
+    is_on_beat: bool,
 }
 
 impl ClaimantHandler {
@@ -77,7 +81,7 @@ impl ClaimantHandler {
         let retry_for = if workloads.replicas.runs(workload) { RETRY_FOR } else { Duration::ZERO };
         let retries_until = node.now().saturating_add(retry_for);
         let handler =
-            Self { workloads: Arc::clone(workloads), workload: workload.clone(), retries_until, is_repeating: false };
+            Self { workloads: Arc::clone(workloads), workload: workload.clone(), retries_until, is_on_beat: false };
         Ok((claimant, handler))
     }
 
@@ -95,9 +99,16 @@ impl ClaimantHandler {
         let claimant = me.clone();
         let node = Arc::clone(&self.workloads.node);
         let retries_until = self.retries_until;
+        let is_on_beat = self.is_on_beat;
         let call = async move {
             let bytes = loop {
-                match relays.call(voter.relay(), codec::encode(&request)).await {
+                let encoded = codec::encode(&request);
+                let answer = if is_on_beat {
+                    relays.call_together(voter.relay(), encoded)
+                } else {
+                    relays.call(voter.relay(), encoded)
+                };
+                match answer.await {
                     Ok(bytes) => break bytes,
                     Err(_) if node.now() < retries_until => sleep(&*node.clock, RETRY_PAUSE).await,
                     Err(_) => return,
@@ -163,12 +174,14 @@ impl EffectHandler<Claimant> for ClaimantHandler {
     type Reply = ();
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
-        let was_repeating = self.is_repeating;
-        self.is_repeating = match &effect {
+        let was_on_beat = self.is_on_beat;
+        let is_repeated = match &effect {
             Effect::Look { .. } => true,
             Effect::Ask { ask, .. } => !ask.is_first,
             _ => false,
         };
+        self.is_on_beat =
+            is_repeated && self.workloads.node.snapshot().is_some_and(|accepted| accepted.content.level >= BEATS_FROM);
         match effect {
             Effect::Write { epoch } => self.write_epoch(epoch, me),
             Effect::Look { to, revision } => self.send_to_voter(to, LeaseRequestKind::Look { revision }, me),
@@ -185,7 +198,7 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             }
             Effect::Kill => self.order_keeper(Order::Kill),
             Effect::SayEnded { epoch } => self.say_ended(epoch, me),
-            Effect::TimerAfter { number, after } if was_repeating => {
+            Effect::TimerAfter { number, after } if was_on_beat => {
                 me.set_timer(on_beat(me.now(), after), 0, Event::Timer { number });
             }
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),

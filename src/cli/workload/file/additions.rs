@@ -78,13 +78,7 @@ impl<'a> Additions<'a> {
 
     /// Sends a new workload, and returns once the cluster has accepted it.
     pub(in crate::cli) fn add(&mut self, place: usize, prepared: Prepared, yes: bool) -> Result<(), Failure> {
-        let began = Instant::now();
-        let provided = prepared.provide(self.context, yes);
-        // Nobody looks at the others during a question or an upload, so that time is not theirs.
-        for addition in &mut self.under_way {
-            addition.deadline = addition.deadline.map(|deadline| deadline + began.elapsed());
-        }
-        let (draft, _) = provided?;
+        let (draft, _) = prepared.provide(self.context, yes)?;
         let workload = read(&self.context.change(Wanted::Workload(&draft))?)?;
         let wait = Wait::new(None, Goal::Added);
         self.under_way.push(Addition { place, number: self.count, draft, workload, wait, deadline: None });
@@ -95,8 +89,14 @@ impl<'a> Additions<'a> {
     /// Looks at the workloads once, after a pause, and returns the place and the result of each whose wait has ended.
     /// If the command `is_stopping`, the time runs for all at once, so that it ends soon.
     pub(in crate::cli) fn follow(&mut self, is_stopping: bool) -> Vec<(usize, Result<Output, Failure>)> {
-        sleep(ASK_EVERY.saturating_sub(self.answered.elapsed()));
+        let pause = self.answered.elapsed();
+        sleep(ASK_EVERY.saturating_sub(pause));
+        // Nobody looks at a workload during a question, an upload or other additions, so that time is not its own.
+        for addition in &mut self.under_way {
+            addition.deadline = addition.deadline.map(|deadline| deadline + pause.saturating_sub(ASK_EVERY));
+        }
         let listed = self.list();
+        self.answered = Instant::now();
         let mut ended = Vec::new();
         for mut addition in mem::take(&mut self.under_way) {
             let is_due = is_stopping || self.under_way.is_empty();
@@ -110,7 +110,6 @@ impl<'a> Additions<'a> {
                 Err(failure) => ended.push((addition.place, Err(failure))),
             }
         }
-        self.answered = Instant::now();
         ended
     }
 
