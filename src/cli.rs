@@ -90,7 +90,8 @@ pub use crate::deprecated::in_cli::*;
     max_term_width = 100,
     after_help = "Example: postroad setup harbour root@ams-1 root@fra-1 root@par-1\n\n\
                   Every command has its own --help, with an example.\n\
-                  Exit status: 0 done, 1 failed, 2 usage error, 3 refused by a rule, 4 not reachable, 5 timed out."
+                  Exit status: 0 done, 1 failed, 2 usage error, 3 refused by a rule, 4 not reachable, 5 timed out, \
+                  6 plan has found changes."
 )]
 pub struct Cli {
     /// What every command takes.

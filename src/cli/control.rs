@@ -44,8 +44,8 @@ enum Verb {
     /// Give this control node a vote and let it issue certificates; run this on the node itself
     #[command(after_help = "Example: postroad control promote ams-2 --authority harbour.authority\n\n\
                             The command needs the cluster's authority file. It decrypts the file, certifies the node \
-                            and keeps nothing; the running node never sees the authority. A control node cannot be \
-                            promoted from another host, because its keys never leave its own.")]
+                            and keeps nothing; the running node never sees the authority. Its keys never leave its \
+                            host, so run the command there, or through a context that has that host.")]
     Promote {
         /// The name of the control node on this host
         name: String,

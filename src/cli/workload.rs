@@ -100,7 +100,7 @@ enum Verb {
                             A change of the program or its health check is a rollout. One replica proves the new \
                             revision first, and a revision that fails is rolled back. The exit status is 0 only if \
                             the revision is proven and runs everywhere. An empty value removes a setting, as in \
-                            --memory=")]
+                            --memory=. --on adds a node to the list, and --off removes one.")]
     Set {
         /// The workload's name
         workload: Name,

@@ -115,6 +115,7 @@ fn the_reference_of_commands_is_current() {
     page.heading(2, "Exit statuses");
     let failures = EXIT_STATUSES.map(|(kind, meaning)| [kind.exit_status().to_string(), meaning.to_owned()]);
     page.table(["Status", "Meaning"], [["0", "The command succeeded."].map(str::to_owned)].into_iter().chain(failures));
+    page.paragraph("`plan` exits with 6 if it has found changes.");
     page.paragraph("Every error also has a stable code. The [error reference](errors.md) lists them.");
     for command in visible(&root) {
         section(&mut page, command, 2);
