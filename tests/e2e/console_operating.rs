@@ -206,7 +206,7 @@ fn save_asks_before_it_adds_a_standby_that_cannot_be_relied_on() {
     cluster.0.join_as(1, "fra-1", "node");
     let data = cluster.0.path("rows");
     fs::create_dir(&data).unwrap();
-    symlink(cluster.0.path("elsewhere"), data.join("journal")).unwrap();
+    symlink("/srv/elsewhere", data.join("journal")).unwrap();
     cluster.add("db", "/bin/sleep 600", &format!("--on ams-1 --data-in {}", data.display()));
     let hosts = &cluster.0;
     let operator = Caller::at(&operator_url(hosts, 0));
