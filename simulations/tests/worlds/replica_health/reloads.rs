@@ -52,10 +52,16 @@ fn a_strict_replica_serves_through_reloads_of_its_holder_its_voters_and_its_cons
         let mut world = strict(940).await;
         let client = world.hosts[WEB].applications.clone();
         let reloads = async {
-            for hosts in [&[DB][..], &[AMS], &[FRA], &[PAR], &[WEB], &[DB, WEB], &[AMS, FRA, PAR, DB]] {
+            for hosts in [&[DB][..], &[AMS], &[FRA], &[PAR], &[WEB], &[DB, WEB]] {
                 reload_with_gap(&mut world, hosts, ms(100)).await;
                 sleep(seconds(3)).await;
             }
+            // The holder and all voters are away together. The holder leaves first, because it needs a relay to tell its
+            // consumer, and would rightly defer its reload without one.
+            world.hand_over(&[DB], Stragglers::Defer).await.remove(0).unwrap();
+            reload_with_gap(&mut world, &[AMS, FRA, PAR], ms(100)).await;
+            world.take_over(DB).await.unwrap();
+            sleep(seconds(3)).await;
         };
         assert_eq!(unanswered(client, Box::pin(reloads)).await, []);
         assert_eq!((place(&world), world.replicas.started()), (Some(host(DB)), 1));
