@@ -97,7 +97,10 @@ pub(super) async fn answer(voter: &Me, from: NodeId, kind: LeaseRequestKind) -> 
     let answered = match kind {
         // A poll changes nothing and proves nothing, and most requests are polls. So it does not wake the actor.
         LeaseRequestKind::Look { .. } => {
-            let (state, _) = voter.published().filter(|_| voter.is_up()).ok_or("the voter is not running")?;
+            if !voter.is_up() {
+                return Err("the voter is not running".to_owned());
+            }
+            let (state, _) = voter.published().ok_or("the voter has not started")?;
             return Ok(LeaseResponse::View(state.view(voter.now())));
         }
         LeaseRequestKind::Ask(ask) if ask.node == from => {
