@@ -2,14 +2,37 @@
 //! share one.
 //!
 //! A new workload frees nothing that a later change could need. So among new workloads that follow each other in the
-//! plan, only their links ask for an order.
+//! plan, only two things ask for an order: a link, and what only one of them can have on a host.
 
 use std::collections::BTreeMap;
 
-use postroad_api::types::WorkloadSpec;
-use postroad_cluster::id::Name;
+use postroad_client::plan::draft::Draft;
+use postroad_cluster::{id::Name, workload::container::mount::MountKind};
 
 use super::changes::{Change, Work};
+
+/// What only one workload can have on a host. The host refuses a second one, but only once the first runs.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Exclusive<'a> {
+    Port(u16),
+    /// The source of a mount.
+    Data(&'a str),
+}
+
+/// What a new workload takes for itself, each with the node that has it.
+fn exclusive_uses(draft: &Draft) -> Vec<(&str, Exclusive<'_>)> {
+    let Some(node) = draft.mounts.node.as_deref() else { return Vec::new() };
+    let mut uses = Vec::new();
+    for (address, _) in &draft.mounts.ports {
+        uses.push((node, Exclusive::Port(address.port())));
+    }
+    for mount in draft.spec.containers.iter().flat_map(|containers| &containers.mounts) {
+        if mount.kind == MountKind::Data {
+            uses.push((node, Exclusive::Data(&mount.source)));
+        }
+    }
+    uses
+}
 
 /// The places of the changes, stage by stage.
 pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
@@ -17,7 +40,7 @@ pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
     for (place, change) in changes.iter().enumerate() {
         additions.push(match &change.work {
             Work::Workload(prepared) if prepared.before.is_none() && !is_first_half(changes, place) => {
-                Some((&prepared.draft.name, &prepared.draft.spec))
+                Some(&prepared.draft)
             }
             _ => None,
         });
@@ -32,41 +55,50 @@ pub(super) fn is_first_half(changes: &[Change], place: usize) -> bool {
 }
 
 /// `additions` has the new workload of each change, and nothing for a change of another kind.
-fn group(additions: &[Option<(&Name, &WorkloadSpec)>]) -> Vec<Vec<usize>> {
+fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
     let mut stages: Vec<Vec<usize>> = Vec::new();
     let mut stage_of: BTreeMap<&Name, usize> = BTreeMap::new();
+    let mut stage_of_last_user: BTreeMap<(&str, Exclusive<'_>), usize> = BTreeMap::new();
     // No workload may join a stage before this one.
     let mut first_open = 0;
     for (place, addition) in additions.iter().enumerate() {
         // The command of `--before-rollout` is not tried again. It may need all that is before it, and what follows may
         // need its work.
-        let Some((name, spec)) = addition.filter(|(_, spec)| spec.before_rollout.is_empty()) else {
+        let Some(draft) = addition.filter(|draft| draft.spec.before_rollout.is_empty()) else {
             stages.push(vec![place]);
             first_open = stages.len();
             continue;
         };
-        let after_targets = spec.links.keys().filter_map(|link| stage_of.get(link)).map(|stage| stage + 1);
-        let stage = after_targets.fold(first_open, usize::max);
+        let uses = exclusive_uses(draft);
+        let of_targets = draft.spec.links.keys().filter_map(|link| stage_of.get(link));
+        let of_other_users = uses.iter().filter_map(|used| stage_of_last_user.get(used));
+        let stage = of_targets.chain(of_other_users).map(|stage| stage + 1).fold(first_open, usize::max);
         if stage == stages.len() {
             stages.push(Vec::new());
         }
         stages[stage].push(place);
-        stage_of.insert(name, stage);
+        stage_of.insert(&draft.name, stage);
+        stage_of_last_user.extend(uses.into_iter().map(|used| (used, stage)));
     }
     stages
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
+    use postroad_api::types::WorkloadSpec;
+    use postroad_cluster::workload::container::{ContainerSpec, mount::Mount};
+
     use super::*;
 
     /// `a>b` is a new workload with a link to `b`, `a!` one with a command before its rollout, and `*` any other change.
-    fn addition(word: &str) -> Option<(Name, WorkloadSpec)> {
+    fn addition(word: &str) -> Option<Draft> {
         let mut names = word.trim_end_matches('!').split('>').map(|name| name.parse::<Name>().ok());
         let name = names.next()??;
         let links = names.map(|link| (link.unwrap(), None)).collect();
         let before_rollout = if word.ends_with('!') { vec!["migrate".to_owned()] } else { Vec::new() };
-        Some((name, WorkloadSpec { links, before_rollout, ..WorkloadSpec::default() }))
+        Some(Draft::new(&name, WorkloadSpec { links, before_rollout, ..WorkloadSpec::default() }))
     }
 
     #[test]
@@ -85,9 +117,33 @@ mod tests {
         ] {
             let words: Vec<&str> = plan.split_whitespace().collect();
             let owned: Vec<_> = words.iter().copied().map(addition).collect();
-            let additions: Vec<_> = owned.iter().map(|new| new.as_ref().map(|new| (&new.0, &new.1))).collect();
+            let additions: Vec<_> = owned.iter().map(Option::as_ref).collect();
             let shown = |stage: &Vec<usize>| stage.iter().map(|place| words[*place]).collect::<Vec<_>>().join(" ");
             assert_eq!(group(&additions).iter().map(shown).collect::<Vec<_>>().join(" | "), expected, "{plan}");
+        }
+    }
+
+    fn project(name: &str, node: &str, port: u16, kind: MountKind, source: &str) -> Draft {
+        let mounts = vec![Mount { kind, source: source.to_owned(), ..Mount::default() }];
+        let containers = Some(ContainerSpec { mounts, ..ContainerSpec::default() });
+        let mut draft = Draft::new(&name.parse().unwrap(), WorkloadSpec { containers, ..WorkloadSpec::default() });
+        draft.mounts.node = Some(node.to_owned());
+        draft.mounts.ports = vec![(SocketAddr::from(([0, 0, 0, 0], port)), false)];
+        draft
+    }
+
+    #[test]
+    fn a_project_that_wants_the_port_or_the_data_of_another_waits_until_its_host_can_refuse_it() {
+        let first = project("first", "ams-1", 8000, MountKind::Data, "/srv/db");
+        for (node, port, kind, source, stages) in [
+            ("ams-1", 8001, MountKind::Data, "/srv/other", 1),
+            ("ams-1", 8000, MountKind::Data, "/srv/other", 2),
+            ("ams-1", 8001, MountKind::Data, "/srv/db", 2),
+            ("ams-1", 8001, MountKind::Host, "/srv/db", 1),
+            ("fra-1", 8000, MountKind::Data, "/srv/db", 1),
+        ] {
+            let second = project("second", node, port, kind, source);
+            assert_eq!(group(&[Some(&first), Some(&second)]).len(), stages, "{node} {port} {kind:?} {source}");
         }
     }
 }

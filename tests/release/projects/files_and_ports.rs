@@ -130,6 +130,24 @@ fn a_port_of_the_node_or_of_another_program_is_refused_beforehand() {
 }
 
 #[test]
+fn of_two_new_projects_in_a_fleet_that_want_one_port_or_one_volume_the_second_is_refused() {
+    let with_port = "services: { web: { image: 'web:1', ports: ['8080:80'] } }";
+    let with_volume = "services: { web: { image: 'web:1', volumes: ['db:/db'] } }\nvolumes: { db: { name: db } }";
+    for (compose, code) in [(with_port, "HOST_PORT_BUSY"), (with_volume, "AVAILABILITY_HAS_MOUNTS")] {
+        let Some(bed) = bed() else { return };
+        fs::create_dir_all(bed.hosts.path("shop/workloads")).unwrap();
+        write(&bed, "workloads/compose.yaml", compose);
+        for name in ["first", "second"] {
+            let file = format!("[workload]\nname = '{name}'\ncompose = 'compose.yaml'\non = 'ams-1'\n");
+            write(&bed, &format!("workloads/{name}.toml"), &file);
+        }
+        let applied = bed.hosts.say(0, &format!("apply {} --yes", bed.hosts.path("shop").display()));
+        assert_eq!(applied.json["error"]["code"], code, "{}\n{}", applied.json, applied.text);
+        assert_eq!(bed.engine(0).run("docker ps --all --format '{{.Names}}' --filter name=web").trim(), "first-web-1");
+    }
+}
+
+#[test]
 fn a_bind_directory_that_has_gone_is_a_problem() {
     let Some(bed) = bed() else { return };
     let place = bed.engine(0).path("place").display().to_string();
