@@ -120,7 +120,9 @@ fn projects_and_containers_come_back_on_a_new_fleet_and_their_data_outlasts_a_pr
     inside(&new, "db", "echo kept >/data/row");
     write(&new, "fleet/workloads/shop/.env", "PASSWORD=another-value\n");
     let plan = say(&new, "plan DIR/fleet");
-    assert_eq!((plan.exit, &plan.json["data"]["changes"][0]["lines"]), (6, &json!(["~ web: environment.PASSWORD"])));
+    let gap = "! web has a gap, because it has no deploy.update_config.order: start-first";
+    assert_eq!(plan.exit, 6);
+    assert_eq!(plan.json["data"]["changes"][0]["lines"], json!(["~ web: environment.PASSWORD", gap]));
     say(&new, &format!("apply DIR/fleet --yes --plan {}", plan.json["data"]["plan"].as_str().unwrap())).done();
     assert_eq!(inside(&new, "web", "echo $PASSWORD").trim(), "another-value");
     write(&new, "fleet/workloads/shop/stack.yaml", &PROJECT.replace("data:/data", "data:/data:ro"));
