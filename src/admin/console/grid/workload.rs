@@ -125,8 +125,10 @@ pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadS
         WorkloadState::Down => 0,
         WorkloadState::Degraded | WorkloadState::Unknown => 1,
         WorkloadState::Running if workload.open_rollout().is_some() => 2,
-        WorkloadState::Running => 3,
-        WorkloadState::Stopping | WorkloadState::Stopped => 4,
+        // The verdict below the table refers to its note.
+        WorkloadState::Running if workload.weakness().is_some() => 3,
+        WorkloadState::Running => 4,
+        WorkloadState::Stopping | WorkloadState::Stopped => 5,
     });
     all.truncate(count);
     all

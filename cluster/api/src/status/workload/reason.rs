@@ -192,12 +192,16 @@ impl WorkloadStatus {
         self.candidates.iter().filter(|candidate| self.serving().all(|replica| replica.node != candidate.node))
     }
 
-    /// Where a replica has stopped by itself last, and why, unless one serves there again.
+    /// Where a replica has stopped by itself last, and why, unless one serves there again. An old failure does not
+    /// explain why a replica that runs now is unhealthy.
     fn newest_failure(&self, now: WallTime) -> Option<String> {
         let may_run = |candidate: &&CandidateStatus| self.data.as_ref().is_none_or(|data| data.owner == candidate.node);
         let failures =
             self.others().filter(may_run).filter_map(|candidate| Some((candidate, candidate.failure.as_ref()?)));
         let (candidate, (at, failure)) = failures.max_by_key(|(_, (at, _))| *at)?;
+        if now.since(*at) > REPLACED_WITHIN && self.replicas.iter().any(|replica| replica.obstacle.is_some()) {
+            return None;
+        }
         Some(format!("on {} it stopped {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
     }
 
