@@ -269,7 +269,7 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
 
     write_workload(&hosts, "c", "/bin/false");
     write_workload(&hosts, "d", "/bin/sleep 600");
-    write_workload(&hosts, "e", "/bin/false");
+    write_workload(&hosts, "e", &"/nowhere".repeat(30));
     say(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
     let files = hosts.path("f").display().to_string();
     let output = hosts.command(0, &["apply", files.as_str(), "--yes", "--prune"]).output().unwrap();
@@ -281,7 +281,15 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
     );
     assert!(text.contains("workload d runs on") && text.contains(&stop), "{text}");
     assert_eq!(planned(&say(&hosts, "plan f --prune")), ["remove server other"]);
-    assert_eq!(say(&hosts, "apply f --yes --prune").done()["applied"], 1);
+    let again = say(&hosts, "apply f --yes --prune");
+    let warnings = again.json["warnings"].to_string();
+    assert!(warnings.contains("workload e is as its file says, but was found down"), "{warnings}");
+    assert!(!warnings.contains("workload d"), "{warnings}");
+    assert_eq!(again.done()["applied"], 1);
+    // A reason that is too long loses its middle, and not the cause at its end.
+    hosts.until(0, "workload history e", |history| {
+        history["rollouts"][0]["rollout"]["error"]["reason"].to_string().contains("No such file")
+    });
 }
 
 #[test]

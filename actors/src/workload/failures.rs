@@ -4,7 +4,9 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Mutex};
 
 use postroad_cluster::{
     id::{Name, Version},
+    printable::shortened,
     workload::{
+        limits::END_BYTES_MAX,
         record::ProgramSpec,
         report::{OUTPUT_LINES_MAX, ReplicaFailure},
         view::WorkloadView,
@@ -101,6 +103,7 @@ impl Failures {
     ) {
         let at = node.wall();
         let version = replica.version;
+        let reason = shortened(&reason, END_BYTES_MAX);
         let output = self.read_output(node, replicas, workload, replica).await;
         let mut all = lock(&self.0);
         let known = all.entry(workload.clone()).or_default();

@@ -4,8 +4,8 @@ use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
 use data_encoding::HEXLOWER;
-use postroad_api::{Failure, Output, format::plural};
-use postroad_cluster::printable::some;
+use postroad_api::{Failure, Output, format::plural, status::workload::WorkloadState};
+use postroad_cluster::printable::{printable, some};
 use postroad_host::output::{result::Style, shell::quoted_path};
 use postroad_trust::sha256;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use super::{
     changes::{self, Action, Change, Work},
     cluster::Cluster,
     directory::Files,
-    forms::MEDIA_FILE,
+    forms::{Kind, MEDIA_FILE},
     rehearsal,
 };
 use crate::cli::Context;
@@ -124,7 +124,24 @@ impl Plan {
     pub(super) fn warnings(&self) -> Vec<String> {
         let lacks_table = self.cluster.configuration.media.is_some() && self.files.media.is_none();
         let media = lacks_table.then(|| format!("there is no {MEDIA_FILE}, and the cluster's media table stays"));
-        self.files.warnings.iter().cloned().chain(media).collect()
+        self.files.warnings.iter().cloned().chain(media).chain(self.warnings_of_outages()).collect()
+    }
+
+    /// A workload that has failed to start is as its file says, so the next plan has no change that would show it.
+    fn warnings_of_outages(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (name, workload) in &self.cluster.configuration.workloads {
+            let is_about_it = |change: &Change| change.kind == Kind::Workload && change.name == name.as_str();
+            if let Some(status) = &workload.status
+                && status.state == WorkloadState::Down
+                && !self.changes.iter().chain(&self.kept).any(is_about_it)
+            {
+                let reason = status.reason.as_deref().unwrap_or_default();
+                let warning = format!("workload {name} is as its file says, but was found down: {reason}");
+                warnings.push(printable(&warning).into_owned());
+            }
+        }
+        warnings
     }
 
     /// Such as "2 additions and 1 removal in harbour".
