@@ -48,9 +48,6 @@ pub struct PairRelay {
     pub is_local: bool,
     /// Whether it drops large packets, or has lately carried probes and no data.
     pub is_impaired: bool,
-    /// Whether it is one of the pair's two nodes, so that its packets cost no third host anything.
-    #[doc(hidden)]
-    pub is_end: bool,
 }
 
 impl PairRelay {
@@ -137,9 +134,9 @@ pub(super) fn is_near_enough(round_trip: Duration, closest: Duration) -> bool {
 }
 
 /// Chooses at most `spread` relays for a pair's new connections. The relays of `before` stay unless another is much
-/// closer. Free places go to the closest relays, those in a failure domain of their own first, and among equals to the
-/// pair's own nodes. Much farther relays are left out, except that one chosen relay is off the control nodes if any
-/// such is usable (RP-15). If no relay is usable, `before` is returned.
+/// closer. Free places go to the closest relays, those in a failure domain of their own first. Much farther relays are
+/// left out, except that one chosen relay is off the control nodes if any such is usable (RP-15). If no relay is
+/// usable, `before` is returned.
 #[must_use]
 pub fn assign_relays(before: &[NodeId], paths: &BTreeMap<NodeId, PairRelay>, spread: usize) -> Vec<NodeId> {
     let usable = || paths.iter().filter_map(|(relay, path)| Some((*relay, path, path.usable()?)));
@@ -168,8 +165,7 @@ fn fill(chosen: &mut Vec<NodeId>, before: &[NodeId], relays: &[(NodeId, &PairRel
     while chosen.len() < count {
         let free = relays.iter().filter(|(relay, _, duration)| !chosen.contains(relay) && is_near(*duration, closest));
         let shared = |path: &PairRelay| chosen.iter().any(|relay| path.shares.contains(relay));
-        let ranked = free
-            .map(|(relay, path, duration)| (shared(path), path.place, !path.is_end, !path.carries, *duration, *relay));
+        let ranked = free.map(|(relay, path, duration)| (shared(path), path.place, !path.carries, *duration, *relay));
         let Some((.., next)) = ranked.min() else { break };
         chosen.push(next);
     }

@@ -177,7 +177,6 @@ impl Pair {
                 .is_some_and(|view| view.local),
             is_impaired: channels()
                 .any(|channel| channel.relay == relay && (channel.too_small || channel.is_penalized)),
-            is_end: relay == context.node.me || relay == *peer,
         };
         let placed = |(circuit, EstablishedCircuit { status, .. }): (&CircuitId, &EstablishedCircuit)| {
             Some((*circuit, PlacedCircuit { relay: current_relay(status)?, reason: status.reason }))

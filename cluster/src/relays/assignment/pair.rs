@@ -264,22 +264,15 @@ impl RelayAssignment {
         let near = assigned().filter(|(_, round_trip)| is_near_enough(*round_trip, closest));
         let mut destinations: Vec<_> = near.map(|(relay, round_trip)| (load(relay), round_trip, relay)).collect();
         let is_off_control_nodes = self.chosen.iter().all(|relay| paths.get(relay).is_some_and(|path| !path.is_local));
-        let has_assigned_end = self.chosen.iter().any(|relay| paths.get(relay).is_some_and(|path| path.is_end));
         let reason = |&PlacedCircuit { relay, reason }: &PlacedCircuit| {
             let path = paths.get(&relay)?;
             // A circuit on a control node began there before the first assignment, or failed over to it. It moves away,
             // unless it was moved there on purpose, as by an operator.
             let is_left_on_control_node = is_off_control_nodes && path.is_local && reason != Some(MoveReason::Assigned);
-            // The first circuit takes whichever channel opens first, and would go on taking flows there.
-            let began_on_third_host = has_assigned_end && !path.is_end && reason == Some(MoveReason::First);
             let has_failed = self.probations.get(&relay).is_some_and(|probation| probation.has_failed_lately(now));
             match path.away {
                 None if !is_near_enough(path.round_trip?, closest) => Some(MoveReason::Nearer),
-                None if has_failed
-                    || is_left_on_control_node
-                    || began_on_third_host
-                    || self.leaving.contains(&relay) =>
-                {
+                None if has_failed || is_left_on_control_node || self.leaving.contains(&relay) => {
                     Some(MoveReason::Assigned)
                 }
                 Some(RelayExclusion::Pending) => Some(MoveReason::Assigned),

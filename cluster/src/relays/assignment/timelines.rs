@@ -341,23 +341,3 @@ fn no_periodic_fault_causes_more_than_64_moves_an_hour() {
         }
     }
 }
-
-#[test]
-fn relays_that_are_the_ends_of_the_pair_come_before_an_equally_near_third_host() {
-    for (ends_ms, reason, assigned, stays) in [
-        (2, MoveReason::First, vec![2, 3], false),
-        (2, MoveReason::Assigned, vec![2, 3], true),
-        (2, MoveReason::AckTimeout, vec![2, 3], true),
-        (20, MoveReason::First, vec![1], true),
-    ] {
-        let mut pair = Pair::new(&[1, ends_ms, ends_ms], 2);
-        pair.assignment = RelayAssignment::default();
-        pair.circuit.reason = Some(reason);
-        pair.path(1).carries = true;
-        pair.path(2).is_end = true;
-        pair.path(3).is_end = true;
-        pair.run(600);
-        assert_eq!(pair.chosen(), assigned, "{ends_ms} ms, placed as {reason:?}");
-        assert_eq!(pair.moves.len(), usize::from(!stays), "{ends_ms} ms, placed as {reason:?}");
-    }
-}
