@@ -16,14 +16,14 @@ use postroad_simulations::{
 
 const SEEDS: u64 = 200;
 
-/// The first of these seeds that finds a mutation, and by which checks.
-fn search(mutation: Mutation, first: u64, count: u64) -> Option<(u64, Vec<&'static str>)> {
+/// The first of these seeds in which one of the checks `by` finds a mutation. In earlier ones it may upset other checks.
+fn search(mutation: Mutation, first: u64, count: u64, by: &[&str]) -> Option<u64> {
     let mut found = None;
     sweep(first, count, Some(mutation), |report| {
-        if !report.is_good() {
-            found = Some((report.scenario.seed, report.findings.iter().map(|finding| finding.check).collect()));
+        if report.findings.iter().any(|finding| by.contains(&finding.check)) {
+            found = Some(report.scenario.seed);
         }
-        report.is_good()
+        found.is_none()
     });
     found
 }
@@ -31,14 +31,10 @@ fn search(mutation: Mutation, first: u64, count: u64) -> Option<(u64, Vec<&'stat
 /// Tries the seed that is known to find the mutation first. Any change of the code may give that seed another world.
 #[track_caller]
 fn assert_found(mutation: Mutation, known: u64, by: &[&str]) {
-    let is_right = |checks: &[&str]| checks.iter().any(|check| by.contains(check));
-    if search(mutation, known, 1).is_some_and(|(_, checks)| is_right(&checks)) {
-        return;
+    if search(mutation, known, 1, by).is_none() {
+        let seed = search(mutation, 1, SEEDS, by);
+        advise(mutation, seed.unwrap_or_else(|| panic!("{SEEDS} seeds did not find {mutation:?} by {by:?}")), known);
     }
-    let (seed, checks) =
-        search(mutation, 1, SEEDS).unwrap_or_else(|| panic!("{SEEDS} seeds did not find {mutation:?}"));
-    assert!(is_right(&checks), "{mutation:?}, seed {seed}: {checks:?}");
-    advise(mutation, seed, known);
 }
 
 /// The same among the seeds that have rollouts, and without the flows, which cost most of a world's time.

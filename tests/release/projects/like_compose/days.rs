@@ -41,9 +41,8 @@ volumes: { spool: {} }
 /// The services that keep running.
 const SERVERS: [&str; 4] = ["cache", "db", "web", "worker"];
 
-const LABELS: [&str; 8] = [
+const LABELS: [&str; 7] = [
     "backup",
-    "com.docker.compose.config-hash",
     "com.docker.compose.container-number",
     "com.docker.compose.oneoff",
     "com.docker.compose.project",
@@ -231,6 +230,10 @@ impl Pair {
                 self.named.iter().any(|named| named["kind"] == "labels" && named["message"].to_string().contains(word));
             assert!(is_named || value(&found) == value(&expected), "{label} of {service} differs in {}", self.story);
         }
+        // The two files differ in the journal's path, and so do their hashes.
+        let hashed = engine.run(&format!("docker-compose --file {} config --hash {service}", self.write(MANAGED)));
+        let hash = found["Config"]["Labels"]["com.docker.compose.config-hash"].as_str();
+        assert_eq!(hash, hashed.split_whitespace().last(), "the hash of {service} differs in {}", self.story);
         let [expected, found] = [ALONE, MANAGED]
             .map(|project| engine.run(&format!("docker exec {project}-{service}-1 sh -c 'cat /outside || true'")));
         if found != expected {
