@@ -50,11 +50,14 @@ volumes:
 /// The command of a line in root's crontab, with the name that Compose gives the database's container.
 const CRON_COMMAND: &str = "docker exec blog-db-1 mariadb-dump --single-transaction wordpress >blog.sql";
 
-/// It resolves `php` once, at its start.
+/// It resolves `php` once, at its start. With buffers that an answer fills, an old worker of nginx 1.22 may exit in the
+/// middle of that answer, also without Postroad.
 const NGINX: &str = "user www-data;
 events {}
 http {
     access_log off;
+    fastcgi_buffer_size 128k;
+    fastcgi_buffers 4 128k;
     server {
         listen 80;
         root /usr/share/wordpress;
