@@ -196,13 +196,13 @@ fn an_old_failure_is_not_the_reason_why_a_running_replica_is_unhealthy() {
     spec.port = Some(80);
     spec.health = Some("/up".to_owned());
     let mut reports: BTreeMap<_, _> = (2..=3).map(|node| (NodeId(node), report(None, None))).collect();
-    let mut holder = report(Some(7), Some("it was killed"));
+    let mut holder = report(Some(7), Some("it exited"));
     let failed_check = Some("no answer".to_owned());
     let health = ReplicaHealth { version: Version(1), failed_check, ..ReplicaHealth::default() };
     holder.workloads.conditions.insert(api(), ReplicaCondition { running: Some(health), failure: None });
     reports.insert(NodeId(1), holder);
     let found = show(state, reports);
-    for (now, cause) in [(10_000, "it was killed"), (200_000, "no answer")] {
+    for (now, cause) in [(10_000, "it exited"), (200_000, "no answer")] {
         let reason = found.why(WallTime(now)).expect("it is down");
         assert!(reason.ends_with(cause), "{reason}");
     }
