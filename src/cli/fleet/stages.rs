@@ -26,12 +26,15 @@ fn exclusive_uses(draft: &Draft) -> Vec<(&str, Exclusive<'_>)> {
     for (address, _) in &draft.mounts.ports {
         uses.push((node, Exclusive::Port(address.port())));
     }
-    for mount in draft.spec.containers.iter().flat_map(|containers| &containers.mounts) {
-        if mount.kind == MountKind::Data {
-            uses.push((node, Exclusive::Data(&mount.source)));
-        }
-    }
+    uses.extend(mounted(draft, MountKind::Data));
     uses
+}
+
+/// The sources of a new workload's mounts of one kind, each with the node that has it.
+fn mounted(draft: &Draft, kind: MountKind) -> Vec<(&str, Exclusive<'_>)> {
+    let Some(node) = draft.mounts.node.as_deref() else { return Vec::new() };
+    let mounts = draft.spec.containers.iter().flat_map(|containers| &containers.mounts);
+    mounts.filter(|mount| mount.kind == kind).map(|mount| (node, Exclusive::Data(&mount.source))).collect()
 }
 
 /// The places of the changes, stage by stage.
@@ -78,7 +81,11 @@ fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
         }
         stages[stage].push(place);
         stage_of.insert(&draft.name, stage);
-        stage_of_last_user.extend(uses.into_iter().map(|used| (used, stage)));
+        // A `host` mount shares its source, so it waits for nobody. But that source is then no other workload's data.
+        for used in uses.into_iter().chain(mounted(draft, MountKind::Host)) {
+            let last = stage_of_last_user.entry(used).or_default();
+            *last = stage.max(*last);
+        }
     }
     stages
 }
@@ -145,5 +152,13 @@ mod tests {
             let second = project("second", node, port, kind, source);
             assert_eq!(group(&[Some(&first), Some(&second)]).len(), stages, "{node} {port} {kind:?} {source}");
         }
+    }
+
+    #[test]
+    fn a_project_with_data_waits_for_those_that_write_there_through_a_host_mount() {
+        let first = project("first", "ams-1", 8000, MountKind::Host, "/srv/db");
+        let second = project("second", "ams-1", 8001, MountKind::Host, "/srv/db");
+        let third = project("third", "ams-1", 8002, MountKind::Data, "/srv/db");
+        assert_eq!(group(&[Some(&first), Some(&second), Some(&third)]), [vec![0, 1], vec![2]]);
     }
 }
