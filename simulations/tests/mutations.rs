@@ -117,7 +117,7 @@ fn an_unsealed_end_of_a_lane_is_found() {
 
 #[test]
 fn an_early_acknowledgement_is_found() {
-    assert_found(Mutation::EarlyAck, 19, &["flows"]);
+    assert_found(Mutation::EarlyAck, 20, &["flows"]);
 }
 
 #[test]
