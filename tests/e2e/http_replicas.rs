@@ -320,8 +320,12 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
     assert!(answer.ends_with("2\r\nab\r\n0\r\ngot: 1 x 0 sum: 7\r\n\r\n"), "{answer}\n{}", hosts.log(0));
     interim_answers_arrive_before_the_final_one(&found[0], port);
     assert!(get("/coded").starts_with("http/1.1 502"), "the client could not know that the body is compressed");
-    let cut = get("/cut");
-    assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("ab\r\n"), "a part does not look like the whole: {cut}");
+    // The end often reaches the ingress together with the part before it, but not always.
+    for _ in 0..50 {
+        let cut = get("/cut");
+        assert!(cut.starts_with("http/1.1 200"), "the client learns what the replica has answered: {cut}");
+        assert!(cut.ends_with("2\r\nab\r\n"), "a part arrives, and does not look like the whole: {cut}");
+    }
     let is_logged = |line: &str| line.contains("/cut") && line.contains("the replica");
     eventually("the log says who has ended the answer", || hosts.log(0).lines().any(is_logged));
     let call = ["--http2-prior-knowledge", "--header", "Content-Type: application/grpc"];

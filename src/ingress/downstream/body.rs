@@ -226,16 +226,18 @@ impl Drop for OpenRequest {
 }
 
 /// The body of an answer. The connection asks for a frame only when the client has taken the previous ones.
-pub(crate) struct AnswerBody<B> {
+pub(crate) struct AnswerBody<B: Body> {
     body: B,
     request: OpenRequest,
     /// Most answers are one small piece, and need none.
     unwritten: Option<Arc<Unwritten>>,
+    /// Why the answer has broken off, until the next poll.
+    error: Option<B::Error>,
 }
 
-impl<B> AnswerBody<B> {
+impl<B: Body> AnswerBody<B> {
     pub(crate) const fn new(body: B, request: OpenRequest) -> Self {
-        Self { body, request, unwritten: None }
+        Self { body, request, unwritten: None, error: None }
     }
 }
 
@@ -270,16 +272,26 @@ impl Drop for Piece {
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for AnswerBody<B> {
+impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for AnswerBody<B> {
     type Data = Piece;
     type Error = B::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Piece>, B::Error>>> {
+        if let Some(error) = self.error.take() {
+            return Poll::Ready(Some(Err(error)));
+        }
         if let Some(unwritten) = &self.unwritten {
             ready!(unwritten.poll_room(waker));
         }
         self.request.set_untaken(false);
         let next = Pin::new(&mut self.body).poll_frame(waker);
+        // At an error the connection drops what it has not written, which may be the whole answer with its head. It
+        // writes when it has to wait.
+        if let Poll::Ready(Some(Err(error))) = next {
+            self.error = Some(error);
+            waker.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         self.request.set_untaken(next.is_ready());
         let piece = |bytes: Bytes| {
             let has_more = !self.body.is_end_stream();
