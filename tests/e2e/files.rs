@@ -269,7 +269,11 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
 
     write_workload(&hosts, "c", "/bin/false");
     write_workload(&hosts, "d", "/bin/sleep 600");
-    write_workload(&hosts, "e", &"/nowhere".repeat(30));
+    // Without a port it would count as running for a moment at each new try.
+    let missing = "/nowhere".repeat(30);
+    let port = free_ports(1)[0];
+    let text = format!("[workload]\nname = \"e\"\nrun = \"{missing}\"\nport = {port}\non = \"fra-1, par-1\"\n");
+    write(&hosts, "f/workloads/e.toml", text);
     say(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
     let files = hosts.path("f").display().to_string();
     let output = hosts.command(0, &["apply", files.as_str(), "--yes", "--prune"]).output().unwrap();
