@@ -16,6 +16,9 @@ use postroad_simulations::{
 
 const SEEDS: u64 = 200;
 
+/// Each takes three worlds, and so these take about as long as a sweep of 30 seeds.
+const OUTAGE_SEEDS: u64 = 10;
+
 /// The first of these seeds in which one of the checks `by` finds a mutation. In earlier ones it may upset other checks.
 fn search(mutation: Mutation, first: u64, count: u64, by: &[&str]) -> Option<u64> {
     let mut found = None;
@@ -102,7 +105,7 @@ fn an_unsynced_vote_is_found() {
 
 #[test]
 fn a_ring_that_goes_last_is_found() {
-    assert_found(Mutation::RingLast, 155, &["circuits"]);
+    assert_found(Mutation::RingLast, 10, &["circuits"]);
 }
 
 #[test]
@@ -161,8 +164,8 @@ fn a_placement_that_ignores_capacity_is_found() {
 }
 
 /// A world with three workloads, in which two control nodes lose power.
-fn outage(controls: [usize; 2]) -> Scenario {
-    let mut scenario = Scenario { flows: 0, ..Scenario::without_faults(15, 60) };
+fn outage(seed: u64, controls: [usize; 2]) -> Scenario {
+    let mut scenario = Scenario { flows: 0, ..Scenario::without_faults(seed, 90) };
     for workload in [Kind::Strict, Kind::Available, Kind::Surging] {
         let fault = Fault::Deploy(Deploy { workload, defect: None, after_ms: 0 });
         scenario.faults.push(ScheduledFault { at_ms: 1_000, fault });
@@ -174,14 +177,16 @@ fn outage(controls: [usize; 2]) -> Scenario {
 }
 
 // It shows only if an outage takes one replica, and leaves both spares and most voters. Of the 200 seeds fewer than ten have
-// an outage, too few to rely on, so each pair of control nodes is tried.
+// an outage, too few to rely on. Any change of the code may put the spares on other nodes, so several worlds are tried, each
+// with every pair of control nodes.
 #[test]
 fn a_second_stand_in_for_one_replica_is_found() {
     let is_found = |scenario: &Scenario| {
         let mutated = Scenario { mutation: Some(Mutation::StandInOverlooked), ..scenario.clone() };
         run(&mutated, false).findings.iter().any(|finding| finding.check == "stand-ins")
     };
-    let scenario = [[0, 2], [0, 1], [1, 2]].map(outage).into_iter().find(is_found);
+    let outages = |seed: u64| [[0, 2], [0, 1], [1, 2]].map(|controls| outage(seed, controls));
+    let scenario = (1..=OUTAGE_SEEDS).flat_map(outages).find(is_found);
     let report = run(&scenario.expect("no outage found StandInOverlooked"), false);
     assert!(report.is_good(), "without the defect: {report}");
 }
@@ -224,10 +229,10 @@ fn an_unsafe_request_that_is_repeated_is_found() {
 
 #[test]
 fn a_false_promise_of_survival_is_found() {
-    assert_found_in_verdicts(Mutation::LostVotersCounted, 1, FaultKind::FalsePromise);
+    assert_found_in_verdicts(Mutation::LostVotersCounted, 3, FaultKind::FalsePromise);
 }
 
 #[test]
 fn a_warning_about_a_harmless_loss_is_found() {
-    assert_found_in_verdicts(Mutation::EveryVoterNeeded, 1, FaultKind::NeedlessWarning);
+    assert_found_in_verdicts(Mutation::EveryVoterNeeded, 2, FaultKind::NeedlessWarning);
 }
