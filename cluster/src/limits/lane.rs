@@ -12,6 +12,10 @@ pub const LANE_RATE_INTERVAL: Duration = Duration::from_secs(1);
 /// A flow leaves its lane when it is this many times slower than the rate that earns a lane, so that it does not flap.
 pub const LANE_RATE_HYSTERESIS: u64 = 4;
 
+/// A lane ends after this long with nothing under way, however late its node runs or long its path is. Between near nodes
+/// that run on time, two of its [`LANE_RATE_INTERVAL`] have ended it by then.
+pub(crate) const LANE_EMPTY_MAX: Duration = Duration::from_secs(3);
+
 /// The largest payload of a lane's record. Smaller records cost more system calls, and larger ones exceed the CPU
 /// cache.
 pub const LANE_RECORD_BYTES_MAX: usize = 256 << 10;

@@ -13,9 +13,10 @@ use super::{
     queue_limit::QueueLimit,
 };
 use crate::limits::{
-    ACK_TIMEOUT_MIN, ACK_TIMEOUT_ROUND_TRIPS, LANE_AVOID_USELESS, LANE_IDLE_TICK, LANE_PAUSE, LANE_PROGRESS_BYTES,
-    LANE_RATE_HYSTERESIS, LANE_RATE_INTERVAL, LANE_RECORD_BYTES_FULL, LANE_RECORD_BYTES_MIN, LANE_RECORD_DURATION,
-    LANE_STALL_TIMEOUT, LANE_TICK, LANE_WINDOW_BYTES_MAX, LANE_WINDOW_BYTES_MIN, PATH_PROBE_TIMEOUT_MIN,
+    ACK_TIMEOUT_MIN, ACK_TIMEOUT_ROUND_TRIPS, LANE_AVOID_USELESS, LANE_EMPTY_MAX, LANE_IDLE_TICK, LANE_PAUSE,
+    LANE_PROGRESS_BYTES, LANE_RATE_HYSTERESIS, LANE_RATE_INTERVAL, LANE_RECORD_BYTES_FULL, LANE_RECORD_BYTES_MIN,
+    LANE_RECORD_DURATION, LANE_STALL_TIMEOUT, LANE_TICK, LANE_WINDOW_BYTES_MAX, LANE_WINDOW_BYTES_MIN,
+    PATH_PROBE_TIMEOUT_MIN,
 };
 
 /// How much a flow without a lane has sent lately.
@@ -121,7 +122,7 @@ pub struct Sender {
     has_started: bool,
     /// When the receiver said last that its application takes nothing.
     busy: Option<MonotonicTime>,
-    /// Since when an acknowledgement is awaited.
+    /// Since when an acknowledgement is awaited, or else since when nothing is under way.
     silent_since: MonotonicTime,
     /// When the relay was first probed in this silence.
     probed: Option<MonotonicTime>,
@@ -189,6 +190,7 @@ impl Sender {
         if self.acknowledged == self.sealed {
             self.interval = Mark { offset: self.acknowledged, at: now };
             self.sealed_before = self.sealed;
+            self.silent_since = now;
         }
     }
 
@@ -351,8 +353,15 @@ impl Sender {
             self.close(LaneEnd::Draining, effects);
         } else if relay.is_shared {
             self.close(LaneEnd::Moved, effects);
+        } else if self.has_long_been_empty(now) {
+            self.close(LaneEnd::Idle, effects);
         }
         self.check_rate(now, effects);
+    }
+
+    /// An empty lane waits for no answer, so it gets neither the grace nor the round trips of [`Self::check_rate`].
+    fn has_long_been_empty(&self, now: MonotonicTime) -> bool {
+        self.acknowledged == self.sealed && now.duration_since(self.silent_since) >= LANE_EMPTY_MAX
     }
 
     /// Ends a lane that carries little: small messages cost less on the circuit.

@@ -58,12 +58,47 @@ fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
 
 #[test]
 fn a_lane_that_has_opened_in_an_overload_ends_as_soon_as_any_other() {
-    for (measured_ms, ends_ms) in [(10, 1_250), (900, 5_500), (3_000, 5_500)] {
+    for (measured_ms, ends_ms) in [(10, 1_250), (900, 3_000), (3_000, 3_000)] {
         let mut sender = new(1_500);
         on(&mut sender, 0, Event::Message(Started));
         sender.measured(Duration::from_millis(measured_ms));
         let ended = (250..20_000).step_by(250).find(|ms| on(&mut sender, *ms, Tick(HEALTHY)) == [Send(End(0))]);
         assert_eq!(ended, Some(ends_ms), "{measured_ms} ms");
+    }
+}
+
+#[test]
+fn the_grace_of_a_late_node_keeps_only_a_lane_that_waits_for_something() {
+    type Step = fn(&mut Sender, u64);
+    let cases: [(&str, Step, _); 4] = [
+        ("all has arrived", |sender, ms| _ = on(sender, ms, Acknowledged(MIB as u64)), Some(3_250)),
+        ("an acknowledgement is late", |_, _| {}, None),
+        (
+            "its flows wait for credit",
+            |sender, ms| {
+                on(sender, ms, Acknowledged(MIB as u64));
+                sender.expect_more(at(ms));
+            },
+            None,
+        ),
+        (
+            "its application writes on",
+            |sender, ms| {
+                on(sender, ms, Sealed(100));
+                on(sender, ms, Acknowledged(sender.sealed));
+            },
+            None,
+        ),
+    ];
+    for (name, step, expected) in cases {
+        let mut sender = sending(MIB);
+        sender.set_grace(Duration::from_secs(20));
+        let ended = (250..20_000).step_by(250).find(|ms| {
+            step(&mut sender, *ms);
+            on(&mut sender, *ms, Tick(HEALTHY));
+            sender.end().is_some()
+        });
+        assert_eq!(ended, expected, "{name}");
     }
 }
 
