@@ -57,8 +57,8 @@ fn main() -> std::process::ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_name_services();
     // Huge pages are turned off because they delay packets. The first touch of one clears 2 MiB, and the kernel may
-    // have to make room first; several in a row can take 150 ms and more. The call fails only on a kernel without huge
-    // pages, where there is nothing to turn off.
+    // have to make room first; several in a row can take 150 ms and more. An emulator such as QEMU refuses the call,
+    // and the program works without it.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     // This program also runs as a replica's keeper and as its first process. Those bypass the command line.
     if let Some(exit) = postroad_services::workload::run_beside_replica(std::env::args_os()) {

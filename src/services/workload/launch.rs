@@ -166,8 +166,9 @@ impl Launch {
     /// Tells the parent the variables of the environment file, and becomes the program.
     fn execute(mut self, parent: &UnixStream, input: Option<&OwnedFd>) -> Result<Infallible, StartError> {
         forbid_core_dumps()?;
-        // This program turns huge pages off at each start, and the replica would inherit that.
-        disable_transparent_huge_pages(false).map_err(io::Error::from)?;
+        // This program turns huge pages off at each start, and the replica would inherit that. Where the call is refused,
+        // as under QEMU, they were not turned off either.
+        let _ = disable_transparent_huge_pages(false);
         if let Some(input) = input {
             setsid().map_err(io::Error::from)?;
             if input.is_terminal() {
