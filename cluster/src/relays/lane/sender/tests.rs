@@ -58,11 +58,17 @@ fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
 
 #[test]
 fn a_lane_that_has_opened_in_an_overload_ends_as_soon_as_any_other() {
-    for (measured_ms, ends_ms) in [(10, 1_250), (900, 3_000), (3_000, 3_000)] {
+    for (measured_ms, ends_ms) in [(10, 1_250), (900, 5_500), (3_000, 5_500)] {
         let mut sender = new(1_500);
         on(&mut sender, 0, Event::Message(Started));
         sender.measured(Duration::from_millis(measured_ms));
-        let ended = (250..20_000).step_by(250).find(|ms| on(&mut sender, *ms, Tick(HEALTHY)) == [Send(End(0))]);
+        let ended = (250..20_000).step_by(250).find(|ms| {
+            // It carries a little, since an empty lane ends whatever its round trip is.
+            on(&mut sender, *ms, Sealed(100));
+            let sealed = sender.sealed;
+            on(&mut sender, *ms, Acknowledged(sealed));
+            on(&mut sender, *ms, Tick(HEALTHY)) == [Send(End(sealed))]
+        });
         assert_eq!(ended, Some(ends_ms), "{measured_ms} ms");
     }
 }
