@@ -18,6 +18,9 @@ if [ ! -x "$emulator" ]; then
     install -D "$work/system/usr/bin/qemu-aarch64" "$emulator"
 fi
 
+# The processor of common arm64 servers. QEMU's default has every extension, and takes longer to emulate.
+export QEMU_CPU=neoverse-n1
+
 # The kernel knows such a program by the number of its processor at byte 18. The rule holds only in this user
 # namespace, so the machine stays as it is. With O it opens the program for QEMU: a supervisor starts its worker from a
 # descriptor that is closed by then.
