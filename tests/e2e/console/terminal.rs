@@ -40,6 +40,7 @@ impl Pane {
     }
 
     /// Waits for a screen that the previous one cannot be taken for: a key does nothing while its page is still empty.
+    /// tmux also captures frames that are half drawn, so a missing text never tells two pages apart.
     pub(super) fn until(&self, what: &str, is: impl Fn(&str) -> bool) {
         let mut last = String::new();
         let until = Instant::now() + PATIENCE;
@@ -55,6 +56,13 @@ impl Drop for Pane {
     fn drop(&mut self) {
         self.tmux(&["kill-server"]);
     }
+}
+
+/// Whether the title of the list of actors counts only some of them, as in "web: 7 of 34 actors, by busy".
+fn lists_only_some_actors(screen: &str) -> bool {
+    let Some((title, _)) = screen.split_once(" actors, by ") else { return false };
+    let Some((_, counts)) = title.rsplit_once(": ") else { return false };
+    counts.split_once(" of ").is_some_and(|(found, total)| found != total)
 }
 
 /// The console in a terminal, by its keys.
@@ -73,7 +81,7 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     pane.shows("   on ");
     pane.keys(&["/", "relay", "Enter"]);
     pane.until("only the relays' actors", |screen| {
-        screen.contains("node/sessions/relay-") && !screen.contains("node/control")
+        lists_only_some_actors(screen) && screen.contains("node/sessions/relay-") && !screen.contains("node/control")
     });
     pane.keys(&["Enter"]);
     pane.shows("Messages");
