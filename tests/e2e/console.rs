@@ -73,6 +73,7 @@ fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
     }
     if there("tmux") {
         terminal::reads(&fleet);
+        terminal::ends_with_its_terminal(&fleet);
     }
     let traffic = traffic::Traffic::add(&fleet);
     traffic.for_scripts(&fleet);

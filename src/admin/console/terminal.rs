@@ -8,10 +8,11 @@ mod draw;
 mod screen;
 
 use std::{
-    io::stdout,
+    io::{self, stdout},
+    mem::ManuallyDrop,
     sync::{
         Arc, Mutex, PoisonError,
-        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel},
     },
     thread,
     time::Duration,
@@ -23,6 +24,7 @@ use ratatui::{
     Terminal,
     backend::CrosstermBackend,
     crossterm::{
+        cursor::Show,
         event::{self, Event, KeyEventKind},
         execute,
         terminal::{EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode},
@@ -35,8 +37,8 @@ use crate::api::client::Client;
 /// How often the open page is requested.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// How often the terminal is checked for keys, so that new pages are shown soon.
-const KEYS_EVERY: Duration = Duration::from_millis(50);
+/// How long the screen waits for a key until it is drawn again, so that new pages are shown soon.
+const DRAW_EVERY: Duration = Duration::from_millis(50);
 
 /// Restores the terminal however the console ends.
 struct Restore;
@@ -45,11 +47,11 @@ impl Drop for Restore {
     fn drop(&mut self) {
         // A closed terminal needs no restoring.
         let _ = disable_raw_mode();
-        let _ = execute!(stdout(), LeaveAlternateScreen);
+        let _ = execute!(stdout(), Show, LeaveAlternateScreen);
     }
 }
 
-fn failed(error: &std::io::Error) -> Failure {
+fn failed(error: &io::Error) -> Failure {
     Failure::failed("NO_TERMINAL", format!("the terminal cannot be used: {error}"))
         .hint("Run it in a terminal; without one, use postroad top and postroad diagnose")
 }
@@ -62,17 +64,22 @@ pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
     enable_raw_mode().map_err(|error| failed(&error))?;
     let _restore = Restore;
     execute!(stdout(), EnterAlternateScreen).map_err(|error| failed(&error))?;
-    let mut terminal = Terminal::new(CrosstermBackend::new(stdout())).map_err(|error| failed(&error))?;
+    let terminal = Terminal::new(CrosstermBackend::new(stdout())).map_err(|error| failed(&error))?;
+    // Its own drop panics when the terminal is closed, and only shows the cursor, which `Restore` does too.
+    let mut terminal = ManuallyDrop::new(terminal);
     let mut screen = Screen::new(node);
     let wanted = Arc::new(Mutex::new(screen.address()));
     let (answers, answered) = channel();
     let (nudge, nudged) = channel();
     let asked = Arc::clone(&wanted);
     thread::spawn(move || ask(&client, &asked, &answers, &nudged));
+    // Keys that the screen has not taken yet wait in the terminal's own buffer.
+    let (events, typed) = sync_channel(0);
+    thread::spawn(move || read_events(&events));
     loop {
         terminal.draw(|frame| draw::draw(&mut screen, frame)).map_err(|error| failed(&error))?;
-        if event::poll(KEYS_EVERY).map_err(|error| failed(&error))?
-            && let Event::Key(key) = event::read().map_err(|error| failed(&error))?
+        if let Ok(event) = typed.recv_timeout(DRAW_EVERY)
+            && let Event::Key(key) = event.map_err(|error| failed(&error))?
             && key.kind != KeyEventKind::Release
             && !screen.key(key.code, key.modifiers)
         {
@@ -89,6 +96,12 @@ pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
             let _ = nudge.send(());
         }
     }
+}
+
+/// Reads the terminal until the console ends. This needs a thread of its own: once the terminal is closed, crossterm
+/// reads it in an endless loop, and under `su -c` no signal ends the process. The next drawing fails and ends it.
+fn read_events(events: &SyncSender<io::Result<Event>>) {
+    while events.send(event::read()).is_ok() {}
 }
 
 /// Requests the open page repeatedly, and at once when another one is opened, until the console ends.

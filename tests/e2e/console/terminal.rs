@@ -1,6 +1,7 @@
 //! The console in a terminal, driven and captured by tmux.
 
 use std::{
+    fs,
     process::Command,
     thread,
     time::{Duration, Instant},
@@ -18,11 +19,13 @@ pub(super) struct Pane(String);
 impl Pane {
     /// Opens the console of a node.
     pub(super) fn open(fleet: &DemoFleet, node: &str) -> Self {
-        let pane = Self(format!("postroad-test-{}-{node}", std::process::id()));
-        let postroad = paths::program();
-        let command = format!("{postroad} --data {} console", fleet.directory.join(node).display());
+        Self::run(node, &console_command(fleet, node))
+    }
+
+    fn run(name: &str, command: &str) -> Self {
+        let pane = Self(format!("postroad-test-{}-{name}", std::process::id()));
         // High enough for the state of a busy relay and its first message: the page scrolls to the selected row.
-        pane.tmux(&["new-session", "-d", "-s", "console", "-x", "140", "-y", "200", &command]);
+        pane.tmux(&["new-session", "-d", "-s", "console", "-x", "140", "-y", "200", command]);
         pane
     }
 
@@ -56,6 +59,10 @@ impl Drop for Pane {
     fn drop(&mut self) {
         self.tmux(&["kill-server"]);
     }
+}
+
+fn console_command(fleet: &DemoFleet, node: &str) -> String {
+    format!("{} --data {} console", paths::program(), fleet.directory.join(node).display())
 }
 
 /// Whether the title of the list of actors counts only some of them, as in "web: 7 of 34 actors, by busy".
@@ -108,4 +115,16 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     pane.shows("if it dies");
     pane.keys(&["q"]);
     eventually("q leaves", || !pane.tmux(&["list-sessions"]).contains("console"));
+}
+
+/// Under `su -c`, a terminal closes without a signal to the console.
+pub(crate) fn ends_with_its_terminal(fleet: &DemoFleet) {
+    let status = fleet.directory.join("console-status");
+    let console = console_command(fleet, "control-1");
+    // The limit of CPU time ends a console that spins.
+    let pane = Pane::run("closed", &format!("trap '' HUP; ulimit -t 20; {console}; echo $? > {}", status.display()));
+    pane.shows("control-2");
+    drop(pane);
+    eventually("the console ends", || fs::read_to_string(&status).is_ok_and(|text| text.ends_with('\n')));
+    assert_eq!(fs::read_to_string(&status).unwrap(), "1\n", "it fails, and neither panics nor is killed");
 }
