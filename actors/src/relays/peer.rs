@@ -30,6 +30,7 @@ use postroad_transport::{
     node_socket::{ChannelSpec, CircuitEvent, CircuitKey, CircuitSpec},
     tls::Protocol,
 };
+use tokio::sync::oneshot;
 
 use crate::{
     addresses,
@@ -54,6 +55,8 @@ pub(crate) struct PeerHandler {
     peer: NodeId,
     addresses: BTreeMap<CircuitId, SocketAddr>,
     connections: BTreeMap<CircuitId, u64>,
+    /// The latest dial of each circuit, which fails when its entry is dropped.
+    dials: BTreeMap<CircuitId, oneshot::Sender<()>>,
     /// The timers of each circuit. They end with it: a peer that opens and closes circuits without end would use up
     /// all that an actor may have.
     timers: BTreeMap<CircuitId, BTreeSet<Timer>>,
@@ -67,6 +70,7 @@ impl PeerHandler {
             peer,
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
+            dials: BTreeMap::new(),
             timers: BTreeMap::new(),
             check_state: Arc::default(),
         }
@@ -96,6 +100,7 @@ impl PeerHandler {
         {
             connection.close(CloseCode::Done, reason);
         }
+        self.dials.remove(&circuit);
         self.addresses.remove(&circuit);
         self.context.socket.circuit_remove(self.key(circuit));
     }
@@ -168,7 +173,17 @@ impl PeerHandler {
         }
     }
 
-    fn dial(&self, circuit: CircuitId, me: &Me) {
+    /// A dial ends with the last channel. The peer may have changed its worker, and the new one would leave the rest of
+    /// the handshake unanswered until its timeout. The next channel begins a new dial.
+    fn channel_remove(&mut self, relay: NodeId, circuit: CircuitId) {
+        let key = self.key(circuit);
+        self.context.socket.channel_remove(key, relay);
+        if self.context.socket.status(key).is_ok_and(|status| status.channels.is_empty()) {
+            self.dials.remove(&circuit);
+        }
+    }
+
+    fn dial(&mut self, circuit: CircuitId, me: &Me) {
         let failed = move |reason: String| Event::DialFailed { circuit, reason };
         let key = self.key(circuit);
         let transport = self.context.socket.transport_config(key, self.context.flow_wait());
@@ -182,9 +197,16 @@ impl PeerHandler {
         }
         let context = Arc::clone(&self.context);
         let late = failed(format!("the peer did not answer within {} s", DIAL_TIMEOUT.as_secs()));
+        let (wanted, given_up) = oneshot::channel();
+        self.dials.insert(circuit, wanted);
         let work = async move {
             let expect = ExpectedPeer { node: Some(key.peer), role: Role::Node };
-            match context.node.outbound.connect(address, Protocol::Flow, expect, transport).await {
+            let outcome = tokio::select! {
+                biased;
+                outcome = context.node.outbound.connect(address, Protocol::Flow, expect, transport) => outcome,
+                _ = given_up => return failed("no relay reached the peer until the end of the handshake".to_owned()),
+            };
+            match outcome {
                 Ok(connection) => match keyed(&context, key, &connection) {
                     Ok(()) => Event::Connected { circuit, connection: context.node.connections.add(connection) },
                     Err(reason) => failed(reason),
@@ -390,9 +412,7 @@ impl EffectHandler<Peer> for PeerHandler {
             Effect::ChannelOpen { relay, circuit } => self.channel_open(relay, circuit, me),
             Effect::ChannelClose { relay, circuit } => self.channel_close(relay, circuit, me),
             Effect::ChannelAdd { relay, circuit, tokens } => self.channel_add(relay, circuit, tokens),
-            Effect::ChannelRemove { relay, circuit } => {
-                self.context.socket.channel_remove(self.key(circuit), relay);
-            }
+            Effect::ChannelRemove { relay, circuit } => self.channel_remove(relay, circuit),
             Effect::Dial { circuit } => self.dial(circuit, me),
             Effect::Up { circuit, connection } => self.up(circuit, connection, me),
             Effect::Down { circuit, reason } => {

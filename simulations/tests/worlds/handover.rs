@@ -111,6 +111,30 @@ fn a_transfer_on_lanes_and_small_messages_outlive_reloads_of_either_end_and_of_b
     });
 }
 
+// A handshake that the peer's old worker has begun means nothing to its new one.
+#[test]
+fn a_reload_in_the_middle_of_the_peers_dial_is_as_short_as_another() {
+    run(|| async {
+        let mut fleet = Fleet::new(346, PathCondition::default(), 2).await;
+        let (web, db) = (fleet.web, fleet.db);
+        let mut flow = fleet.open().await;
+        for (first, second) in [(web, db), (db, web)] {
+            // Each round meets another moment of the dial that follows the first reload.
+            for delay in (0..40).map(ms) {
+                reload(&mut fleet, &[first]).await;
+                sleep(delay).await;
+                let began = Instant::now();
+                reload(&mut fleet, &[second]).await;
+                flow.echo().await;
+                let pause = began.elapsed();
+                println!("{first} and {second} after {delay:?}: {pause:?}");
+                assert!(pause < PAUSE_MAX, "{first} and {second} after {delay:?}: {pause:?}");
+                fleet.settled().await;
+            }
+        }
+    });
+}
+
 #[test]
 fn a_half_closed_flow_stays_half_closed_and_a_reader_that_pauses_misses_nothing() {
     run(|| async {
