@@ -156,8 +156,10 @@ fn a_restart_in_order_holds_new_connections() {
         fleet.settled().await;
         assert_eq!(gone(&fleet), 0);
 
+        // The relays count from the announcement, with which the stop begins.
+        let announced = Instant::now();
         fleet.world.stop(db).await;
-        tokio::time::sleep(seconds(14)).await;
+        tokio::time::sleep_until(announced + seconds(14)).await;
         assert_eq!(gone(&fleet), 2);
         tokio::time::sleep(seconds(2)).await;
         assert_eq!(gone(&fleet), 0, "who does not come back is forgotten");
