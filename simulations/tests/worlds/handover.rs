@@ -116,7 +116,8 @@ fn a_transfer_on_lanes_and_small_messages_outlive_reloads_of_either_end_and_of_b
 fn a_reload_in_the_middle_of_the_peers_dial_is_as_short_as_another() {
     run(|| async {
         let mut fleet = Fleet::new(346, PathCondition::default(), 2).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         let mut flow = fleet.open().await;
         for (first, second) in [(web, db), (db, web)] {
             // Each round meets another moment of the dial that follows the first reload.
