@@ -173,16 +173,6 @@ impl PeerHandler {
         }
     }
 
-    /// A dial ends with the last channel. The peer may have changed its worker, and the new one would leave the rest of
-    /// the handshake unanswered until its timeout. The next channel begins a new dial.
-    fn channel_remove(&mut self, relay: NodeId, circuit: CircuitId) {
-        let key = self.key(circuit);
-        self.context.socket.channel_remove(key, relay);
-        if self.context.socket.status(key).is_ok_and(|status| status.channels.is_empty()) {
-            self.dials.remove(&circuit);
-        }
-    }
-
     fn dial(&mut self, circuit: CircuitId, me: &Me) {
         let failed = move |reason: String| Event::DialFailed { circuit, reason };
         let key = self.key(circuit);
@@ -204,7 +194,7 @@ impl PeerHandler {
             let outcome = tokio::select! {
                 biased;
                 outcome = context.node.outbound.connect(address, Protocol::Flow, expect, transport) => outcome,
-                _ = given_up => return failed("no relay reached the peer until the end of the handshake".to_owned()),
+                _ = given_up => return failed("the handshake was given up, because its last channel closed".to_owned()),
             };
             match outcome {
                 Ok(connection) => match keyed(&context, key, &connection) {
@@ -412,8 +402,13 @@ impl EffectHandler<Peer> for PeerHandler {
             Effect::ChannelOpen { relay, circuit } => self.channel_open(relay, circuit, me),
             Effect::ChannelClose { relay, circuit } => self.channel_close(relay, circuit, me),
             Effect::ChannelAdd { relay, circuit, tokens } => self.channel_add(relay, circuit, tokens),
-            Effect::ChannelRemove { relay, circuit } => self.channel_remove(relay, circuit),
+            Effect::ChannelRemove { relay, circuit } => {
+                self.context.socket.channel_remove(self.key(circuit), relay);
+            }
             Effect::Dial { circuit } => self.dial(circuit, me),
+            Effect::DialCancel { circuit } => {
+                self.dials.remove(&circuit);
+            }
             Effect::Up { circuit, connection } => self.up(circuit, connection, me),
             Effect::Down { circuit, reason } => {
                 tracing::warn!(peer = %self.peer, %circuit, reason, "circuit closed");

@@ -136,6 +136,53 @@ fn a_reload_in_the_middle_of_the_peers_dial_is_as_short_as_another() {
     });
 }
 
+/// The end of the link that dials its circuits, and then the other one.
+fn dialler_and_peer(fleet: &Fleet) -> [usize; 2] {
+    let mut ends = [fleet.web, fleet.db];
+    ends.sort_by_key(|end| fleet.id(*end));
+    ends
+}
+
+// The relay that misses the old worker's goodbye keeps its channel until the others have new ones.
+#[test]
+fn a_reload_in_the_middle_of_the_peers_dial_is_short_if_a_relay_learns_of_it_late() {
+    run(|| async {
+        let mut fleet = Fleet::new(347, PathCondition::default(), 2).await;
+        let [dialler, peer] = dialler_and_peer(&fleet);
+        let mut flow = fleet.open().await;
+        for late in fleet.relays.clone() {
+            for delay in (26..34).map(ms) {
+                reload(&mut fleet, &[dialler]).await;
+                sleep(delay).await;
+                fleet.cut(peer, late, true);
+                reload(&mut fleet, &[peer]).await;
+                within("the flow goes on", PAUSE_MAX, flow.echo()).await;
+                fleet.cut(peer, late, false);
+                fleet.settled().await;
+            }
+        }
+    });
+}
+
+#[test]
+fn a_crash_in_the_middle_of_the_peers_dial_does_not_hold_up_new_flows() {
+    run(|| async {
+        let mut fleet = Fleet::new(348, PathCondition::default(), 2).await;
+        let [dialler, peer] = dialler_and_peer(&fleet);
+        for delay in (26..36).map(ms) {
+            reload(&mut fleet, &[dialler]).await;
+            sleep(delay).await;
+            fleet.world.kill_worker(peer);
+            sleep(GAP).await;
+            fleet.world.take_over(peer).await.unwrap();
+            // If the dial had ended, a flow is reset until the dialler has learnt of the crash.
+            sleep(PAUSE_MAX).await;
+            within("a new flow opens", PAUSE_MAX, fleet.open()).await.echo().await;
+            fleet.settled().await;
+        }
+    });
+}
+
 #[test]
 fn a_half_closed_flow_stays_half_closed_and_a_reader_that_pauses_misses_nothing() {
     run(|| async {

@@ -134,16 +134,24 @@ impl Peer {
         effects.push(Effect::ChannelAdd { relay, circuit, tokens });
     }
 
-    /// Removes a channel from the socket, but keeps its entry so that it is requested again. At the accepting end, a
-    /// circuit that is not established and has no channel left is given up after a timeout.
+    /// Removes a channel from the socket, but keeps its entry so that it is requested again.
+    ///
+    /// A dial is given up with the last channel: the peer may have a new worker, which can leave the rest of the
+    /// handshake unanswered until its timeout. At the accepting end, a circuit that is not established and has no
+    /// channel left is given up after a timeout.
     pub(super) fn channel_remove(&mut self, relay: NodeId, circuit: CircuitId, effects: &mut Vec<Effect>) {
-        let channel = self.circuits.get_mut(&circuit).and_then(|known| known.channels.get_mut(&relay));
-        let Some(channel) = channel.filter(|channel| channel.added) else { return };
+        let dials = self.is_dialer();
+        let Some(known) = self.circuits.get_mut(&circuit) else { return };
+        let Some(channel) = known.channels.get_mut(&relay).filter(|channel| channel.added) else { return };
         channel.added = false;
         effects.push(Effect::ChannelRemove { relay, circuit });
-        let dials = self.is_dialer();
-        let known = self.circuits.get(&circuit).filter(|known| !dials && known.connection.is_none());
-        if known.is_some_and(|known| known.added().next().is_none()) {
+        if known.added().next().is_some() {
+            return;
+        }
+        if known.dialling {
+            effects.push(Effect::DialCancel { circuit });
+        }
+        if !dials && known.connection.is_none() {
             let timer = Timer::Surplus(circuit);
             effects.push(Effect::StartTimer { timer, after_ms: CIRCUIT_IDLE_TIMEOUT.as_millis() as u64 });
         }

@@ -176,6 +176,8 @@ pub enum Effect {
         /// When it runs out.
         after_ms: u64,
     },
+    /// Give up the dial that is under way. It is still answered by [`Event::DialFailed`] or [`Event::Connected`].
+    DialCancel { circuit: CircuitId },
 }
 
 impl postroad_core::behavior::Event for Event {

@@ -78,6 +78,36 @@ fn the_lower_node_opens_channels_and_dials_once() {
     assert_eq!(effects, [Effect::ChannelAdd { relay: OTHER, circuit, tokens: TOKENS }]);
 }
 
+#[test]
+fn a_dial_is_given_up_with_its_last_channel() {
+    let mut dialling = Peer::new(NodeId(1), NodeId(2));
+    on(&mut dialling, Event::RelayUp { relay: RELAY });
+    on(&mut dialling, Event::RelayUp { relay: OTHER });
+    let circuit = *dialling.circuits.keys().next().unwrap();
+    assert!(on(&mut dialling, opened(RELAY, circuit)).contains(&Effect::Dial { circuit }));
+    on(&mut dialling, opened(OTHER, circuit));
+
+    let closed = |relay| Event::ChannelClosed { relay, circuit, reason: "gone".into() };
+    let connected = Event::Connected { circuit, connection: 5 };
+    let failed = Event::DialFailed { circuit, reason: "refused".into() };
+    let asked_again = Event::Timer(Timer::Channel(RELAY, circuit));
+    // The number is that of the event that cancels the dial.
+    let cases = [
+        (vec![closed(RELAY), closed(OTHER), closed(OTHER)], Some(1)),
+        (vec![closed(OTHER), Event::RelayDown { relay: RELAY }], Some(1)),
+        (vec![closed(RELAY), asked_again, opened(RELAY, circuit), closed(OTHER)], None),
+        (vec![connected, closed(RELAY), closed(OTHER)], None),
+        (vec![failed, closed(RELAY), closed(OTHER)], None),
+    ];
+    for (events, cancelling) in cases {
+        let mut peer = dialling.clone();
+        for (number, event) in events.iter().enumerate() {
+            let is_cancelled = on(&mut peer, event.clone()).contains(&Effect::DialCancel { circuit });
+            assert_eq!(is_cancelled, cancelling == Some(number), "event {number} of {events:?}");
+        }
+    }
+}
+
 // Losing a relay leaves the circuit as it is.
 #[test]
 fn a_lost_relay_takes_its_channel_and_nothing_else() {
