@@ -161,9 +161,9 @@ impl RelaysContext {
     fn report_sessions(&self, report: &mut FleetReport) {
         let mut relays = BTreeMap::new();
         for (relay, session) in self.sessions() {
-            if let Some(round_trip_us) = session.round_trip_us {
-                relays.insert(relay, Ok(round_trip_us));
-            }
+            // A worker's first report precedes its first ping, so the round trip is then that of the handshake.
+            let round_trip_us = session.round_trip_us.unwrap_or(session.distance.as_micros() as u64);
+            relays.insert(relay, Ok(round_trip_us));
         }
         if let Some(snapshot) = self.node.snapshot() {
             for relay in snapshot.content.relays.keys() {

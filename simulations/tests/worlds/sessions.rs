@@ -165,3 +165,22 @@ fn a_restart_in_order_holds_new_connections() {
         assert_eq!(gone(&fleet), 0, "who does not come back is forgotten");
     });
 }
+
+// A new worker reports before it has sent its first ping.
+#[test]
+fn a_node_that_has_just_reloaded_does_not_report_its_relays_as_unreachable() {
+    run(|| async {
+        let mut fleet = Fleet::new(349, PathCondition::default(), 1).await;
+        for end in [fleet.web, fleet.db] {
+            fleet.world.reload(end).await.unwrap();
+        }
+        for _ in 0..30 {
+            tokio::time::sleep(ms(200)).await;
+            let relays = fleet.fleet_status().relays;
+            for relay in &relays.list {
+                assert!(relay.unreachable_from.is_empty(), "{}: {:?}", relay.name, relay.unreachable_from);
+            }
+            assert_eq!(relays.ready, 2);
+        }
+    });
+}
