@@ -33,6 +33,13 @@ use crate::{
 /// The processor that all nodes of the crowded fleet share. With a tenth more, a relay's death starves nobody.
 const CROWDED: Processor = Processor { number: 0, millicores: 400, wait_ms: (0, 0) };
 
+/// When the relay dies, within the second in which each flow is used once. A storm either feeds itself or does not begin,
+/// and any change of the code may spare one moment, so several are tried.
+const DEATHS_AFTER: [Duration; 3] = [ms(0), ms(333), ms(667)];
+
+/// So many lost sessions are a storm. One node has three with the other relays.
+const STORM_SESSIONS: u64 = 10;
+
 /// Has other programs keep a host's processor for 100 to 500 ms at a time.
 fn make_late(world: &World, index: usize) {
     world.fabric.set_processor(host(index), Some(Processor { number: index, millicores: 1_000, wait_ms: (100, 500) }));
@@ -69,7 +76,7 @@ struct Aftermath {
     at_rest_after: Option<Duration>,
 }
 
-async fn kill_a_relay_of_a_crowded_fleet() -> Aftermath {
+async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> Aftermath {
     const WINDOW: Duration = seconds(5);
     let size = Size { nodes: 30, relays: 4, links: 53 };
     let (mut fleet, victim) = (scale::fleet::Fleet::start(size).await.unwrap(), size.relays - 1);
@@ -99,6 +106,7 @@ async fn kill_a_relay_of_a_crowded_fleet() -> Aftermath {
     let keeps_pace = usual_echoes >= flows.len() as u64 * (WINDOW.as_secs() - 1);
     assert!(keeps_pace && sessions_begun(world, &others) == sessions, "the processor is enough at rest");
 
+    sleep(after).await;
     world.kill(victim);
     let (killed, mut at_rest_after) = (Instant::now(), None);
     while at_rest_after.is_none() && killed.elapsed() < seconds(60) {
@@ -110,21 +118,40 @@ async fn kill_a_relay_of_a_crowded_fleet() -> Aftermath {
     Aftermath { flows_lost, sessions_lost: sessions_begun(world, &others) - sessions, at_rest_after }
 }
 
-#[test]
-fn a_crowded_fleet_comes_to_rest_after_the_death_of_a_relay() {
-    run(|| async {
-        let Aftermath { flows_lost, sessions_lost, at_rest_after } = kill_a_relay_of_a_crowded_fleet().await;
-        assert_eq!((flows_lost, sessions_lost), (0, 0));
-        assert!(at_rest_after.is_some(), "it is not at rest after a minute");
-    });
+fn assert_nothing_is_lost(after: Duration) {
+    let aftermath = run(move || kill_a_relay_of_a_crowded_fleet(after));
+    assert_eq!((aftermath.flows_lost, aftermath.sessions_lost), (0, 0), "the relay died after {after:?}");
+    assert!(aftermath.at_rest_after.is_some(), "it is not at rest a minute after the death at {after:?}");
 }
 
 #[test]
+fn a_crowded_fleet_comes_to_rest_after_the_death_of_a_relay() {
+    assert_nothing_is_lost(Duration::ZERO);
+}
+
+// The fleet's rest proves something only in a world that has a storm without the grace.
+#[test]
 fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
-    run(|| async {
-        mutation::apply(Some(Mutation::LatenessIgnored));
-        assert!(kill_a_relay_of_a_crowded_fleet().await.sessions_lost >= 10);
-    });
+    let is_storm = |&after: &Duration| {
+        let aftermath = run(move || {
+            mutation::apply(Some(Mutation::LatenessIgnored));
+            kill_a_relay_of_a_crowded_fleet(after)
+        });
+        aftermath.sessions_lost >= STORM_SESSIONS
+    };
+    let after = DEATHS_AFTER.into_iter().find(is_storm);
+    assert_nothing_is_lost(after.expect("no death of a relay has begun a storm"));
+}
+
+// A node whose pings time out before five of them have come back late gets no grace, and loses its sessions.
+#[test]
+fn a_death_at_another_moment_loses_no_flow_and_begins_no_storm() {
+    for &after in &DEATHS_AFTER[1..] {
+        let aftermath = run(move || kill_a_relay_of_a_crowded_fleet(after));
+        assert_eq!(aftermath.flows_lost, 0, "the relay died after {after:?}");
+        assert!(aftermath.sessions_lost < STORM_SESSIONS, "{} sessions after {after:?}", aftermath.sessions_lost);
+        assert!(aftermath.at_rest_after.is_some(), "it is not at rest a minute after the death at {after:?}");
+    }
 }
 
 #[test]
