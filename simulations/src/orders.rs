@@ -20,7 +20,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 pub use self::authority::{AuthorityFault, SimAuthority};
-use crate::world::World;
+use crate::{scenario::SECONDS, world::World};
 
 /// The names, each with the hosts that serve it. One of those is a control node.
 pub const NAMES: [(&str, &[usize]); 2] = [("blog.test", &[1]), ("shop.test", &[3, 4])];
@@ -73,11 +73,14 @@ impl Orders {
             let kind = TroubleKind::Authority(AuthorityFault::ALL[rng.random_range(0..AuthorityFault::ALL.len())]);
             Trouble { at_ms, for_ms: rng.random_range(2_000..25_000), kind }
         };
-        let troubles = match seed / ORDERS_EVERY % 3 {
+        let troubles = match seed / ORDERS_EVERY % 4 {
             // Alone, since only a name without a failure is due soon enough for the next leader to order it meanwhile.
             0 => vec![of_leader(TroubleKind::LeaderIsCutOff, &mut rng)],
             1 => (0..3).map(|_| of_authority(&mut rng)).collect(),
-            _ => vec![of_leader(TroubleKind::LeaderCrashes, &mut rng), of_authority(&mut rng)],
+            2 => vec![of_leader(TroubleKind::LeaderCrashes, &mut rng), of_authority(&mut rng)],
+            // Another leader has to end this order. So the node stays down while other faults could elect it again, and
+            // the authority has no trouble that could put off the validation for which the crash waits.
+            _ => vec![Trouble { at_ms: 0, for_ms: SECONDS * 1_000, kind: TroubleKind::LeaderCrashes }],
         };
         Some(Self { lifetime_seconds: rng.random_range(60..80), troubles })
     }

@@ -90,7 +90,7 @@ fn an_unguarded_goodbye_is_found() {
 
 #[test]
 fn an_order_that_no_leader_ends_is_found() {
-    assert_found_in_orders(Mutation::EndlessOrder, 172, "certificates");
+    assert_found_in_orders(Mutation::EndlessOrder, 32, "certificates");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn an_unsynced_vote_is_found() {
 
 #[test]
 fn a_ring_that_goes_last_is_found() {
-    assert_found(Mutation::RingLast, 10, &["circuits"]);
+    assert_found(Mutation::RingLast, 155, &["circuits"]);
 }
 
 #[test]
