@@ -20,13 +20,16 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 pub use self::authority::{AuthorityFault, SimAuthority};
-use crate::{scenario::SECONDS, world::World};
+use crate::world::World;
 
 /// The names, each with the hosts that serve it. One of those is a control node.
 pub const NAMES: [(&str, &[usize]); 2] = [("blog.test", &[1]), ("shop.test", &[3, 4])];
 
 /// Every so many seeds order certificates. They are other seeds than those with rollouts, updates or wrong clocks.
 const ORDERS_EVERY: u64 = 10;
+
+/// As long as faults happen in a random world.
+const LONG_CRASH_MS: u64 = 60_000;
 
 /// The orders of a random world.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +83,7 @@ impl Orders {
             2 => vec![of_leader(TroubleKind::LeaderCrashes, &mut rng), of_authority(&mut rng)],
             // Another leader has to end this order. So the node stays down while other faults could elect it again, and
             // the authority has no trouble that could put off the validation for which the crash waits.
-            _ => vec![Trouble { at_ms: 0, for_ms: SECONDS * 1_000, kind: TroubleKind::LeaderCrashes }],
+            _ => vec![Trouble { at_ms: 0, for_ms: LONG_CRASH_MS, kind: TroubleKind::LeaderCrashes }],
         };
         Some(Self { lifetime_seconds: rng.random_range(60..80), troubles })
     }
