@@ -46,7 +46,8 @@ impl Check for StoreCheck {
                 let starts_behind =
                     node.relays().boots != before.boots && before.wall.since(host.clock.wall()) > TIME_JUMP_MAX;
                 if wall < before.wall && !starts_behind {
-                    findings.add(CHECK, format!("the time of {} went back", host.name));
+                    let lost = before.wall.since(wall);
+                    findings.add(CHECK, format!("the time of {} went back by {lost:?}", host.name));
                 }
             }
             // A node whose disk is full goes on with snapshots that it stores later.
