@@ -146,6 +146,13 @@ impl NodeContext {
         self.credentials.update(&self.store, change)
     }
 
+    /// Stores the time floor. A leap of the time is stored at once, or a crash would take it back.
+    pub(crate) fn save_time(&self) {
+        if let Err(error) = self.clock.save(&self.store) {
+            tracing::error!(%error, "cannot store the time floor");
+        }
+    }
+
     /// The current snapshot.
     pub fn snapshot(&self) -> Option<Arc<ActiveSnapshot>> {
         read(&self.snapshot.active).as_ref().map(|held| Arc::clone(&held.active))

@@ -263,7 +263,7 @@ impl FlooredClock {
         self.save(store)
     }
 
-    /// Stores the floor; once a minute.
+    /// Stores the floor.
     pub fn save(&self, store: &NodeStore) -> Result<(), StoreError> {
         // The time now becomes part of the floor.
         let _ = self.wall();

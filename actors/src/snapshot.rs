@@ -9,6 +9,7 @@ use std::{
 use postroad_cluster::{
     compat::v0,
     id::{NodeId, Version},
+    limits::TIME_JUMP_MAX,
     snapshot::{ActiveSnapshot, HeldSnapshot, SignedSnapshot, SnapshotHeader, SnapshotRefusal, check_version},
 };
 use postroad_core::{
@@ -227,6 +228,10 @@ pub(crate) fn verify(
     if let Err(invalid) = accepted.content.media.check() {
         return Err(SnapshotError::Refused(SnapshotRefusal::Invalid(invalid)));
     }
+    let leap = accepted.header.issued.since(context.clock.wall());
     context.clock.accept_issue_time(accepted.header.issued);
+    if leap > TIME_JUMP_MAX {
+        context.save_time();
+    }
     Ok(held)
 }

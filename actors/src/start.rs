@@ -342,14 +342,8 @@ async fn accept(
 /// Stores the time floor each minute.
 async fn keep_time(node: Arc<NodeContext>) {
     loop {
-        save_time(&node);
+        node.save_time();
         sleep(&*node.clock, Duration::from_mins(1)).await;
-    }
-}
-
-fn save_time(node: &NodeContext) {
-    if let Err(error) = node.clock.save(&node.store) {
-        tracing::error!(%error, "cannot store the time floor");
     }
 }
 
@@ -423,7 +417,7 @@ impl NodeHandle {
             () = node.outbound.wait_idle() => {}
             () = sleep(&*node.clock, Duration::from_secs(1)) => {}
         }
-        save_time(node);
+        node.save_time();
     }
 
     /// Ends the node at once, as a crash would: nothing more is sent or stored.

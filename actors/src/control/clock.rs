@@ -40,6 +40,7 @@ pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
             next_round = node.now().saturating_add(ASK_INTERVAL);
             if let Some(wall) = confirmed {
                 node.clock.confirm(wall);
+                node.save_time();
                 let seconds = jump.as_secs();
                 tracing::warn!(
                     seconds,

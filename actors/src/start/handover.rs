@@ -3,9 +3,10 @@
 use std::{io, time::Duration};
 
 use postroad_cluster::id::Role;
+use postroad_store::StoreError;
 use postroad_transport::connection::CloseCode;
 
-use super::{NodeHandle, save_time};
+use super::NodeHandle;
 use crate::{
     context::STOPPING_REASON,
     ports::{
@@ -27,7 +28,7 @@ impl NodeHandle {
 
     /// Does what takes long while connections still run. [`NodeHandle::resume`] undoes it.
     pub async fn prepare_handover(&self) {
-        save_time(self.context());
+        self.context().save_time();
         self.components.prepare_handover().await;
     }
 
@@ -37,6 +38,11 @@ impl NodeHandle {
     /// # Errors
     /// Why the handover is deferred. The node has resumed then.
     pub async fn detach(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
+        // The next worker must write in order to start. `prepare_handover` has just tried the disk.
+        if let Some(failure) = self.context().store.failure().filter(StoreError::is_full) {
+            self.resume();
+            return Err(Deferred(format!("no new worker can start on a full disk: {failure}")));
+        }
         self.context().handover.intake.close();
         let detached = self.components.detach(stragglers).await;
         if detached.is_err() {

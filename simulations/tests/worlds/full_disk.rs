@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use postroad_actors::{
     control::status::leader_facts,
+    ports::handover::Stragglers,
     problem::ProblemAges,
     status::{Status, status},
 };
@@ -61,6 +62,27 @@ fn a_disk_that_fails_otherwise_stays_closed() {
     store.retry();
     assert_eq!(store.write(put(1, 1)).unwrap_err().code().as_str(), "STORE_CLOSED");
     assert!(store.failure().is_some());
+}
+
+/// The next worker could not start, so the node would be down until there is room.
+#[test]
+fn a_worker_does_not_hand_over_while_its_disk_is_full() {
+    run(|| async {
+        let mut fleet = Fleet::new(73, PathCondition::default(), 1).await;
+        let web = fleet.web;
+        let mut flow = fleet.open().await;
+        fleet.world.hosts[web].disk.fail(Some(Failure::FullToTheLastBlock));
+        for stragglers in [Stragglers::Defer, Stragglers::Reset] {
+            let outcome = fleet.world.hand_over(&[web], stragglers).await.remove(0);
+            let reason = outcome.expect_err("the handover is deferred").0;
+            assert!(reason.contains("make room"), "{reason}");
+            flow.echo().await;
+        }
+
+        fleet.world.hosts[web].disk.fail(None);
+        assert_eq!(fleet.world.reload(web).await.unwrap().kept, 1);
+        flow.echo().await;
+    });
 }
 
 fn codes(status: &Status) -> Vec<(&str, &str)> {

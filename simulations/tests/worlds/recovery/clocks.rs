@@ -58,6 +58,35 @@ fn a_node_comes_back_when_its_clock_is_set_right() {
     }
 }
 
+/// A control node confirms three hours. Half an hour comes with a snapshot, while the host's clock is still behind.
+#[test]
+fn a_time_that_has_leapt_forward_outlives_the_worker() {
+    for (behind_minutes, is_set_right) in [(180, true), (30, false)] {
+        run(move || async move {
+            let mut fleet = Fleet::new(72, PathCondition::default(), 0).await;
+            let web = fleet.web;
+            fleet.crash(web);
+            for host in &fleet.world.hosts {
+                host.clock.suspend(Duration::from_hours(4));
+            }
+            fleet.world.hosts[web].clock.set_wall_ahead(-behind_minutes * MINUTE_MS);
+            fleet.crash(AMS);
+            fleet.start(AMS).await;
+            fleet.start(web).await;
+            if is_set_right {
+                sleep(seconds(5)).await;
+                fleet.world.hosts[web].clock.set_wall_ahead(0);
+            }
+            let behind = |fleet: &Fleet| fleet.node(AMS).context().wall().since(fleet.node(web).context().wall());
+            until("the node has the cluster's time", seconds(40), || behind(&fleet) < TIME_JUMP_MAX).await;
+
+            fleet.world.kill_worker(web);
+            fleet.world.take_over(web).await.unwrap();
+            assert!(behind(&fleet) < TIME_JUMP_MAX, "{behind_minutes} min: it is {:?} behind again", behind(&fleet));
+        });
+    }
+}
+
 #[test]
 fn a_control_node_that_the_majority_needs_comes_back_when_its_clock_is_set_right() {
     run(|| async {

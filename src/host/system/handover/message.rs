@@ -207,7 +207,7 @@ pub enum Outcome {
     Refreshed,
     /// The program or the configuration has failed its check. Nothing has changed.
     Refused,
-    /// Some connections were not ready for the handover. Nothing has changed.
+    /// Some connections were not ready for the handover, or the disk is full. Nothing has changed.
     Deferred,
     /// The new worker has failed, and the previous program runs with the previous configuration.
     RolledBack,
