@@ -2,7 +2,7 @@
 //! requests than a connection takes, so that the session's own pings would fail.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
 };
 
@@ -27,15 +27,33 @@ pub(super) struct Registrations(Arc<Mutex<Queue>>);
 struct Queue {
     /// The newest request of each link that was not sent yet, with the number of its connection.
     waiting: BTreeMap<LinkId, (u64, NodeRequest)>,
+    /// The links whose unregistration is under way, each with the number of its connection. Each request has a stream
+    /// of its own, so a registration could overtake it, and the relay would then forget an endpoint that it has confirmed.
+    unregistering: BTreeSet<(u64, LinkId)>,
     senders: usize,
 }
 
 impl Queue {
-    /// The next request; without one, the sender that asks ends.
+    /// The next request; without one, the sender that asks ends. A request that waits for an unregistration is left to
+    /// the sender of that one.
     fn take(&mut self) -> Option<(u64, NodeRequest)> {
-        let next = self.waiting.pop_first().map(|(_, next)| next);
-        self.senders -= usize::from(next.is_none());
-        next
+        let ready = self.waiting.iter().find(|(link, (number, _))| !self.unregistering.contains(&(*number, **link)));
+        let Some((&link, _)) = ready else {
+            self.senders -= 1;
+            return None;
+        };
+        let (number, request) = self.waiting.remove(&link)?;
+        if matches!(request, NodeRequest::Unregister { .. }) {
+            self.unregistering.insert((number, link));
+        }
+        Some((number, request))
+    }
+
+    /// Notes that a request was answered or given up.
+    fn finish(&mut self, number: u64, request: &NodeRequest) {
+        if let NodeRequest::Unregister { link, .. } = request {
+            self.unregistering.remove(&(number, *link));
+        }
     }
 }
 
@@ -55,10 +73,14 @@ impl Registrations {
 async fn send_all(context: Arc<RelaysContext>, queue: Arc<Mutex<Queue>>, me: Me) {
     let next = || lock(&queue).take();
     while let Some((number, mut request)) = next() {
-        // The next session registers everything again.
-        let Some(connection) = context.node.connections.get(number) else { continue };
+        let Some(connection) = context.node.connections.get(number) else {
+            // The next session registers everything again.
+            lock(&queue).finish(number, &request);
+            continue;
+        };
         // A grant may wait at the relay for its policy (RP-32).
         let answer = grants::present(&context, &connection, &mut request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await;
+        lock(&queue).finish(number, &request);
         // Losing the end of a registration does no harm: the relay also forgets it with the session.
         let NodeRequest::Register { link, generation, .. } = request else { continue };
         let refusal = match answer {
@@ -67,5 +89,34 @@ async fn send_all(context: Arc<RelaysContext>, queue: Arc<Mutex<Queue>>, me: Me)
             Err(error) => Some(Refusal::new(code::TIMED_OUT, error.to_string(), "It is retried automatically")),
         };
         let _ = me.send(Event::Registered { connection: number, link, generation, refusal });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::id::Generation;
+
+    use super::*;
+
+    fn unregister(link: u64) -> NodeRequest {
+        NodeRequest::Unregister { link: LinkId(link), generation: Generation(1) }
+    }
+
+    #[test]
+    fn a_request_waits_only_for_the_unregistration_of_its_link_on_its_connection() {
+        let mut queue = Queue { senders: 4, ..Queue::default() };
+        queue.waiting.insert(LinkId(1), (7, unregister(1)));
+        assert_eq!(queue.take(), Some((7, unregister(1))));
+
+        queue.waiting.insert(LinkId(1), (7, unregister(1)));
+        queue.waiting.insert(LinkId(2), (7, unregister(2)));
+        assert_eq!(queue.take(), Some((7, unregister(2))));
+        assert_eq!((queue.take(), queue.senders), (None, 3));
+
+        queue.waiting.insert(LinkId(2), (8, unregister(2)));
+        assert_eq!(queue.take(), Some((8, unregister(2))));
+
+        queue.finish(7, &unregister(1));
+        assert_eq!(queue.take(), Some((7, unregister(1))));
     }
 }
