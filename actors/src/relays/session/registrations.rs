@@ -94,29 +94,38 @@ async fn send_all(context: Arc<RelaysContext>, queue: Arc<Mutex<Queue>>, me: Me)
 
 #[cfg(test)]
 mod tests {
-    use postroad_cluster::id::Generation;
+    use postroad_cluster::{
+        id::{Generation, NodeId},
+        relays::grant::SignedGrant,
+    };
 
     use super::*;
+
+    fn register(link: u64) -> NodeRequest {
+        let grant =
+            SignedGrant { grant: vec![], signer: NodeId(1), key: [0; 32], signature: vec![], key_signature: vec![] };
+        NodeRequest::Register { link: LinkId(link), generation: Generation(1), grant }
+    }
 
     fn unregister(link: u64) -> NodeRequest {
         NodeRequest::Unregister { link: LinkId(link), generation: Generation(1) }
     }
 
     #[test]
-    fn a_request_waits_only_for_the_unregistration_of_its_link_on_its_connection() {
+    fn a_registration_waits_only_for_the_unregistration_of_its_link_on_its_connection() {
         let mut queue = Queue { senders: 4, ..Queue::default() };
         queue.waiting.insert(LinkId(1), (7, unregister(1)));
         assert_eq!(queue.take(), Some((7, unregister(1))));
 
-        queue.waiting.insert(LinkId(1), (7, unregister(1)));
+        queue.waiting.insert(LinkId(1), (7, register(1)));
         queue.waiting.insert(LinkId(2), (7, unregister(2)));
         assert_eq!(queue.take(), Some((7, unregister(2))));
         assert_eq!((queue.take(), queue.senders), (None, 3));
 
-        queue.waiting.insert(LinkId(2), (8, unregister(2)));
-        assert_eq!(queue.take(), Some((8, unregister(2))));
+        queue.waiting.insert(LinkId(2), (8, register(2)));
+        assert_eq!(queue.take(), Some((8, register(2))));
 
         queue.finish(7, &unregister(1));
-        assert_eq!(queue.take(), Some((7, unregister(1))));
+        assert_eq!(queue.take(), Some((7, register(1))));
     }
 }
