@@ -69,8 +69,10 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
 
 fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &StatusInput<'_>) {
     if let Some(why) = &control.stopped {
-        let message = format!("Raft has stopped on this control node: {why}");
-        collector.add(at_once(Severity::Failing, "CONTROL_STOPPED"), "control", message, "Restart this node");
+        let name = input.name(control.seen_by);
+        let message = format!("Raft has stopped on control node {name}: {why}");
+        let hint = format!("On {name}, remove the cause and restart the node");
+        collector.add(at_once(Severity::Failing, "CONTROL_STOPPED"), "control", message, hint);
     }
     if control.leader.is_none() {
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
@@ -91,6 +93,8 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         if collector.has("CONTROL_DISOWNED") {
             "Another control node refuses this one as removed. If that is right, switch this node off"
                 .clone_into(&mut hint);
+        } else if control.stopped.is_some() && !lost.is_empty() {
+            hint = format!("The others may have a leader: postroad status, on {}", lost.join(" or "));
         } else if !lost.is_empty() {
             hint = format!(
                 "{hint}. If no majority can ever return: {}stop the control nodes that are left, and run on {}: \
@@ -105,6 +109,10 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         let message = "the leader does not answer this node, so this status lacks what other nodes have reported";
         let hint = "Find the leader with postroad control list, then run postroad status there";
         collector.add(lasting(Severity::Degraded, "CONTROL_LEADER_SILENT"), "control", message, hint);
+    }
+    // A stopped member hears nobody, so it would take every other one for lost.
+    if control.stopped.is_some() {
+        return;
     }
     let joined = || control.members.iter().filter(|member| !input.awaits_host(member.id));
     for member in joined() {

@@ -85,6 +85,12 @@ impl std::ops::AddAssign for Detached {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deferred(pub String);
 
+impl Deferred {
+    /// How the reason begins when the disk is full. The command line chooses its hint by it.
+    #[doc(hidden)]
+    pub const FULL_DISK: &str = "no new worker can start on a full disk";
+}
+
 impl fmt::Display for Deferred {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

@@ -41,7 +41,7 @@ impl NodeHandle {
         // The next worker must write in order to start. `prepare_handover` has just tried the disk.
         if let Some(failure) = self.context().store.failure().filter(StoreError::is_full) {
             self.resume();
-            return Err(Deferred(format!("no new worker can start on a full disk: {failure}")));
+            return Err(Deferred(format!("{}: {failure}", Deferred::FULL_DISK)));
         }
         self.context().handover.intake.close();
         let detached = self.components.detach(stragglers).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use postroad_cluster::{
     limits::REASON_BYTES_MAX,
-    printable::cleaned,
+    printable::shortened,
     report::FleetReport,
     snapshot::ActiveSnapshot,
     update::{
@@ -91,11 +91,11 @@ impl Component for Workers {
             let message = format!(
                 "the worker of node {name} was restarted {count} times within {minutes} min, which resets its \
                  connections; last, {}",
-                cleaned(reason, REASON_BYTES_MAX)
+                shortened(reason, REASON_BYTES_MAX)
             );
             let hint = format!(
-                "On {name}, read the node's log, and look for a lack of memory in journalctl -k. If an update has \
-                 brought this: postroad update restore"
+                "On {name}, read the node's log. If the worker was killed, look for a lack of memory in journalctl -k. \
+                 If an update has brought this: postroad update restore"
             );
             let kind = at_once(Severity::Degraded, "WORKER_RESTARTS");
             let subject = format!("node {name}");
@@ -105,5 +105,25 @@ impl Component for Workers {
                 collector.add(kind, subject, message, hint);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, time::Duration};
+
+    use super::*;
+    use crate::problem::ProblemAges;
+
+    #[test]
+    fn a_long_reason_keeps_the_cause_at_its_end() {
+        let reason = format!("{}make room on the disk", "gave up after 5 restarts in 60 s: ".repeat(9));
+        let restarts = Some(Restarts { count: RESTARTS_MIN, age: Duration::ZERO, reason });
+        let seen = ProblemAges::default();
+        let input = StatusInput::of_reports(BTreeMap::new(), &seen);
+        let mut collector = ProblemCollector::new(&seen, input.now);
+        Workers::problems(&WorkersStatus { restarts, outdated_program: None }, &input, &mut collector);
+        let problem = collector.finish().remove(0);
+        assert!(problem.message.ends_with("make room on the disk"), "{}", problem.message);
     }
 }

@@ -131,6 +131,15 @@ fn a_control_node_with_a_full_disk_stops_and_catches_up_when_it_is_started_with_
             world.hosts[full].disk.fail(Some(Failure::FullToTheLastBlock));
             // The first write after the failure may be refused, since a leader learns of it only then.
             _ = world.link("first", &[1], 5_000, 2, 5_000).await;
+            let has_stopped = || codes(&control_status(&world, full)).contains(&("CONTROL_STOPPED", "control"));
+            until("its Raft member stops", seconds(30), has_stopped).await;
+            let problems = control_status(&world, full).problems;
+            let name = &world.hosts[full].name;
+            let stopped = problems.iter().find(|problem| problem.code == "CONTROL_STOPPED").unwrap();
+            assert!(stopped.message.contains(&format!("control node {name}")), "{stopped:?}");
+            // The others are well, so nothing may lead the operator to give them up.
+            assert!(problems.iter().all(|problem| !problem.hint.contains("recover")), "{problems:#?}");
+
             within("the node stops", seconds(60), world.hosts[full].node.as_ref().unwrap().ended()).await;
             world.kill(full);
             until("the others have a leader", seconds(15), || world.leader().is_some()).await;
@@ -145,6 +154,12 @@ fn a_control_node_with_a_full_disk_stops_and_catches_up_when_it_is_started_with_
             until("it has caught up", seconds(60), || links(full) == links(1)).await;
         });
     }
+}
+
+fn control_status(world: &World, index: usize) -> Status {
+    let node = world.hosts[index].node.as_ref().unwrap();
+    let seen = ProblemAges::default();
+    status(node.components(), leader_facts(node.control(), &seen), &[], &seen)
 }
 
 async fn three_control_nodes(seed: u64) -> World {
@@ -177,8 +192,7 @@ fn a_control_node_that_was_restored_from_a_copy_is_named() {
             }
             world.start(2).await.unwrap();
             sleep(seconds(10)).await;
-            let (leader, seen) = (world.hosts[0].node.as_ref().unwrap(), ProblemAges::default());
-            let status = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen);
+            let status = control_status(&world, 0);
             let is_named = codes(&status).contains(&("CONTROL_LOG_REVERTED", "control par"));
             assert_eq!(is_named, restores, "{:#?}", status.problems);
         }

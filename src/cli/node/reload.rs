@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_actors::ports::handover::Deferred;
 use postroad_api::{endpoint, types::ReloadRequest};
 use postroad_cluster::refusal::Kind;
 use postroad_core::time::WallTime;
@@ -46,7 +47,7 @@ pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
                 let report: Report = read(&output)?;
                 match report.reload(tag) {
                     Some(reload) if reload.outcome == Outcome::UnderWay => failures = 0,
-                    Some(reload) => return result(reload, &report),
+                    Some(reload) => return result(reload, &report, force),
                     None => return Err(Failure::unreachable("the node was restarted during the reload")),
                 }
             }
@@ -72,7 +73,7 @@ fn doubt_the_place(failure: Failure) -> Failure {
     ))
 }
 
-fn result(reload: &Reload, report: &Report) -> Result<Output, Failure> {
+fn result(reload: &Reload, report: &Report, force: bool) -> Result<Output, Failure> {
     let Reload { outcome, kept, reset, .. } = *reload;
     let Report { worker, release, program, .. } = report;
     let data = json!({
@@ -90,12 +91,21 @@ fn result(reload: &Reload, report: &Report) -> Result<Output, Failure> {
             Some(_) => "Correct that, and reload again. To check the configuration: postroad config check",
             None => "Install a working program at that path, and reload again",
         }),
-        Outcome::Deferred => Failure::failed("RELOAD_DEFERRED", message)
-            .hint("Try again. To reset connections that are not ready: postroad node reload --force"),
+        Outcome::Deferred => Failure::failed("RELOAD_DEFERRED", message).hint(hint_after_deferral(reload, force)),
         _ => Failure::failed("RELOAD_ROLLED_BACK", message)
             .hint("Correct that before the node is restarted, because a restart has nothing to go back to"),
     };
     Err(failure.details(data))
+}
+
+fn hint_after_deferral(reload: &Reload, force: bool) -> &'static str {
+    if reload.reason.as_deref().is_some_and(|reason| reason.starts_with(Deferred::FULL_DISK)) {
+        "Make room, and reload again"
+    } else if force {
+        "Try again"
+    } else {
+        "Try again. To reset connections that are not ready: postroad node reload --force"
+    }
 }
 
 fn connections(reload: &Reload) -> String {
@@ -135,4 +145,24 @@ pub(in crate::cli) fn status_lines(report: &Report, now: WallTime) -> Vec<String
         report.reloads.last().map(|reload| format!("the last reload ({}) {}", ago(reload.at_ms), ending(reload))),
     );
     lines.into_iter().map(|line| line.replace('\n', "; ")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn force_is_advised_only_where_it_could_help() {
+        let full_disk = format!("{}: node.redb: tried to write", Deferred::FULL_DISK);
+        for (reason, force, is_advised) in [
+            ("2 flows are not ready", false, true),
+            ("4 other reloads are waiting", true, false),
+            (full_disk.as_str(), false, false),
+            (full_disk.as_str(), true, false),
+        ] {
+            let reload = Reload { outcome: Outcome::Deferred, reason: Some(reason.to_owned()), ..Reload::default() };
+            let hint = result(&reload, &Report::default(), force).unwrap_err().hint.unwrap();
+            assert_eq!(hint.contains("--force"), is_advised, "{reason}: {hint}");
+        }
+    }
 }

@@ -49,6 +49,13 @@ impl View<'_> {
         nodes.filter(|node| self.input.reports.contains_key(node)).map(|node| self.input.name(node)).collect()
     }
 
+    /// The nodes that could give a new vote, which they have to store first.
+    fn able_to_vote(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
+        let can_write =
+            |node: &NodeId| self.input.reports.get(node).is_some_and(|report| report.store_failure.is_none());
+        nodes.filter(can_write).map(|node| self.input.name(node)).collect()
+    }
+
     fn fleet_facts(&self, state: &ClusterState) -> Fleet {
         let mut nodes = BTreeMap::new();
         let mut control_nodes = Vec::new();
@@ -67,7 +74,7 @@ impl View<'_> {
             nodes.insert(name, node.domain.clone());
         }
         let voters = &self.input.control_voters;
-        let control_voters = Voters { all: voters.len(), working: self.reporting(voters.iter().copied()) };
+        let control_voters = Voters { all: voters.len(), working: self.able_to_vote(voters.iter().copied()) };
         Fleet { nodes, control_nodes, control_voters, relays }
     }
 
@@ -145,6 +152,8 @@ impl View<'_> {
                 supporters.clone_from(&voters);
             }
         }
+        let able = self.able_to_vote(record.lease.voters.iter().map(|voter| voter.relay()));
+        voters.retain(|voter| able.contains(voter));
         Some(Lease { voters: Voters { all, working: voters }, supporters: Voters { all, working: supporters } })
     }
 
@@ -194,7 +203,7 @@ impl View<'_> {
                 nodes.push(self.input.name(spare.node));
             }
         }
-        Ok(Spares { nodes, voters: Voters { all: voters.len(), working: self.reporting(voters.iter().copied()) } })
+        Ok(Spares { nodes, voters: Voters { all: voters.len(), working: self.able_to_vote(voters.iter().copied()) } })
     }
 }
 

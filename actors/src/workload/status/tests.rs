@@ -223,6 +223,16 @@ fn a_node_that_dies_takes_its_vote_along() {
 }
 
 #[test]
+fn a_voter_that_cannot_write_keeps_its_vote_but_gives_no_new_one() {
+    let mut reports: BTreeMap<_, _> =
+        (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
+    reports.get_mut(&NodeId(3)).expect("it reports").store_failure = Some("no space left".to_owned());
+    let found = show(with_members(Wanted::Running), reports);
+    assert_eq!(found.without("n1"), "it stops, since 1 of 3 voting relays would be left, and it needs 2");
+    assert_eq!(found.without("n2"), "no replica is lost");
+}
+
+#[test]
 fn a_stopped_workload_has_no_verdict_and_one_that_is_to_start_says_so() {
     let reports = || (1..=3).map(|node| (NodeId(node), report(None, None))).collect();
     assert_eq!(show(with_members(Wanted::Stopped), reports()).verdict, None);
