@@ -153,7 +153,7 @@ impl<'a> ProblemCollector<'a> {
     /// Adds that a node cannot write to its database, for this reason. It may be a peer's words.
     pub(crate) fn store_failure(&mut self, node: &str, reason: &str, local: bool) {
         let message = format!(
-            "node {node} cannot write to its disk, so it starts no replicas, casts no lease votes, and would \
+            "node {node} cannot write to its disk, so it starts no replicas, casts no new lease votes, and would \
              restart from outdated data: {}",
             shortened(reason, REASON_BYTES_MAX)
         );

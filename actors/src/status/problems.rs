@@ -104,7 +104,8 @@ pub(super) fn actors(collector: &mut ProblemCollector<'_>, actors: &Actors) {
             Some(ms) => format!("the actor {} has failed and restarts in {ms} ms: {error}", actor.path),
             None => format!("the actor {} has failed: {error}", actor.path),
         };
-        let hint = "This is a defect: keep the log, and restart the node if it does not recover";
+        let hint = "Unless the host is the cause, as with a full disk, this is a defect. Keep the log, and restart the \
+                    node if it does not recover";
         collector.add_own(at_once(Severity::Degraded, "ACTOR_DOWN"), format!("actor {}", actor.path), message, hint);
     }
     for actor in &actors.warnings {

@@ -110,10 +110,11 @@ impl fmt::Display for StoreError {
             Self::Full { file, tried, found } => {
                 write!(f, "{file}: tried to {tried}, but: {found}; make room on the disk of the data directory")
             }
+            // The cause stands last, where `shortened` keeps it.
             Self::Closed { file, reason } => write!(
                 f,
-                "{file}: closed after a failure ({reason}), so nothing more is written or read; fix the cause, then \
-                 start the node again"
+                "{file}: closed after a failure, so nothing more is written or read; start the node again once the \
+                 cause is fixed: {reason}"
             ),
             Self::Corrupt { file, found } => write!(
                 f,
@@ -155,3 +156,19 @@ impl fmt::Display for StoreError {
 }
 
 impl std::error::Error for StoreError {}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::{limits::REASON_BYTES_MAX, printable::shortened};
+
+    use super::*;
+
+    #[test]
+    fn a_closed_database_shows_its_cause_in_a_shortened_reason() {
+        let reason = "tried to write, but: No space left on device (os error 28)".to_owned();
+        let error = StoreError::Closed { file: "log.redb", reason };
+        let restarts = "gave up after 5 restarts in 60 s: ".repeat(4);
+        let shown = shortened(&format!("{restarts}{error}"), REASON_BYTES_MAX);
+        assert!(shown.contains("No space left on device"), "{shown}");
+    }
+}
