@@ -39,6 +39,10 @@ mod unreached;
 const REMOVED: &str =
     "it was removed; any replica there stops within 11 min, if its host is off or learns of the removal";
 
+/// Why a node with a full or broken disk is neither a spare nor a voter. It may still renew a vote from before, but its
+/// report does not tell that from one that waits for the disk, and the next change of the lease ends it.
+const UNWRITABLE: &str = "it cannot write to its disk";
+
 /// The workloads that the cluster has agreed on; on control nodes.
 pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
     let Some(state) = &input.agreed else { return Vec::new() };
@@ -242,6 +246,11 @@ impl View<'_> {
         all.into_iter().collect()
     }
 
+    /// Whether the node reports, and names no failure of its disk.
+    fn can_write(&self, node: NodeId) -> bool {
+        self.input.reports.get(&node).is_some_and(|report| report.store_failure.is_none())
+    }
+
     fn report(&self, name: &Name, node: NodeId) -> Option<&ReplicaReport> {
         self.input.reports.get(&node)?.workloads.replicas.get(name)
     }
@@ -294,7 +303,9 @@ impl View<'_> {
             None if !self.planner.agreed.nodes.contains_key(&node) => Some(REMOVED),
             None => Some("it is unreachable"),
             Some(false) => Some("it runs no workloads: set run = \"on\" in [workload] of its postroad.toml"),
-            Some(true) => is_drained.then_some("it is drained"),
+            Some(true) if is_drained => Some("it is drained"),
+            Some(true) if !self.can_write(node) => Some(UNWRITABLE),
+            Some(true) => None,
         };
         // A node that is not among the spares gets the images once it is chosen.
         let prepares = |report: &&WorkloadReport| {
@@ -324,6 +335,7 @@ impl View<'_> {
         let obstacle = match vote {
             None if !self.planner.agreed.nodes.contains_key(&voter.relay()) => Some("it was removed"),
             None => Some("it is unreachable"),
+            Some(_) if !self.can_write(voter.relay()) => Some(UNWRITABLE),
             Some(None) => Some("it does not know the workload yet"),
             Some(Some(_)) => None,
         };

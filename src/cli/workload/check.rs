@@ -249,7 +249,12 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         add("AVAILABILITY_NO_SPARE", "no other node could run it now".to_owned(), hint);
     }
     for (node, left) in &status.single_points {
-        let hint = if status.unreached.is_empty() {
+        let missing = status.voters.iter().find(|voter| voter.obstacle.is_some());
+        let hint = if status.unreached.is_empty()
+            && let Some(voter) = missing
+        {
+            format!("See why {} does not vote: postroad status", voter.relay)
+        } else if status.unreached.is_empty() {
             "A takeover needs three separate hosts. Bring back any that is down, or add one: postroad node add TARGET"
                 .to_owned()
         } else if lacks_control_nodes(status, node) {

@@ -49,11 +49,9 @@ impl View<'_> {
         nodes.filter(|node| self.input.reports.contains_key(node)).map(|node| self.input.name(node)).collect()
     }
 
-    /// The nodes that could give a new vote, which they have to store first.
+    /// The nodes that could give a vote, which they have to store first.
     fn able_to_vote(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
-        let can_write =
-            |node: &NodeId| self.input.reports.get(node).is_some_and(|report| report.store_failure.is_none());
-        nodes.filter(can_write).map(|node| self.input.name(node)).collect()
+        nodes.filter(|node| self.can_write(*node)).map(|node| self.input.name(node)).collect()
     }
 
     fn fleet_facts(&self, state: &ClusterState) -> Fleet {
@@ -146,14 +144,12 @@ impl View<'_> {
                     }
                 }
             }
-            // The voters' last reports may be older than the replica, so each voter that reports counts.
+            // The voters' last reports may be older than the replica, so each voter that could vote counts.
             _ => {
-                voters = self.reporting(record.lease.voters.iter().map(|voter| voter.relay()));
+                voters = self.able_to_vote(record.lease.voters.iter().map(|voter| voter.relay()));
                 supporters.clone_from(&voters);
             }
         }
-        let able = self.able_to_vote(record.lease.voters.iter().map(|voter| voter.relay()));
-        voters.retain(|voter| able.contains(voter));
         Some(Lease { voters: Voters { all, working: voters }, supporters: Voters { all, working: supporters } })
     }
 

@@ -223,13 +223,29 @@ fn a_node_that_dies_takes_its_vote_along() {
 }
 
 #[test]
-fn a_voter_that_cannot_write_keeps_its_vote_but_gives_no_new_one() {
+fn a_voter_that_cannot_write_is_not_counted_on() {
+    let found = with_full_disk(NodeId(3));
+    for lost in ["n1", "n2"] {
+        assert_eq!(found.without(lost), "it stops, since 1 of 3 voting relays would be left, and it needs 2");
+    }
+    assert_eq!(found.without("n3"), "no replica is lost");
+    assert_eq!(found.voters[2].vote(), "it cannot write to its disk");
+}
+
+#[test]
+fn a_host_that_cannot_write_is_no_spare() {
+    let found = with_full_disk(NodeId(2));
+    assert_eq!(found.candidates[1].obstacle.as_deref(), Some("it cannot write to its disk"));
+    assert_eq!(found.spares().count(), 0);
+    assert_eq!(found.state, WorkloadState::Running);
+}
+
+/// The status of a workload that runs on n1.
+fn with_full_disk(full: NodeId) -> WorkloadStatus {
     let mut reports: BTreeMap<_, _> =
         (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
-    reports.get_mut(&NodeId(3)).expect("it reports").store_failure = Some("no space left".to_owned());
-    let found = show(with_members(Wanted::Running), reports);
-    assert_eq!(found.without("n1"), "it stops, since 1 of 3 voting relays would be left, and it needs 2");
-    assert_eq!(found.without("n2"), "no replica is lost");
+    reports.get_mut(&full).expect("it reports").store_failure = Some("no space left".to_owned());
+    show(with_members(Wanted::Running), reports)
 }
 
 #[test]
