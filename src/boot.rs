@@ -269,8 +269,14 @@ pub fn run(loaded: &Loaded) -> Result<(), Failure> {
         // First, since opening a large store takes seconds in which SIGTERM would end the process at once.
         let orders = Orders::new()?;
         let started = Started::new(loaded);
-        let opened = open(&loaded.config, &carriage)?;
-        run_until_stopped(&loaded.config, opened, orders, &started).await
+        let result = match open(&loaded.config, &carriage) {
+            Ok(opened) => run_until_stopped(&loaded.config, opened, orders, &started).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(failure) = &result {
+            api::failing::answer_waiting_commands(&loaded.config.api.socket, failure).await;
+        }
+        result
     });
     result.map_err(|failure| {
         // systemd does not restart a node that exits as refused. The process that holds the directory or the socket may
@@ -372,7 +378,7 @@ async fn run_until_stopped(
             failure = &mut unconnected => break Why::Unconnected(failure),
             exit = node.ended() => {
                 worker::keep_listeners();
-                break Why::Ended(format!("{exit:?}"));
+                break Why::Ended(exit.to_string());
             }
         };
         let stop = match instruction {

@@ -11,6 +11,7 @@
 //! - `actions`: actions of operators
 //! - `lookup`: what a name or an id stands for
 //! - [`stop`]: how the API stops a node that has left
+//! - `failing`: what commands hear while no worker can start
 //! - [`types`]: the JSON of lists and single items
 //!
 //! The others are handlers, one file for each part of the API.
@@ -29,6 +30,8 @@ mod conditional;
 mod console;
 mod control;
 mod deploy_key;
+#[doc(hidden)]
+pub mod failing;
 mod health;
 mod hosts;
 mod jobs;

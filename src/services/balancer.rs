@@ -207,7 +207,7 @@ async fn live(path: &Path, config: Config) -> Result<(), Failure> {
     let instruction = tokio::select! {
         biased;
         instruction = orders.next(&file) => Ok(instruction),
-        exit = balancer.ended() => Err(format!("the balancer's actors have stopped: {exit:?}")),
+        exit = balancer.ended() => Err(format!("the balancer's actors have stopped: {exit}")),
     };
     match instruction {
         Ok(Instruction::HandOver { .. }) => hand_over(&balancer, &handover).await,

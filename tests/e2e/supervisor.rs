@@ -6,6 +6,7 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
     os::unix::{fs::symlink, net::UnixListener},
     path::Path,
+    process::Stdio,
     time::{Duration, Instant},
 };
 
@@ -120,6 +121,31 @@ fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_co
     }
     assert_eq!(hosts.nodes[WEB].take().unwrap().wait().unwrap().code(), Some(0), "{}", hosts.log(WEB));
     assert!(!hosts.path("data-1/api.sock").exists());
+}
+
+#[test]
+fn commands_learn_why_one_worker_after_another_fails_to_start() {
+    let mut hosts = Hosts::new(1);
+    hosts.init_cluster();
+    let store = hosts.path("data-0/node.redb");
+    let aside = hosts.path("node.redb");
+    fs::rename(&store, &aside).unwrap();
+    fs::write(&store, "not a database").unwrap();
+    fs::set_permissions(&store, fs::metadata(&aside).unwrap().permissions()).unwrap();
+    kill_process(hosts.worker(AMS), Signal::KILL).unwrap();
+    eventually("a worker has failed", || hosts.log(AMS).contains("because node.redb"));
+
+    for line in ["status", "node reload"] {
+        let said = hosts.say(AMS, line).failed(1, "NODE_FAILED");
+        assert!(said.contains("node.redb"), "{line}: {said}");
+    }
+    // A command from another machine must prefer any other host.
+    let connect = hosts.command(AMS, &["connect"]).stdin(Stdio::null()).output().unwrap();
+    let greeting = String::from_utf8(connect.stdout).unwrap();
+    assert!(greeting.contains(r#""contact":"silent""#), "{greeting}");
+
+    fs::rename(&aside, &store).unwrap();
+    process(&hosts, AMS, |process| process["last_exit"]["reason"].to_string().contains("node.redb"));
 }
 
 #[test]

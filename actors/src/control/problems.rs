@@ -71,16 +71,17 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
     if let Some(why) = &control.stopped {
         let name = input.name(control.seen_by);
         let message = format!("Raft has stopped on control node {name}: {why}");
-        let hint = format!("On {name}, remove the cause and restart the node");
+        let hint = format!("On {name}, remove the cause. Restart the node if it does not return by itself");
         collector.add(at_once(Severity::Failing, "CONTROL_STOPPED"), "control", message, hint);
     }
     if control.leader.is_none() {
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
-        let message = format!(
-            "no control node leads: nothing can be changed and no node can join, but links keep working; the \
-             voting control nodes are {}",
-            some(&voters)
-        );
+        let situation = if control.stopped.is_some() {
+            "this control node has stopped, so it knows no leader"
+        } else {
+            "no control node leads: nothing can be changed and no node can join, but links keep working"
+        };
+        let message = format!("{situation}; the voting control nodes are {}", some(&voters));
         let others = control.voters().filter(|member| member.id != input.me);
         let lost: Vec<&str> = others.map(|member| member.name.as_str()).collect();
         let mut hint = match voters[..] {

@@ -139,6 +139,7 @@ fn a_control_node_with_a_full_disk_stops_and_catches_up_when_it_is_started_with_
             assert!(stopped.message.contains(&format!("control node {name}")), "{stopped:?}");
             // The others are well, so nothing may lead the operator to give them up.
             assert!(problems.iter().all(|problem| !problem.hint.contains("recover")), "{problems:#?}");
+            assert!(problems.iter().all(|problem| !problem.message.contains("no control node leads")), "{problems:#?}");
 
             within("the node stops", seconds(60), world.hosts[full].node.as_ref().unwrap().ended()).await;
             world.kill(full);

@@ -61,6 +61,25 @@ pub fn refuse_foreign(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The key under which the supervisor holds a socket. It names the file's inode and not its path, because a socket
+/// whose file was removed or replaced is of no use.
+fn key(path: &Path) -> io::Result<String> {
+    let file = std::fs::metadata(path)?;
+    Ok(format!("unix {} {}", file.dev(), file.ino()))
+}
+
+/// The socket that an earlier worker had at `path`, if the supervisor holds it.
+///
+/// # Errors
+/// When the system refuses another descriptor.
+#[doc(hidden)]
+pub fn claim(path: &Path) -> io::Result<Option<UnixListener>> {
+    let Ok(key) = key(path) else { return Ok(None) };
+    let Some((socket, keeping)) = kept::claim(&key)? else { return Ok(None) };
+    lock(&KEPT).insert(path.to_owned(), keeping);
+    UnixListener::from_std(socket.into()).map(Some)
+}
+
 /// Listens at `path`, closed to other users. The socket of the last worker is used again, and that
 /// of a dead process is replaced.
 ///
@@ -74,12 +93,8 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
     };
     let (short, _directory) = short(path).map_err(failed)?;
     refuse_foreign(path)?;
-    // The key names the file's inode and not its path, because a socket whose file was removed or replaced is of no
-    // use.
-    let key = || std::fs::metadata(&short).map(|file| format!("unix {} {}", file.dev(), file.ino()));
-    if let Some((socket, keeping)) = key().map_or(Ok(None), |key| kept::claim(&key)).map_err(failed)? {
-        lock(&KEPT).insert(path.to_owned(), keeping);
-        return UnixListener::from_std(socket.into()).map_err(failed);
+    if let Some(listener) = claim(path).map_err(failed)? {
+        return Ok(listener);
     }
     if std::os::unix::net::UnixStream::connect(&short).is_ok() {
         let message = format!("another process listens on {shown}");
@@ -95,7 +110,7 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
     let listener = UnixListener::bind(&aside).map_err(failed)?;
     std::fs::set_permissions(&aside, Permissions::from_mode(0o600)).map_err(failed)?;
     std::fs::rename(&aside, &short).map_err(failed)?;
-    let keeping = key().and_then(|key| kept::keep(&key, listener.as_fd())).map_err(failed)?;
+    let keeping = key(path).and_then(|key| kept::keep(&key, listener.as_fd())).map_err(failed)?;
     lock(&KEPT).insert(path.to_owned(), keeping);
     Ok(listener)
 }

@@ -1,6 +1,6 @@
 //! The types of supervision: rules, exits, events and effects.
 
-use core::time::Duration;
+use core::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,16 @@ pub enum Exit {
     Killed,
     /// It failed, or did not start; the text is the error.
     Failed(String),
+}
+
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Normal => "ended normally",
+            Self::Killed => "killed",
+            Self::Failed(error) => error,
+        })
+    }
 }
 
 /// Where a child is in its life.
