@@ -33,6 +33,7 @@ mod exec;
 mod files;
 mod first_link;
 mod first_screens;
+mod full_disk;
 mod guards;
 mod health;
 mod http;

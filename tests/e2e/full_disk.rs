@@ -1,0 +1,92 @@
+//! Moves to a node whose own directory is on a disk that has filled.
+
+use std::fs;
+
+use postroad_test_support::{
+    data_hosts::{DATA, DataHosts, problem},
+    engines::{
+        EngineBed,
+        engine::{Product, Setup},
+    },
+    workloads::{NAMES, node_of},
+};
+use serde_json::Value;
+
+const FRA: usize = 1;
+const PAR: usize = 2;
+
+const PLACES: &str = "--on fra-1 --on par-1 --prove-after 1";
+const SLEEPER: &str = "#!/bin/sh\nexec sleep 600\n";
+
+/// Three hosts, of which par-1 has a small disk for its node.
+fn fleet() -> Option<DataHosts> {
+    let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
+    let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
+    let mut fleet = DataHosts { bed: EngineBed::with(&vec![setup; NAMES.len()])? };
+    let directory = small_disk(&fleet);
+    fleet.bed.engine(PAR).run(&format!("mkdir {directory}; mount -t tmpfs -o size=32m,mode=700 small {directory}"));
+    fleet.bed.start_fleet();
+    Some(fleet)
+}
+
+fn small_disk(fleet: &DataHosts) -> String {
+    fleet.hosts().path(&format!("data-{PAR}")).display().to_string()
+}
+
+/// Fills the disk, and waits until the cluster knows.
+fn fill_disk(fleet: &DataHosts) {
+    fleet.bed.engine(PAR).run(&format!("cat /dev/zero >{}/ballast || true", small_disk(fleet)));
+    // The store can go on within the pages that it has, so the node gets more and more to keep.
+    let mut port = 5_000;
+    fleet.bed.eventually("par-1 cannot write", || {
+        port += 1;
+        let ends = format!("--from par-1=127.0.0.1:{port} --to fra-1=127.0.0.1:{port}");
+        fleet.hosts().say(0, &format!("link add link-{port} {ends}")).done();
+        problem(&fleet.hosts().say(0, "status").json["data"], "STORE_UNWRITABLE").is_some()
+    });
+}
+
+/// The node and the epoch of the replica. A new replica would have another epoch.
+fn replica(workload: &Value) -> (&str, u64) {
+    (node_of(workload), workload["status"]["copies"][0]["epoch"].as_u64().unwrap())
+}
+
+#[test]
+fn a_replica_is_not_stopped_for_a_move_to_a_node_that_cannot_write() {
+    let Some(fleet) = fleet() else { return };
+    let hosts = fleet.hosts();
+    let run = fleet.program("app", SLEEPER);
+    let added = hosts.say(0, &format!("workload add app --run {run} {PLACES}")).done();
+    fill_disk(&fleet);
+
+    let refused = hosts.say(0, "workload move app par-1");
+    assert!(refused.text.contains("it cannot write to its disk"), "{}", refused.text);
+    refused.failed(3, "AVAILABILITY_NODE_UNFIT");
+    assert_eq!(replica(&hosts.say(0, "workload show app").done()), replica(&added));
+    let checked = hosts.say(0, "workload check app").text;
+    assert!(checked.contains("See why par-1 does not vote"), "{checked}");
+
+    fleet.bed.engine(PAR).run(&format!("rm {}/ballast", small_disk(&fleet)));
+    hosts.until(0, "workload show app", |workload| workload["status"]["next"] == "par-1");
+    assert_eq!(node_of(&hosts.say(0, "workload move app par-1").done()), "par-1");
+}
+
+#[test]
+fn a_move_of_data_to_such_a_node_is_given_up_before_the_replica_stops() {
+    let Some(fleet) = fleet() else { return };
+    let hosts = fleet.hosts();
+    let run = fleet.program("app", SLEEPER);
+    fs::write(fleet.create_data(FRA).join("orders"), "three").unwrap();
+    let added = hosts.say(0, &format!("workload add app --run {run} --data-in {DATA} {PLACES}")).done();
+    hosts.until(0, "workload data app", |data| data["standby"] == "par-1" && data["copy"].is_object());
+    fill_disk(&fleet);
+
+    let moved = hosts.say(0, "workload move app par-1");
+    assert_eq!(moved.exit, 1, "{}", moved.text);
+    assert!(moved.text.contains("more on the disk"), "{}", moved.text);
+    assert_eq!(replica(&hosts.say(0, "workload show app").done()), replica(&added));
+    assert_eq!(hosts.say(0, "workload data app").done()["owner"], "fra-1");
+    for host in [FRA, PAR] {
+        assert_eq!(fs::read_to_string(fleet.data(host).join("orders")).unwrap(), "three");
+    }
+}
