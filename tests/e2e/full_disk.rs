@@ -4,10 +4,6 @@ use std::fs;
 
 use postroad_test_support::{
     data_hosts::{DATA, DataHosts, problem},
-    engines::{
-        EngineBed,
-        engine::{Product, Setup},
-    },
     workloads::{NAMES, node_of},
 };
 use serde_json::Value;
@@ -20,9 +16,7 @@ const SLEEPER: &str = "#!/bin/sh\nexec sleep 600\n";
 
 /// Three hosts, of which par-1 has a small disk for its node.
 fn fleet() -> Option<DataHosts> {
-    let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
-    let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
-    let mut fleet = DataHosts { bed: EngineBed::with(&vec![setup; NAMES.len()])? };
+    let mut fleet = DataHosts::without_nodes(NAMES.len())?;
     let directory = small_disk(&fleet);
     fleet.bed.engine(PAR).run(&format!("mkdir {directory}; mount -t tmpfs -o size=32m,mode=700 small {directory}"));
     fleet.bed.start_fleet();

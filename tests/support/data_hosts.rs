@@ -34,11 +34,16 @@ impl DataHosts {
 
     /// The same with another number of hosts.
     pub fn start_with(count: usize) -> Option<Self> {
-        let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
-        let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
-        let mut this = Self { bed: EngineBed::with(&vec![setup; count])? };
+        let mut this = Self::without_nodes(count)?;
         this.bed.start_fleet();
         Some(this)
+    }
+
+    /// Hosts that are up, for a test that prepares them before it calls `bed.start_fleet`.
+    pub fn without_nodes(count: usize) -> Option<Self> {
+        let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
+        let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
+        Some(Self { bed: EngineBed::with(&vec![setup; count])? })
     }
 
     pub fn hosts(&self) -> &Hosts {
