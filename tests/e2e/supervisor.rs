@@ -166,7 +166,7 @@ fn a_worker_that_hangs_is_replaced() {
 #[test]
 fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_connections() {
     let mut hosts = Hosts::new(2);
-    let (installed, newer) = (hosts.path("postroad"), program_of("0.4.1"));
+    let (installed, newer) = (hosts.path("postroad"), program_of("0.5.1"));
     let install = |program: &Path| {
         let _ = fs::remove_file(&installed);
         symlink(program, &installed).unwrap();
@@ -222,7 +222,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
 
     hosts.configure(WEB, "");
     let done = hosts.say(WEB, "node reload").done();
-    assert_eq!((&done["release"], &done["kept"], &done["reset"]), (&"0.4.1".into(), &1.into(), &0.into()), "{done}");
+    assert_eq!((&done["release"], &done["kept"], &done["reset"]), (&"0.5.1".into(), &1.into(), &0.into()), "{done}");
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     runs(&newer);
     eventually("the new program has set its name", || status_line(supervisor, "Name:") == "postroad");
@@ -230,7 +230,7 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
     // One crash may be an accident. After three the previous program returns, although it is no longer at its path.
     for _ in 0..3 {
         let report = process(&hosts, WEB, |_| true);
-        assert_eq!(report["release"], "0.4.1");
+        assert_eq!(report["release"], "0.5.1");
         kill_process(hosts.worker(WEB), Signal::KILL).unwrap();
         process(&hosts, WEB, |process| process["worker"] != report["worker"]);
     }

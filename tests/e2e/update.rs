@@ -20,7 +20,7 @@ use serde_json::Value;
 
 const CONTROL: usize = 0;
 const WEB: usize = 1;
-const NEXT: &str = "0.4.1";
+const NEXT: &str = "0.5.1";
 const NOBODY: u32 = 65_534;
 
 fn until_all_run(hosts: &Hosts, release: &str) {
@@ -77,7 +77,7 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
     let text = printed(&hosts, CONTROL, &format!("update start {archive} --observe 0s --wait 5min"));
     println!("{text}");
     let places =
-        ["At ams-1: connections through", "web-1 runs 0.4.1", "ams-1 runs 0.4.1", "has finished: 2 of 2 nodes"];
+        ["At ams-1: connections through", "web-1 runs 0.5.1", "ams-1 runs 0.5.1", "has finished: 2 of 2 nodes"];
     let places = places.map(|line| text.find(line));
     assert!(places[0].is_some() && places.is_sorted(), "{text}");
     until_all_run(&hosts, NEXT);
@@ -85,11 +85,11 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
     let status = hosts.until(WEB, "update status", |status| status["run"]["state"] == "finished");
     assert_eq!(column(&status["run"]["nodes"], "previous"), [RELEASE; 2]);
     println!("{}", printed(&hosts, CONTROL, "update status"));
-    assert!(printed(&hosts, CONTROL, &format!("update start {archive}")).contains("runs 0.4.1 already"));
+    assert!(printed(&hosts, CONTROL, &format!("update start {archive}")).contains("runs 0.5.1 already"));
 
     // The host's own program is older now. It must neither refuse a key of the new release nor hide its own age.
     hosts.configure(WEB, &format!("{}[of_a_later_release]\nkey = 1\n", key.configuration()));
-    assert!(hosts.say(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update has installed 0.4.1"));
+    assert!(hosts.say(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update has installed 0.5.1"));
     hosts.signal(WEB, Signal::KILL);
     // A release that dies before it can log is reported, and tried again.
     fs::remove_file(&newer_config).unwrap();
@@ -102,7 +102,7 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
     fs::rename(hosts.path("whole.toml"), &newer_config).unwrap();
     hosts.until(WEB, "status", |_| true);
     let status = String::from_utf8(hosts.command(WEB, &["status", "--verbose"]).output().unwrap().stdout).unwrap();
-    let lines = ["because an update has installed release 0.4.1", &format!("this command is release {RELEASE}")];
+    let lines = ["because an update has installed release 0.5.1", &format!("this command is release {RELEASE}")];
     assert!(lines.iter().all(|line| status.contains(line)), "{status}");
     let (supervisor, own) =
         (format!("/proc/{}/exe", hosts.supervisor(WEB)), fs::canonicalize(paths::program()).unwrap());

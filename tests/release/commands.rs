@@ -38,6 +38,8 @@ fn our_commands_work_against_earlier_nodes() {
         let steps = script::section("read").into_iter().filter(|step| !(step.needs_fourth && is_before_fourth));
         let is_before_fifth = !tour.steps("read").iter().any(|step| step.needs_fifth);
         let steps = steps.filter(|step| !(step.needs_fifth && is_before_fifth));
+        let is_before_sixth = !tour.steps("read").iter().any(|step| step.needs_sixth);
+        let steps = steps.filter(|step| !(step.needs_sixth && is_before_sixth));
         for step in steps.filter(|step| !(step.is_lost_in_second || (step.needs_third && is_before_third))) {
             let line = tour.fill(&step.line);
             let is_lacking = earlier.is_first && step.needs_second;

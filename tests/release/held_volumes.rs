@@ -101,9 +101,9 @@ fn a_node_that_is_given_up_leaves_no_container() {
 }
 
 #[test]
-fn the_holders_of_the_previous_release_are_replaced_without_a_gap_and_come_back() {
+fn the_holders_of_the_fourth_release_are_replaced_without_a_gap_and_come_back() {
     let Some(mut bed) = EngineBed::new(1) else { return };
-    bed.hosts.programs.fill(Release::PREVIOUS.program());
+    bed.hosts.programs.fill(Release::Fourth.program());
     add_and_stop(&mut bed);
     assert!(has_label(bed.engine(0), "postroad.volumes-of"));
 
@@ -116,7 +116,7 @@ fn the_holders_of_the_previous_release_are_replaced_without_a_gap_and_come_back(
     assert_eq!(prune(bed.engine(0)), VOLUME);
 
     // That release would make no copies beside a holder that runs.
-    switch(&mut bed.hosts, 0, Release::PREVIOUS);
+    switch(&mut bed.hosts, 0, Release::Fourth);
     bed.eventually("the new holder is gone", || !has_label(bed.engine(0), "postroad.holder"));
     bed.eventually("the old holder is back", || has_label(bed.engine(0), "postroad.volumes-of"));
 }

@@ -133,6 +133,11 @@ fn a_replica_of_the_third_release_runs_on_through_a_reload() {
 }
 
 #[test]
+fn a_replica_of_the_fourth_release_runs_on_through_a_reload() {
+    assert_replica_runs_on(Release::Fourth);
+}
+
+#[test]
 fn a_replica_of_the_previous_release_runs_on_through_a_reload() {
     assert_replica_runs_on(Release::PREVIOUS);
 }

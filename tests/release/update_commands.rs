@@ -24,7 +24,7 @@ const CONTROL: usize = 0;
 const WEB: usize = 1;
 
 /// The version to which the tests of updates lead.
-const NEXT: &str = "0.4.1";
+const NEXT: &str = "0.5.1";
 
 /// The space of the small disk beyond what a release must leave free.
 const SPARE_BYTES: u64 = 4 << 20;
@@ -139,7 +139,7 @@ fn an_update_is_repeated_for_a_node_that_has_lost_it_and_is_restored_paused_aban
     hosts.start(WEB);
     hosts.until(CONTROL, "status", |status| {
         let problems = status["problems"].to_string();
-        problems.contains("UPDATE_NODE_BEHIND") && problems.contains("since the update to 0.4.1: web-1")
+        problems.contains("UPDATE_NODE_BEHIND") && problems.contains("since the update to 0.5.1: web-1")
     });
     hosts.say(CONTROL, &start).done();
     until_releases(&hosts, [NEXT; 2]);

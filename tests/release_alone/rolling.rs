@@ -131,7 +131,12 @@ fn control_nodes_are_upgraded_last_and_a_plain_node_goes_back() {
 /// This release stores nothing that the previous one does not read, so the way back stays open.
 #[test]
 fn a_fleet_of_the_previous_release_is_upgraded_and_goes_back_at_its_level() {
-    upgrade_and_go_back(Release::PREVIOUS, 3);
+    upgrade_and_go_back(Release::PREVIOUS, 4);
+}
+
+#[test]
+fn a_fleet_of_the_fourth_release_is_upgraded_and_goes_back_at_its_level() {
+    upgrade_and_go_back(Release::Fourth, 3);
 }
 
 #[test]

@@ -16,11 +16,13 @@ pub enum Release {
     Third,
     /// It reads level 3.
     Fourth,
+    /// It reads level 4.
+    Fifth,
     This,
 }
 
 impl Release {
-    pub const PREVIOUS: Self = Self::Fourth;
+    pub const PREVIOUS: Self = Self::Fifth;
 
     pub fn program(self) -> PathBuf {
         let commit = match self {
@@ -28,6 +30,7 @@ impl Release {
             Self::Second => "ce361c7",
             Self::Third => "28d9111",
             Self::Fourth => "982b678",
+            Self::Fifth => "154e8255",
             Self::This => return paths::program().into(),
         };
         let directory = env::var_os("POSTROAD_RELEASES").expect("run these tests by .ci/run release");

@@ -47,11 +47,12 @@ pub struct Program {
     is_second: bool,
     is_third: bool,
     is_fourth: bool,
+    is_fifth: bool,
 }
 
 impl Program {
     pub fn own() -> Self {
-        Self { path: paths::program().into(), is_first: false, is_second: false, is_third: false, is_fourth: false }
+        Self { path: paths::program().into(), is_first: false, is_second: false, is_third: false, is_fourth: false, is_fifth: false }
     }
 
     pub fn at(path: PathBuf) -> Self {
@@ -64,6 +65,7 @@ impl Program {
             is_second: !is_first && version.ends_with(b" 0.1.0\n"),
             is_third: version.ends_with(b" 0.2.0\n"),
             is_fourth: version.starts_with(b"postroad 0.3.0"),
+            is_fifth: version.starts_with(b"postroad 0.4.0"),
         }
     }
 
@@ -218,6 +220,7 @@ impl Tour {
                 || (step.needs_third && is_before_third)
                 || (step.needs_fourth && (self.of_nodes.is_third || self.of_commands.is_third))
                 || (step.needs_fifth && (self.of_nodes.is_fourth || self.of_commands.is_fourth))
+                || (step.needs_sixth && (self.of_nodes.is_fifth || self.of_commands.is_fifth))
                 || (step.is_lost_in_second && self.of_nodes.is_second)
         };
         script::section(section).into_iter().filter(|step| !is_lacking(step)).collect()

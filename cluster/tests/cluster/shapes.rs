@@ -65,14 +65,15 @@ use serde::{Deserialize, Deserializer, Serialize};
 use self::tracer::Tracer;
 
 /// The lines of each level. Level 1 is older than this test, and has frozen types in `compat/v1/` instead.
-const LEVELS: [(Level, &str); 3] = [
+const LEVELS: [(Level, &str); 4] = [
     (Level(2), include_str!("../shapes/2.txt")),
     (Level(3), include_str!("../shapes/3.txt")),
     (Level(4), include_str!("../shapes/4.txt")),
+    (Level(5), include_str!("../shapes/5.txt")),
 ];
 
 /// The highest level that has been released.
-const RELEASED: Level = Level(3);
+const RELEASED: Level = Level(4);
 
 macro_rules! trace {
     ($tracer:ident: $($message:ty),+ $(,)?) => { $($tracer.trace::<$message>();)+ };

@@ -260,9 +260,9 @@ pub(crate) fn run(is_quick: bool) {
         measure(&mut report, &bed, "without-key", "without the key", false);
         drop(bed);
         if env::var_os("POSTROAD_RELEASES").is_none() {
-            note("POSTROAD_RELEASES names no directory with the program of the previous release");
-        } else if let Some(bed) = start_host(Release::PREVIOUS) {
-            measure(&mut report, &bed, "previous", "with the previous release", false);
+            note("POSTROAD_RELEASES names no directory with the program of release 0.3.0");
+        } else if let Some(bed) = start_host(Release::Fourth) {
+            measure(&mut report, &bed, "previous", "with release 0.3.0", false);
         }
     }
     report.finish();

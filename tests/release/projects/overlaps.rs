@@ -160,8 +160,8 @@ fn the_main_service_overlaps_through_a_reload_and_returns_when_its_trial_fails()
 }
 
 #[test]
-fn a_workload_of_the_previous_release_follows_its_key_only_after_one_consent() {
-    let Some(mut shop) = Shop::new(Release::PREVIOUS, false) else { return };
+fn a_workload_of_the_fourth_release_follows_its_key_only_after_one_consent() {
+    let Some(mut shop) = Shop::new(Release::Fourth, false) else { return };
     shop.say(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
     shop.say("workload wait shop").done();
     switch(&mut shop.bed.hosts, 0, Release::This);

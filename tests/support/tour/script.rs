@@ -36,6 +36,8 @@ pub struct Step {
     pub needs_fourth: bool,
     /// Whether the first four releases do.
     pub needs_fifth: bool,
+    /// Whether the first five releases do.
+    pub needs_sixth: bool,
     pub node: String,
     pub line: String,
     /// A pointer into the JSON, and the text of the value that it waits for; without a text, any value but null.
@@ -57,6 +59,7 @@ impl Step {
         step.needs_third = text.starts_with('*');
         step.needs_fourth = text.starts_with("**");
         step.needs_fifth = text.starts_with("***");
+        step.needs_sixth = text.starts_with("****");
         for part in parts {
             match part.split(' ').collect::<Vec<_>>()[..] {
                 ["until", pointer] => step.until = Some((pointer.to_owned(), None)),
