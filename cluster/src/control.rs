@@ -1,4 +1,4 @@
-//! The control plane: its leader, and nodes' connections to it.
+//! Control plane logic: the leader's duties, each node's connections to the control nodes, and the wire messages.
 
 pub mod connections;
 pub mod leader;

@@ -1,4 +1,5 @@
-//! Relays: sessions with them, circuits through them, and which relay carries what.
+//! The decision logic for relays and links: sessions with relays, circuits through them, and the choice of relay for
+//! each connection.
 
 pub mod admission_cache;
 pub mod assignment;

@@ -1,4 +1,6 @@
-//! A node's connections to control nodes: two at a time, chosen so that a fleet spreads over them.
+//! Decides which control nodes a node connects to.
+//!
+//! A node keeps two connections at a time, chosen so that the fleet's load is spread across the control nodes.
 
 use std::collections::BTreeMap;
 
@@ -14,48 +16,48 @@ use crate::{
     limits::{CONTROL_CONNECTIONS, DIAL_RETRY_MAX, DIAL_RETRY_MIN},
 };
 
-/// The connections' state.
+/// The state of a node's connections to the control nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ControlConnections {
     /// This node.
     pub me: NodeId,
-    /// Control nodes by number.
+    /// The known control nodes, by node ID.
     pub nodes: BTreeMap<NodeId, ControlNode>,
 }
 
-/// A control node as this node knows it.
+/// This node's view of one control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlNode {
     /// `host:port`.
     pub address: String,
     /// The connection's phase.
     pub phase: Phase,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     pub failures: u32,
-    /// The last one, for people.
+    /// A human-readable description of the last failure.
     pub failure: Option<String>,
-    /// Whether it said last that this node was removed from the cluster.
+    /// Whether the control node's last response said that this node was removed from the cluster.
     pub disowns: bool,
 }
 
 /// The phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Not used, and may be dialled.
+    /// Not in use, and available to dial.
     Idle,
-    /// A dial is under way.
+    /// A dial is in progress.
     Dialling,
     /// Connected.
     Up { connection: u64 },
-    /// Failed; not dialled until its timer.
+    /// The connection failed. The control node is not dialed again until its retry timer fires.
     Waiting,
 }
 
-/// What happens.
+/// The inputs of [`ControlConnections`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     ControlNodes {
-        /// Address by number.
+        /// The address of each control node.
         addresses: BTreeMap<NodeId, String>,
     },
     /// A dial succeeded.
@@ -80,14 +82,14 @@ pub enum Event {
         /// Whether the control node says that this node was removed.
         removed: bool,
     },
-    /// A node may be dialled again.
+    /// The retry timer fired, so the control node may be dialed again.
     Retry {
         /// The control node.
         node: NodeId,
     },
 }
 
-/// What the actor is to do.
+/// The actions that the actor performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Dial a control node.
@@ -97,7 +99,7 @@ pub enum Effect {
         /// `host:port`.
         address: String,
     },
-    /// Use a connection: ask it for snapshots, report to it.
+    /// Start using a connection to poll for snapshots and send reports.
     Use {
         /// The control node.
         node: NodeId,
@@ -115,7 +117,7 @@ pub enum Effect {
         node: NodeId,
         after_ms: u64,
     },
-    /// End this node: it was removed from the cluster.
+    /// Shut down this node because it was removed from the cluster.
     Removed,
 }
 
@@ -139,7 +141,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl ControlConnections {
-    /// No control node known yet.
+    /// Creates the initial state, with no known control nodes.
     #[must_use]
     pub const fn new(me: NodeId) -> Self {
         Self { me, nodes: BTreeMap::new() }
@@ -150,8 +152,9 @@ impl ControlConnections {
         self.nodes.iter().filter(|(_, candidate)| matches!(candidate.phase, Phase::Up { .. })).map(|(node, _)| *node)
     }
 
-    /// A candidate's rank for this node: itself first, the others by a hash of the pair (rendezvous hashing, Thaler
-    /// and Ravishankar 1996), so that nodes spread and a lost one moves only its share.
+    /// Ranks a control node, lowest first. This node itself always comes first. The others are ordered by a hash of the
+    /// two node IDs (rendezvous hashing, Thaler and Ravishankar 1996), so load is spread evenly and losing a control
+    /// node moves only its own clients.
     fn rank(&self, node: NodeId) -> u64 {
         if node == self.me {
             return 0;
@@ -178,8 +181,8 @@ impl ControlConnections {
         }
     }
 
-    /// Whether most of the other control nodes say that this node was removed: one alone may be compromised, and must
-    /// not be able to end every node.
+    /// Whether a majority of the other control nodes say that this node was removed. A single control node is not
+    /// enough, because a compromised one could then shut down every node.
     fn is_removed(&self) -> bool {
         let others = self.nodes.iter().filter(|(node, _)| **node != self.me);
         let disowning = others.clone().filter(|(_, other)| other.disowns).count();

@@ -1,5 +1,7 @@
-//! What only the leader does: renew leases, count a relay as capacity once nodes have reached it, and record what the
-//! end of a drain cuts.
+//! The duties of the Raft leader.
+//!
+//! The leader renews policy leases, marks a relay as ready once a node has reached it, adds new control nodes as
+//! learners, and audits the connections that are cut when a drain times out.
 
 use std::collections::BTreeMap;
 
@@ -18,29 +20,30 @@ use crate::{
     shared::Shared,
 };
 
-/// How soon a failed renewal is repeated. After a long stop all leases have ended, and links refuse until one succeeds.
+/// The delay before a failed lease renewal is retried. After a long outage every lease has expired, and links reject
+/// connections until a renewal succeeds.
 const LEASE_RETRY_MS: u64 = 1_000;
 
-/// The leader's state. Reports are soft: they never enter the log, and a new leader starts without them.
+/// The leader's state. Reports are soft state: they are never written to the log, and a new leader starts without them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Leader {
-    /// The term in which this node leads.
+    /// The current term, if this node is the leader.
     pub term: Option<u64>,
-    /// Since when it leads, or led last.
+    /// When this node last became the leader.
     pub since: WallTime,
     /// The newest report of each node.
     pub reports: BTreeMap<NodeId, Shared<FleetReport>>,
     /// When each report arrived.
     pub heard: BTreeMap<NodeId, MonotonicTime>,
-    /// Relays by number, as agreed: whether ready.
+    /// Whether each relay is ready, according to the replicated state.
     pub relays: BTreeMap<NodeId, bool>,
-    /// Since which version each pending relay is so: older reports are about its former address.
+    /// The version at which each pending relay became pending. Older reports refer to its previous address.
     pub pending_since: BTreeMap<NodeId, Version>,
-    /// Relays about which a command is under way.
+    /// Relays for which a proposal is in flight.
     pub proposed: BTreeMap<NodeId, bool>,
-    /// Nodes that are not removed, in order; reports of others are forgotten.
+    /// The current cluster members, sorted. Reports from other nodes are discarded.
     pub nodes: Vec<NodeId>,
-    /// Control nodes that are no members of the group yet, with their addresses.
+    /// Control nodes that are not in the Raft group yet, with their addresses.
     pub missing_members: BTreeMap<NodeId, String>,
     /// The control node that is being added as a learner.
     pub adding_learner: Option<NodeId>,
@@ -48,53 +51,53 @@ pub struct Leader {
     pub drains: BTreeMap<NodeId, Drain>,
 }
 
-/// What happens to the leader.
+/// The inputs of [`Leader`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// This node leads in a term, or does not lead.
+    /// This node became the leader for `term`, or is not the leader if `term` is `None`.
     LeadershipChanged { term: Option<u64> },
-    /// The agreed state has changed.
+    /// The replicated state changed.
     StateChanged {
         version: Version,
         nodes: Vec<NodeId>,
-        /// Relays by number: whether ready.
+        /// Whether each relay is ready.
         relays: BTreeMap<NodeId, bool>,
-        /// Control nodes that are no members of the group, with their addresses.
+        /// Control nodes that are not in the Raft group, with their addresses.
         strangers: BTreeMap<NodeId, String>,
         /// Relays that are being drained.
         drains: BTreeMap<NodeId, Drain>,
     },
-    /// A node has reported.
+    /// A node sent a report.
     Reported {
         /// The node.
         from: NodeId,
         report: Box<FleetReport>,
     },
-    /// Adding a learner has succeeded or failed.
+    /// An attempt to add a learner finished, successfully or not.
     LearnerAdded {
         /// The control node.
         node: NodeId,
     },
-    /// A proposed command was answered.
+    /// A proposal completed.
     ProposalDone {
-        /// The relay that it was about, if it was about one.
+        /// The relay that the proposal concerned, if any.
         relay: Option<NodeId>,
     },
-    /// The lease timer has run out.
+    /// The lease renewal timer fired.
     LeaseTimer,
-    /// A drain has timed out: its relay cuts what is left.
+    /// A drain timed out, so the relay disconnects its remaining connections.
     DrainTimer { relay: NodeId },
-    /// A renewal of the leases was not committed.
+    /// A lease renewal was not committed.
     LeaseRenewalFailed,
 }
 
-/// What the leader's actor is to do.
+/// The actions that the leader's actor performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Propose an action; its answer names the relay.
+    /// Propose an action. The resulting [`Event::ProposalDone`] carries `relay`.
     Propose {
         action: Box<Action>,
-        /// The relay that it is about.
+        /// The relay that the action concerns, if any.
         relay: Option<NodeId>,
     },
     /// Add a control node as a learner.
@@ -105,7 +108,7 @@ pub enum Effect {
     },
     /// Send [`Event::LeaseTimer`] later.
     PolicyLeaseAfter { after_ms: u64 },
-    /// Send [`Event::DrainTimer`] of a relay later, in place of an earlier one.
+    /// Schedule [`Event::DrainTimer`] for a relay, replacing any earlier timer.
     DrainTimerAfter { relay: NodeId, after_ms: u64 },
 }
 
@@ -134,8 +137,8 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Leader {
-    /// Proposes readiness for each pending relay that a node has reached (RP-7). Another node must have reached it as
-    /// soon as any other node reports, since a relay always reaches itself.
+    /// Proposes to mark each pending relay as ready once a node has reached it (RP-7). A relay can always reach itself,
+    /// so its own report counts only while no other node is reporting.
     fn verify(&mut self, effects: &mut Vec<Effect>) {
         if self.term.is_none() {
             return;
@@ -164,7 +167,8 @@ impl Leader {
 }
 
 impl Leader {
-    /// Adds a control node that has reported, and so is alive, as a learner: one at a time.
+    /// Adds a missing control node as a Raft learner, one at a time. The node must have sent a report, which shows that
+    /// it is alive.
     fn teach(&mut self, effects: &mut Vec<Effect>) {
         if self.term.is_none() || self.adding_learner.is_some() {
             return;
@@ -176,13 +180,13 @@ impl Leader {
         }
     }
 
-    /// Starts the timer of each drain that is new, or whose end has changed.
+    /// Starts a timer for each new drain, and for each drain whose deadline changed.
     fn drains(&mut self, wall: WallTime, drains: BTreeMap<NodeId, Drain>, effects: &mut Vec<Effect>) {
         let before = core::mem::replace(&mut self.drains, drains);
         self.await_ends(wall, effects, |relay, drain| before.get(&relay) != Some(drain));
     }
 
-    /// Starts the timers of the selected drains whose cut is not recorded yet.
+    /// Starts timers for the drains that match `which` and have not been audited yet.
     fn await_ends(&self, wall: WallTime, effects: &mut Vec<Effect>, which: impl Fn(NodeId, &Drain) -> bool) {
         let open = self.drains.iter().filter(|(relay, drain)| !drain.audited && which(**relay, drain));
         effects.extend(open.map(|(relay, drain)| {
@@ -191,8 +195,9 @@ impl Leader {
         }));
     }
 
-    /// Proposes an audit line about what a drain cuts, from the last reports before its end (RP-40). A leader that
-    /// was elected too late to have them says so: after the cut there is nothing left to report.
+    /// Proposes an audit entry for the connections that a drain cuts, based on the last reports before its deadline
+    /// (RP-40). If this leader was elected too late to have those reports, the entry says so, because later reports no
+    /// longer show the connections.
     fn cut(&self, wall: WallTime, relay: NodeId, effects: &mut Vec<Effect>) {
         let Some(drain) = self.drains.get(&relay).filter(|drain| !drain.audited && self.term.is_some()) else { return };
         if drain.ends > wall {
@@ -228,7 +233,7 @@ impl Behavior for Leader {
                 self.heard.clear();
                 if term.is_some() {
                     self.since = turn.wall;
-                    // Their ends may have passed while there was no leader.
+                    // A drain's deadline may have passed while there was no leader.
                     self.await_ends(turn.wall, effects, |_, _| true);
                     effects.push(Effect::Propose { action: Box::new(Action::PolicyLeaseRenew), relay: None });
                     effects.push(Effect::PolicyLeaseAfter { after_ms: POLICY_LEASE_RENEW_INTERVAL.as_millis() as u64 });
@@ -314,7 +319,7 @@ mod tests {
         Event::StateChanged { version: Version(0), nodes, relays, strangers, drains: BTreeMap::new() }
     }
 
-    // The leader of that time records what the end of a drain cuts.
+    // Whichever node is the leader at the deadline audits the connections that the drain cuts.
     #[test]
     fn the_end_of_a_drain_records_what_it_cuts() {
         let drain = Drain::new(Version(7), WallTime(1_000));
@@ -352,7 +357,7 @@ mod tests {
         let cut = Action::AuditDrainEnded { relay: NodeId(2), began: Version(7), circuits: 1, flows: 3 };
         assert_eq!(at(&mut leader, ends, timer()), propose(cut));
 
-        // A leader elected at the very end has no report from before it, and there is none after it.
+        // A leader elected right at the deadline has no earlier report, and later reports show nothing.
         on(&mut leader, Event::LeadershipChanged { term: None });
         let effects = at(&mut leader, ends, Event::LeadershipChanged { term: Some(2) });
         assert_eq!(effects[0], Effect::DrainTimerAfter { relay: NodeId(2), after_ms: 0 });

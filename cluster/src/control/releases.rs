@@ -1,6 +1,6 @@
-//! Which release each node reports that it runs, and whether the format level may rise.
+//! Tracks the release that each node runs, and decides whether the format level can be raised.
 //!
-//! This is soft state: it comes with every report and never enters the log.
+//! This is soft state: it arrives with every report and is never written to the Raft log.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -16,15 +16,15 @@ use crate::{
     state::ClusterState,
 };
 
-/// So many nodes are named in a refusal; `node list` shows the rest.
+/// The maximum number of nodes listed in an error message. `node list` shows the rest.
 const NAMED_MAX: usize = 10;
 
-/// What a node announces of its program.
+/// The release information that a node announces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// Text for people; nothing is decided by it.
+    /// The version string. It is for display only, and no decision depends on it.
     pub version: String,
-    /// The highest format level that it reads.
+    /// The highest format level that the node can read.
     pub level: Level,
 }
 
@@ -35,13 +35,13 @@ impl Release {
         Self { version: level.first_release().unwrap_or("unknown").to_owned(), level }
     }
 
-    /// The release of a node that announces none.
+    /// The release assumed for a node that does not announce one.
     #[must_use]
     pub fn unannounced() -> Self {
         Self::first_at(Level::FIRST)
     }
 
-    /// What a peer has announced, as it may be kept and shown.
+    /// Returns a sanitized copy of a peer's announcement that is safe to store and display.
     #[must_use]
     pub fn cleaned(&self) -> Self {
         Self { version: cleaned(&self.version, RELEASE_CHARS_MAX), level: self.level.max(Level::FIRST) }
@@ -52,18 +52,18 @@ impl Release {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announced {
     pub release: Release,
-    /// How long ago it came, in milliseconds.
+    /// The age of the announcement, in milliseconds.
     pub age_ms: u64,
 }
 
 impl Announced {
-    /// What is known at first hand, at this moment.
+    /// Creates an announcement with age zero, for a release that is known firsthand.
     #[must_use]
     pub const fn now(release: Release) -> Self {
         Self { release, age_ms: 0 }
     }
 
-    /// Whether the node still runs this release, as far as anybody can know.
+    /// Whether the announcement is recent enough to assume that the node still runs this release.
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         u128::from(self.age_ms) <= REPORT_STALE.as_millis()
@@ -72,7 +72,7 @@ impl Announced {
 
 pub type Announcements = BTreeMap<NodeId, Announced>;
 
-/// Adds what another control node has heard. The newer announcement of a node counts.
+/// Merges in the announcements that another control node received. For each node, the newer announcement wins.
 pub fn merge(own: &mut Announcements, other: &Announcements) {
     for (node, Announced { release, age_ms }) in other {
         if own.get(node).is_none_or(|known| known.age_ms > *age_ms) {
@@ -81,7 +81,7 @@ pub fn merge(own: &mut Announcements, other: &Announcements) {
     }
 }
 
-/// The members that are not known to read `level` now, for people; nothing if all do.
+/// Returns a human-readable list of the members that are not known to support `level`, or `None` if all support it.
 #[must_use]
 pub fn behind(state: &ClusterState, announced: &Announcements, level: Level) -> Option<String> {
     let behind = state.nodes.iter().filter_map(|(node, record)| match announced.get(node) {
@@ -98,7 +98,7 @@ pub fn behind(state: &ClusterState, announced: &Announcements, level: Level) -> 
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-/// Adds to a `LEVEL_TOO_LOW` which members keep the level from rising.
+/// Builds a `LEVEL_TOO_LOW` error that lists the members that prevent raising the level.
 #[must_use]
 pub fn name_behind(state: &ClusterState, announced: &Announcements, message: &str) -> Refusal {
     let next = state.level.next();
@@ -111,20 +111,20 @@ pub fn name_behind(state: &ClusterState, announced: &Announcements, message: &st
     Refusal::new(code::LEVEL_TOO_LOW, format!("{message}; these nodes are behind: {names}"), hint)
 }
 
-/// What one control node has heard.
+/// The announcements that one control node has received.
 #[derive(Debug, Default)]
 pub struct Releases(BTreeMap<NodeId, Heard>);
 
 #[derive(Debug)]
 struct Heard {
     release: Release,
-    /// Since when the node announces this release; nothing until the next announcement after a restart of the wait.
+    /// When the node first announced this release. `None` from a restart of the wait until the next announcement.
     since: Option<MonotonicTime>,
     last: MonotonicTime,
 }
 
 impl Releases {
-    /// Notes an announcement. Only members are kept, which bounds the table.
+    /// Records an announcement. Only cluster members are kept, which bounds the table's size.
     pub fn heard(&mut self, state: &ClusterState, node: NodeId, release: &Release, now: MonotonicTime) {
         let release = release.cleaned();
         match self.0.get_mut(&node) {
@@ -139,8 +139,8 @@ impl Releases {
         }
     }
 
-    /// Starts every node's waiting time again. Only the leader hears all nodes, so a new one may have missed that a node went
-    /// back for a while.
+    /// Restarts the waiting period for every node. Only the leader hears from all nodes, so a new leader may have
+    /// missed a temporary downgrade.
     pub fn restart_wait(&mut self) {
         for heard in self.0.values_mut() {
             heard.since = None;
@@ -156,8 +156,8 @@ impl Releases {
         self.0.iter().map(|(node, heard)| (*node, announced(heard))).collect_map()
     }
 
-    /// Whether every member reads the next level now, none has changed its release for `wait`, and no update
-    /// waits for its confirmation.
+    /// Whether the format level can be raised: every member supports the next level, no member has changed its release
+    /// for `wait`, and no update is awaiting confirmation.
     #[must_use]
     pub fn may_raise(&self, state: &ClusterState, wait: Duration, now: MonotonicTime) -> bool {
         let waited = |heard: &Heard| heard.since.is_some_and(|since| heard.last.duration_since(since) >= wait);

@@ -1,4 +1,4 @@
-//! Gathers what an update has to know from the agreed state and from the reports of all capabilities.
+//! Builds the view of the fleet that an update needs, from the replicated state and the reports of all capabilities.
 
 use core::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +16,10 @@ use crate::{
     workload::record::WorkloadRecord,
 };
 
-/// How long ago a control node may have answered the leader, in milliseconds: several heartbeats.
+/// The maximum time since a control node last responded to the leader, in milliseconds. It spans several heartbeats.
 const ANSWERED_MS_MAX: u64 = 2_000;
 
-/// Whether a follower could carry a majority now.
+/// Whether a follower is responsive and caught up enough to count toward quorum.
 #[must_use]
 pub fn follows(silent_ms: Option<u64>, lag_entries: u64) -> bool {
     silent_ms.is_some_and(|ms| ms <= ANSWERED_MS_MAX) && lag_entries <= RAFT_PROMOTE_LAG_MAX
@@ -34,7 +34,7 @@ pub fn kind(record: &NodeRecord) -> Kind {
     }
 }
 
-/// The fleet by the reports of the nodes that are present. The caller adds what it knows of the control plane.
+/// Describes the fleet from the reports of the nodes that are present. The caller fills in the control plane's state.
 #[must_use]
 pub fn fleet<R: Borrow<FleetReport> + LoadReport>(
     state: &ClusterState,
@@ -47,7 +47,8 @@ pub fn fleet<R: Borrow<FleetReport> + LoadReport>(
     let consumers = consumers.chain(state.links.values().flat_map(|record| record.spec.http_consumers()));
     let ingresses: BTreeSet<NodeId> = consumers.map(|(node, _)| node).collect_set();
     let drain_state = |relay: NodeId, drain: Drain| match drain::progress(&drain, relay, reports, &present, now).phase {
-        // The leader audits what a drain cuts when its time is up, and a resume before that would lose the line.
+        // The leader audits the connections that a timed-out drain cuts. Resuming the relay before then would lose the
+        // audit entry.
         _ if drain.ends <= now => {
             if drain.audited {
                 DrainState::Cut
@@ -102,7 +103,8 @@ fn lease<R: Borrow<FleetReport>>(name: &Name, record: &WorkloadRecord, reports: 
     let epoch = |node: NodeId| Some(report(node)?.workloads.replicas.get(name)?.running.as_ref()?.epoch);
     let candidates = record.lease.candidates.clone();
     let holder = candidates.iter().filter_map(|node| Some((epoch(*node)?, *node))).max().map(|(_, node)| node);
-    // A restarted voter assumes that its last promise still lasts, so only the holder knows whether it is renewed.
+    // A restarted voter assumes that its last promise still holds, so only the holder knows whether it is being
+    // renewed.
     let is_reached = |voter: NodeId, holder: NodeId| {
         report(holder).and_then(|report| report.relays.get(&voter)).is_some_and(Result::is_ok)
     };

@@ -1,4 +1,4 @@
-//! Messages to and between control nodes.
+//! Wire messages sent to and between control nodes.
 
 pub mod control;
 pub mod directory;

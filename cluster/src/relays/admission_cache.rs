@@ -1,11 +1,12 @@
-//! Tunnels that a relay has admitted in advance: when to request a batch of them, how many, and how long they are
-//! valid.
+//! Prefetches tunnel admissions from a relay: when to request a batch, how large it is, and how long it stays valid.
 //!
-//! A flow that opens asks its circuit's relay for one tunnel. Where flows open one after the other, the consumer
-//! requests about as many tunnels as it will open while they are valid, so that most flows of a busy link open
-//! without a request to the relay. A batch is valid for [`ADMISSION_CACHE_TTL`], which is how long new flows may
-//! still open over a relay that would refuse them by now. Revocations do not wait for that: both ends check the route
-//! at each opening (RP-35).
+//! Each new flow needs its circuit's relay to admit one tunnel. When flows open in quick succession, the consumer
+//! requests roughly as many tunnels as it expects to use before they expire. Most flows on a busy link then open
+//! without a request to the relay.
+//!
+//! A batch is valid for [`ADMISSION_CACHE_TTL`], so for that long new flows can still open through a relay that would
+//! now reject them. Revocations are not delayed by the cache, because both ends check the route whenever a flow opens
+//! (RP-35).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,51 +17,51 @@ use crate::{
     limits::{ADMISSION_BATCH_MAX, ADMISSION_CACHE_MAX, ADMISSION_CACHE_TTL},
 };
 
-/// What a tunnel is admitted for.
+/// The relay and route that a tunnel is admitted for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AdmissionKey {
     pub relay: NodeId,
     pub link: LinkId,
-    /// The generation of its route.
+    /// The generation of the link's route.
     pub generation: Generation,
 }
 
 /// A batch to request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AdmissionRequest {
-    /// How many tunnels.
+    /// The number of tunnels.
     pub tunnels: usize,
-    /// Until when they are valid, counted from the request.
+    /// When the tunnels expire, measured from the time of the request.
     pub until: MonotonicTime,
 }
 
-/// What a flow gets when it opens.
+/// The result of a cache lookup for a new flow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheTake {
-    /// A tunnel that its relay has admitted already; without one the flow requests its own.
+    /// A tunnel that the relay has already admitted. On a cache miss, the flow requests its own.
     pub tunnel: Option<TunnelId>,
-    /// A batch to request now, so that later flows find one.
+    /// A batch to request now for later flows.
     pub request: Option<AdmissionRequest>,
 }
 
-/// The tunnels of one circuit that were admitted in advance.
+/// The prefetched tunnel admissions of one circuit.
 #[derive(Clone, Debug, Default)]
 pub struct AdmissionCache(BTreeMap<LinkId, LinkAdmissions>);
 
-/// Those of one link.
+/// The prefetched admissions for one link.
 #[derive(Clone, Debug)]
 struct LinkAdmissions {
     key: AdmissionKey,
-    /// Each with its expiry, the earliest first.
+    /// The tunnels with their expiry times, earliest first.
     tunnels: VecDeque<(TunnelId, MonotonicTime)>,
-    /// Flows since the last request, none of them long after the one before.
+    /// The number of flows opened since the last request. A long gap between flows resets it.
     opened: usize,
     last: MonotonicTime,
-    /// When the last request was made, or when the first flow came.
+    /// When the last request was made or, before any request, when the first flow arrived.
     since: MonotonicTime,
-    /// How many were requested last.
+    /// The size of the last requested batch.
     ordered: usize,
-    /// No request before then: one is pending, or was refused.
+    /// No new request is made before this time, because the last one is pending or was rejected.
     rests_until: MonotonicTime,
 }
 
@@ -81,8 +82,8 @@ impl LinkAdmissions {
         now.duration_since(self.last) < ADMISSION_CACHE_TTL
     }
 
-    /// How many flows to expect while the next batch is valid. It is twice the count since the last request if that
-    /// request was recent, and half if it was long ago, since the rest of an old batch was not needed.
+    /// Estimates how many flows will open while the next batch is valid. The count since the last request is doubled if
+    /// that request was recent. It is halved if the request was long ago, because the rest of that batch went unused.
     fn expects(&self, now: MonotonicTime) -> usize {
         match now.duration_since(self.since) {
             soon if soon < ADMISSION_CACHE_TTL / 3 => 2 * self.opened,
@@ -91,14 +92,14 @@ impl LinkAdmissions {
         }
     }
 
-    /// The tunnels that are cached, and those that are requested.
+    /// The number of tunnels that are cached or requested.
     fn holds(&self, now: MonotonicTime) -> usize {
         self.tunnels.len() + if self.rests_until > now { self.ordered } else { 0 }
     }
 }
 
 impl AdmissionCache {
-    /// A flow opens.
+    /// Takes a cached tunnel for a new flow, and decides whether to request another batch.
     pub fn take(&mut self, now: MonotonicTime, via: AdmissionKey) -> CacheTake {
         let admissions = self.0.entry(via.link).or_insert_with(|| LinkAdmissions::new(via, now));
         if admissions.key != via || !admissions.is_busy(now) {
@@ -111,7 +112,8 @@ impl AdmissionCache {
         CacheTake { tunnel, request: self.order(now, via.link) }
     }
 
-    /// What to request: nothing before the second flow, and nothing while half of the last batch is left.
+    /// Returns the next batch to request. Nothing is requested before the second flow, or while more than half of the
+    /// last batch remains.
     fn order(&mut self, now: MonotonicTime, link: LinkId) -> Option<AdmissionRequest> {
         let room = ADMISSION_CACHE_MAX.saturating_sub(self.0.values().map(|admissions| admissions.holds(now)).sum());
         let admissions = self.0.get_mut(&link)?;
@@ -128,14 +130,14 @@ impl AdmissionCache {
         admissions.since = now;
         admissions.ordered = tunnels;
         admissions.rests_until = until;
-        // A link that was not used for so long has no valid tunnel left.
+        // A link that has been idle for a full TTL has no valid tunnels left.
         self.0.retain(|_, admissions| admissions.is_busy(now));
         Some(AdmissionRequest { tunnels, until })
     }
 
-    /// A batch was admitted.
+    /// Stores a batch that the relay admitted.
     pub fn insert(&mut self, via: AdmissionKey, tunnels: impl IntoIterator<Item = TunnelId>, until: MonotonicTime) {
-        // It is of no use if the route or the relay has changed meanwhile.
+        // The batch is useless if the route or the relay changed in the meantime.
         if let Some(admissions) = self.0.get_mut(&via.link).filter(|admissions| admissions.key == via) {
             admissions.tunnels.extend(tunnels.into_iter().map(|tunnel| (tunnel, until)));
             admissions.rests_until = MonotonicTime::ZERO;
@@ -163,7 +165,7 @@ mod tests {
         CacheTake { tunnel: None, request }
     }
 
-    /// Two flows, of which the second has requested a batch.
+    /// Returns a cache after two flows, the second of which requested a batch.
     fn busy() -> AdmissionCache {
         let mut cache = AdmissionCache::default();
         assert_eq!(cache.take(at(0), VIA), asks(None));
@@ -229,7 +231,7 @@ mod tests {
         assert_eq!(orders.collect::<Vec<_>>(), [10]);
     }
 
-    // A batch lasts for about as long as it is valid, however fast flows open.
+    // A batch is used up in about one TTL, regardless of how fast flows open.
     #[test]
     fn few_tunnels_are_requested_in_vain() {
         for pause_ms in [1, 3, 10, 30, 100, 200, 400, 600, 900] {

@@ -1,9 +1,9 @@
-//! Which relays take a pair's new connections, and which of the pair's circuits serves a new flow, each with the
-//! reason.
+//! Chooses the relays that carry new connections between a pair of nodes, and the circuit that serves each new flow.
+//! Each choice comes with its reason.
 //!
-//! - `pair`: the assignment of a pair over time, and the circuits that move to follow it
-//! - `probation`: how long a relay that has failed must work before it is assigned again
-//! - `role`: what `explain` says of each relay
+//! - `pair`: tracks a pair's assignment over time, and moves circuits to match it
+//! - `probation`: how long a failed relay must stay healthy before it is assigned again
+//! - `role`: the role and reason that `explain` shows for each relay
 
 mod pair;
 mod probation;
@@ -31,22 +31,24 @@ use crate::{
     relays::circuit::ChannelStatus,
 };
 
-/// A relay as a path of a pair.
+/// One relay, viewed as a path between a pair of nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PairRelay {
-    /// The round trip over it to the peer and back, if its last probe came back.
+    /// The round-trip time to the peer through this relay, if the last probe succeeded.
     pub round_trip: Option<Duration>,
-    /// Why it takes no new connections of this pair, if so.
+    /// Why the relay is excluded from the pair's new connections, if it is.
     pub away: Option<RelayExclusion>,
     /// Relays that share a failure domain with it.
     pub shares: BTreeSet<NodeId>,
-    /// Whether it carries a circuit of the pair already. Choosing an equally near relay instead would cost one more.
+    /// Whether the relay already carries one of the pair's circuits. Choosing another equally close relay would cost an
+    /// extra circuit.
     pub carries: bool,
-    /// Its place in the pair's ranking, which decides among equally near relays of a large pool; 0 in a small pool.
+    /// The relay's position in the pair's ranking, which breaks ties between equally close relays in a large pool.
+    /// Always 0 in a small pool.
     pub place: usize,
     /// Whether it runs on a control node.
     pub is_local: bool,
-    /// Whether it drops large packets, or has lately carried probes and no data.
+    /// Whether the relay drops large packets, or recently forwarded probes but no data.
     pub is_impaired: bool,
 }
 
@@ -55,22 +57,22 @@ impl PairRelay {
         self.round_trip.is_some() && self.away != Some(RelayExclusion::NoSession)
     }
 
-    /// The round trip, if the relay takes new connections of the pair.
+    /// Returns the round-trip time if the relay can take the pair's new connections.
     fn usable(&self) -> Option<Duration> {
         if self.away.is_none() { self.round_trip } else { None }
     }
 }
 
-/// Why nothing new opens over a relay unless there is no other; the worst reason is last.
+/// Why a relay is used for new connections only as a last resort. The variants are ordered from least to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RelayExclusion {
-    /// It has refused tunnels lately (RP-21).
+    /// The relay recently rejected tunnels (RP-21).
     Refuses,
-    /// Most nodes miss it, although this one may not (RP-18).
+    /// Most nodes cannot reach the relay, even if this node can (RP-18).
     Unreachable,
     /// It is not ready yet (RP-7).
     Pending,
-    /// It drains (RP-40).
+    /// The relay is draining (RP-40).
     Drains,
     /// It is stale for the link (RP-35).
     Stale,
@@ -81,7 +83,7 @@ pub enum RelayExclusion {
 }
 
 impl RelayExclusion {
-    /// The reason, for people.
+    /// Returns a human-readable reason.
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {
@@ -96,8 +98,8 @@ impl RelayExclusion {
     }
 }
 
-/// The round trip over each relay: the shortest that the pair's circuits have measured. They all use the same path,
-/// so a longer one is older or from a busier circuit.
+/// Returns the shortest round-trip time that the pair's circuits measured through each relay. The circuits share the
+/// same path, so a longer measurement is either older or from a busier circuit.
 pub fn round_trips(
     measured: impl IntoIterator<Item = (NodeId, Option<Duration>)>,
 ) -> BTreeMap<NodeId, Option<Duration>> {
@@ -109,8 +111,8 @@ pub fn round_trips(
     shortest
 }
 
-/// Like [`round_trips`], but only from recent measurements. An idle circuit measures nothing, and its old value must
-/// not hide that a busy circuit finds the relay slower.
+/// Like [`round_trips`], but uses only recent measurements. An idle circuit takes no measurements, and its stale value
+/// must not hide a slowdown that a busy circuit sees.
 pub fn recent_round_trips<'a>(
     channels: impl Iterator<Item = &'a ChannelStatus> + Clone,
 ) -> BTreeMap<NodeId, Option<Duration>> {
@@ -123,20 +125,24 @@ pub fn recent_round_trips<'a>(
     round_trips(channels.map(|channel| (channel.relay, channel.round_trip.filter(|_| is_recent(channel)))))
 }
 
-/// Whether a relay at this round trip shares the primary role with the closest (RP-12).
+/// Whether a relay with this round-trip time is close enough to share the primary role with the closest relay (RP-12).
 pub(super) fn is_near(round_trip: Duration, closest: Duration) -> bool {
     round_trip <= closest + (closest * PRIMARY_PERCENT / 100).max(PRIMARY_DURATION)
 }
 
-/// Whether a relay keeps its role: until another is closer by 30 % and 5 ms (RP-12).
+/// Whether a relay keeps its role. It does until another relay is closer by both 30% and 5 ms (RP-12).
 pub(super) fn is_near_enough(round_trip: Duration, closest: Duration) -> bool {
     round_trip < closest + (round_trip * NEARER_PERCENT / 100).max(NEARER_DURATION)
 }
 
-/// Chooses at most `spread` relays for a pair's new connections. The relays of `before` stay unless another is much
-/// closer. Free places go to the closest relays, those in a failure domain of their own first. Much farther relays are
-/// left out, except that one chosen relay is off the control nodes if any such is usable (RP-15). If no relay is
-/// usable, `before` is returned.
+/// Chooses at most `spread` relays for a pair's new connections.
+///
+/// - The relays in `before` stay assigned unless another relay is much closer.
+/// - Free slots go to the closest relays, preferring those in a separate failure domain.
+/// - Much more distant relays are left out. As an exception, one chosen relay is not a control node whenever such a
+///   relay is usable (RP-15).
+///
+/// Returns `before` if no relay is usable.
 #[must_use]
 pub fn assign_relays(before: &[NodeId], paths: &BTreeMap<NodeId, PairRelay>, spread: usize) -> Vec<NodeId> {
     let usable = || paths.iter().filter_map(|(relay, path)| Some((*relay, path, path.usable()?)));
@@ -155,7 +161,7 @@ pub fn assign_relays(before: &[NodeId], paths: &BTreeMap<NodeId, PairRelay>, spr
     chosen
 }
 
-/// Adds the nearest of these relays until there are `count`.
+/// Adds the closest of `relays` to `chosen` until it has `count` entries.
 fn fill(chosen: &mut Vec<NodeId>, before: &[NodeId], relays: &[(NodeId, &PairRelay, Duration)], count: usize) {
     let Some(closest) = relays.iter().map(|(.., round_trip)| *round_trip).min() else { return };
     let stays =
@@ -171,8 +177,8 @@ fn fill(chosen: &mut Vec<NodeId>, before: &[NodeId], relays: &[(NodeId, &PairRel
     }
 }
 
-/// How many relays take a pair's new connections: the largest spread of its links. A circuit belongs to the pair and
-/// not to a link, so a link may use more relays than it asked for, and never fewer.
+/// Returns the number of relays that take a pair's new connections, which is the largest spread of its links. Circuits
+/// belong to the pair rather than to a link, so a link may use more relays than it asked for, but never fewer.
 #[must_use]
 pub fn pair_spread(links: impl IntoIterator<Item = u8>) -> usize {
     links.into_iter().max().unwrap_or(SPREAD_DEFAULT).clamp(1, SPREAD_MAX).into()
@@ -184,13 +190,13 @@ pub struct CircuitCandidate {
     pub circuit: CircuitId,
     /// The relay that carries it.
     pub relay: Option<NodeId>,
-    /// The round trip over that relay, by [`round_trips`].
+    /// The round-trip time through that relay, as computed by [`round_trips`].
     pub round_trip: Option<Duration>,
-    /// Why nothing new opens over that relay, if so.
+    /// Why that relay is excluded from new connections, if it is.
     pub away: Option<RelayExclusion>,
-    /// Flows that it carries already.
+    /// The number of flows that the circuit already carries.
     pub flows: u64,
-    /// Whether one of its flows has ended a moment ago.
+    /// Whether one of the circuit's flows ended very recently.
     pub has_just_ended_flow: bool,
 }
 
@@ -203,21 +209,21 @@ pub struct CircuitChoice {
     pub why: CircuitChoiceReason,
 }
 
-/// Why a circuit serves a flow.
+/// Why a circuit was chosen for a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CircuitChoiceReason {
-    /// It is the only one over a relay that takes new connections.
+    /// It is the only circuit through a relay that takes new connections.
     Only,
-    /// It had the fewest flows of so many.
+    /// It had the fewest flows of the eligible circuits.
     Fewest {
-        /// How many could have served it.
+        /// The number of eligible circuits.
         of: usize,
     },
-    /// No circuit is over a relay that takes new connections: this one is the last resort.
+    /// No circuit goes through a relay that takes new connections, so this one is the last resort.
     LastResort(RelayExclusion),
-    /// Flows open and end in quick succession, and it was the turn of this circuit among so many.
+    /// Flows are short-lived, so circuits are used in rotation, and it was this circuit's turn.
     Turn {
-        /// How many take turns.
+        /// The number of circuits in the rotation.
         of: usize,
     },
 }
@@ -235,16 +241,18 @@ impl fmt::Display for CircuitChoiceReason {
     }
 }
 
-/// The circuit for a new flow: of those over near relays that take new connections, the one with the fewest flows;
-/// without any, the one with the mildest reason against it.
+/// Chooses the circuit for a new flow.
 ///
-/// While flows open and end in quick succession, the circuits take turns by time instead. The relays' load is as even,
-/// and flows that open together share their packets.
+/// Among the circuits through nearby relays that take new connections, the one with the fewest flows wins. If there is
+/// no such circuit, the one with the least severe exclusion wins.
+///
+/// While flows open and close in quick succession, the circuits rotate in time slices instead. This balances the relays
+/// just as well, and lets flows that open together share packets.
 #[must_use]
 pub fn choose_circuit(now: MonotonicTime, candidates: &[CircuitCandidate]) -> Option<CircuitChoice> {
     let good = |candidate: &&CircuitCandidate| candidate.away.is_none();
     let closest = candidates.iter().filter(good).filter_map(|candidate| candidate.round_trip).min();
-    // A circuit that was not measured yet, because it has just moved, counts as near.
+    // A circuit that has just moved has no measurement yet, and counts as near.
     let near = |candidate: &CircuitCandidate| {
         candidate.round_trip.zip(closest).is_none_or(|(duration, closest)| is_near_enough(duration, closest))
     };
@@ -283,7 +291,8 @@ mod tests {
         assign_relays(&before, paths, spread).iter().map(|relay| relay.0).collect()
     }
 
-    // The closest `spread` relays, and no jitter changes them.
+    // The closest `spread` relays are chosen, and jitter does not change the choice.
+    //
     // RP-12, with `nearer_means_30_percent_and_5_ms_and_missing_samples_move_nothing` and
     // `loss_and_jitter_move_nothing`.
     #[test]
@@ -302,7 +311,7 @@ mod tests {
         assert_eq!(chosen(&[1, 2], &BTreeMap::new(), 2), [1, 2], "without measurements nothing changes");
     }
 
-    // A circuit that was dialled on a busy machine, and idles since, has measured a round trip that no other sees.
+    // A circuit that was dialed while the machine was busy, and has been idle since, keeps an inflated round-trip time.
     #[test]
     fn the_shortest_round_trip_over_a_relay_counts_for_every_circuit() {
         let ms = |ms| Some(Duration::from_millis(ms));
@@ -311,7 +320,8 @@ mod tests {
         assert_eq!(shortest, [(NodeId(1), ms(1)), (NodeId(2), None), (NodeId(3), ms(2))].into());
     }
 
-    // The next one is in another failure domain, if there is one.
+    // The next relay is chosen from a different failure domain if possible.
+    //
     // RP-11, with `the_closest_take_new_connections_and_keep_them_through_jitter`,
     // `the_shortest_round_trip_over_a_relay_counts_for_every_circuit` and
     // `a_spare_is_in_another_failure_domain_even_if_that_is_far`.
@@ -396,7 +406,8 @@ mod tests {
         assert_eq!(at(0, TURN_FLOWS_AHEAD_MAX + 1), (2, CircuitChoiceReason::Fewest { of: 2 }));
     }
 
-    // Otherwise the pair's first circuit would stay beside `spread` others for as long as it is used.
+    // Otherwise the pair would keep its first circuit in addition to `spread` others for as long as that circuit is in
+    // use.
     #[test]
     fn a_near_relay_that_carries_a_circuit_already_is_chosen() {
         let mut four = paths(&[(1, 10), (2, 12), (3, 11), (4, 40)]);

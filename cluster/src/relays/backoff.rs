@@ -1,5 +1,7 @@
-//! Relays that refuse tunnels: how long others are tried first, how often one that refuses is tried all the same, and
-//! what is logged of it (RP-21, RP-22).
+//! Backs off from relays that reject tunnels (RP-21, RP-22).
+//!
+//! This module decides how long other relays are preferred, how often the rejecting relay is retried, and which
+//! rejections are logged.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +15,18 @@ use crate::{
     refusal::{Code, code},
 };
 
-/// Relays that have refused tunnels, by link.
+/// The relays that have rejected tunnels, tracked per link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RelayBackoff(BTreeMap<(NodeId, LinkId), Refusing>);
 
-/// A relay that refuses a link's tunnels.
+/// The backoff state of a relay that rejects a link's tunnels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Refusing {
-    /// Until when others are tried first.
+    /// Other relays are preferred until this time.
     until: MonotonicTime,
-    /// How many such periods in a row it has refused.
+    /// The number of consecutive backoff periods.
     times: u32,
-    /// The code of its last refusal.
+    /// The error code of the last rejection.
     code: Code,
     /// When the next tunnel may try it.
     next: MonotonicTime,
@@ -32,18 +34,18 @@ struct Refusing {
     told: MonotonicTime,
 }
 
-/// What is to be logged of a refusal (RP-22).
+/// The log line to write for a rejection (RP-22).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalLog {
-    /// It is the first one.
+    /// This is the first rejection.
     First,
-    /// The relay still refuses, a minute after the last log line.
+    /// The relay is still rejecting tunnels a minute after the last log line.
     Reminder,
 }
 
 impl RelayBackoff {
-    /// A relay has refused a tunnel: it is tried last for 30 s, and for longer the more often it goes on refusing. A
-    /// refusal for which the target's end is to blame does not count. Returns what is to be logged.
+    /// Records a rejected tunnel and returns what to log. The relay is tried last for 30 s, and for longer if it keeps
+    /// rejecting tunnels. Rejections caused by the target end are ignored.
     pub fn refused(&mut self, now: MonotonicTime, relay: NodeId, link: LinkId, code: Code) -> Option<RefusalLog> {
         if matches!(code, code::ENDPOINT_RESTARTING | code::ENDPOINT_ABSENT | code::PEER_ABSENT) {
             return None;
@@ -85,19 +87,19 @@ impl RelayBackoff {
         }
     }
 
-    /// It has admitted a tunnel. Returns whether it had refused before.
+    /// Records an admitted tunnel. Returns whether the relay had rejected tunnels before.
     pub fn admitted(&mut self, relay: NodeId, link: LinkId) -> bool {
         self.0.remove(&(relay, link)).is_some()
     }
 
-    /// The refusal for which it is tried last, if so.
+    /// Returns the error code of the last rejection if the relay is in backoff.
     #[must_use]
     pub fn reason(&self, now: MonotonicTime, relay: NodeId, link: LinkId) -> Option<Code> {
         self.0.get(&(relay, link)).filter(|known| known.until > now).map(|known| known.code)
     }
 
-    /// Whether a tunnel may try the relay now. A relay that refuses gets one attempt in each `RELAY_BACKOFF_RETRY`, and
-    /// this call uses that attempt up. Other tunnels wait for its result.
+    /// Whether a tunnel may try the relay now. A relay in backoff gets one attempt per `RELAY_BACKOFF_RETRY`, and this
+    /// call consumes that attempt. Other tunnels wait for its result.
     pub fn allow_attempt(&mut self, now: MonotonicTime, relay: NodeId, link: LinkId) -> bool {
         match self.0.get_mut(&(relay, link)).filter(|known| known.until > now) {
             Some(known) if known.next > now => false,
@@ -111,7 +113,7 @@ impl RelayBackoff {
 }
 
 impl Refusing {
-    /// Whether the next refusal counts as one more in a row.
+    /// Whether the next rejection would count as consecutive.
     fn is_remembered(&self, now: MonotonicTime) -> bool {
         self.until.saturating_add(RELAY_BACKOFF_MAX) > now
     }
@@ -155,7 +157,7 @@ mod tests {
         assert!(!is_refusing(&refusals, 200_000 + 9 * 310_000 + 300_000), "5 min at most");
     }
 
-    // However many tunnels come, a relay that refuses is tried once a second, until it admits one.
+    // Regardless of the number of tunnels, a rejecting relay is tried once per second until it admits one.
     #[test]
     fn a_refusing_relay_is_tried_at_a_limited_rate() {
         let mut refusals = RelayBackoff::default();

@@ -1,4 +1,4 @@
-//! What a node starts, changes and stops for its relays and links when it goes from one snapshot to the next.
+//! Compares two snapshots to find the sessions, circuits and links that a node must start, change or stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,48 +14,48 @@ use crate::{
     },
 };
 
-/// A step from one snapshot to the next.
+/// One action needed to go from one snapshot to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Hold a session with this relay.
+    /// Start a session with this relay.
     SessionStart {
         relay: NodeId,
         /// `host:port`.
         address: String,
     },
-    /// The relay has another address.
+    /// The relay's address changed.
     SessionTarget {
         relay: NodeId,
         /// `host:port`.
         address: String,
     },
-    /// End the session with this relay for good.
+    /// Close the session with this relay permanently.
     SessionStop { relay: NodeId },
-    /// Ping each relay at another interval, because the pool has another size.
+    /// Change the ping interval, because the size of the relay pool changed.
     SessionPace { seconds: u8 },
-    /// A relay began to drain, or is back in service.
+    /// A relay started draining, or is back in service.
     Drain { relay: NodeId },
     /// Register these endpoints on every relay.
     Endpoints {
-        /// By link.
+        /// The endpoints, by link.
         wanted: BTreeMap<LinkId, (Generation, SignedGrant)>,
     },
     /// Build a circuit to this node.
     PeerStart { peer: NodeId },
-    /// Give it up.
+    /// Close the circuits to this node.
     PeerStop { peer: NodeId },
     /// Serve this link.
     LinkStart {
         link: LinkId,
-        /// Its description.
+        /// The link's configuration.
         view: Box<LinkView>,
     },
     LinkChange {
         link: LinkId,
-        /// Its description.
+        /// The link's new configuration.
         view: Box<LinkView>,
     },
-    /// The link is gone.
+    /// Stop serving this link.
     LinkStop { link: LinkId },
 }
 
@@ -68,8 +68,8 @@ pub struct Wanted<'a> {
     pub links: &'a BTreeMap<LinkId, LinkView>,
 }
 
-/// All steps from `before` to `after`, in the order in which they are to be done; without `before` the node runs
-/// nothing yet.
+/// Returns the changes from `before` to `after`, in the order in which they must be applied. `before` is `None` if the
+/// node is not running anything yet.
 #[must_use]
 pub fn changes(me: NodeId, before: Option<Wanted<'_>>, after: Wanted<'_>) -> Vec<Change> {
     let no_relays = BTreeMap::new();
@@ -96,7 +96,7 @@ pub fn changes(me: NodeId, before: Option<Wanted<'_>>, after: Wanted<'_>) -> Vec
     changes
 }
 
-/// The relays to hold sessions with: ready ones first, then by number, bounded.
+/// Returns up to `SESSIONS_MAX` relays to keep sessions with: ready relays first, then by node ID.
 fn sessions(relays: &BTreeMap<NodeId, RelayView>) -> BTreeMap<NodeId, String> {
     let mut order: Vec<(&NodeId, &RelayView)> = relays.iter().collect();
     order.stable_sort_by_key(|(relay, view)| (!view.ready, **relay));

@@ -1,11 +1,12 @@
-//! Which relay carries a circuit: failover after a silence, planned moves, and the probes that both are based on.
+//! Chooses the relay that carries a circuit. This covers failover, planned moves, and the probes that both rely on.
 //!
-//! The transport drives this behavior itself, synchronously, from counters. Either end may move the circuit
-//! (generation + 1); the other follows the newest generation, and at the same generation the lower node id's choice
-//! wins, so that both directions end on one relay.
+//! The transport drives this behavior directly and synchronously from its counters. Either end may move the circuit by
+//! incrementing the generation, and the other end follows the newest generation. If the generations are equal, the node
+//! with the lower ID wins, so both directions converge on one relay.
 //!
-//! Probes follow use. A round over all channels follows each second with traffic, and some rounds follow each change.
-//! Otherwise the circuit rests: it probes only channels in doubt, less and less often, and needs no other tick.
+//! Probing depends on activity. Each second with traffic triggers one round of probes on all channels, and each change
+//! triggers several rounds. Otherwise the circuit is idle (it *rests*): it probes only suspect channels, with backoff,
+//! and needs no other ticks.
 
 mod channel;
 mod choice;
@@ -33,7 +34,7 @@ use crate::{
     },
 };
 
-/// After a silence both relays get every packet for a while.
+/// The previous path, which also gets a copy of every packet for a short time after a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct DuplicatePath {
     path: Path,
@@ -46,29 +47,30 @@ pub struct Circuit {
     me: NodeId,
     peer: NodeId,
     packet_bytes: u32,
-    /// Whether there is a key to authenticate moves. Before that only the dialling end, the lower id, chooses.
+    /// Whether the circuit has a key to authenticate moves. Until then, only the dialing end (the lower ID) chooses the
+    /// relay.
     connected: bool,
     path: Path,
     duplicate: Option<DuplicatePath>,
     channels: BTreeMap<NodeId, Channel>,
     failure_detector: FailureDetector,
-    /// The round trip that QUIC measures while data is in flight, else zero.
+    /// The round-trip time that QUIC measures while data is in flight, or zero otherwise.
     #[serde(default)]
     data_round_trip: Duration,
-    /// The circuit's relay is silent and no other was a candidate.
+    /// The circuit's relay is unresponsive and no other relay was a candidate.
     has_no_relay: bool,
     moved: MonotonicTime,
     moves: u64,
     sequence: u64,
     round: u64,
     round_at: MonotonicTime,
-    /// Rounds over all channels until the circuit rests.
+    /// The number of full probe rounds left before the circuit goes idle.
     rounds_left: u8,
-    /// The transport's count of traffic at the last tick.
+    /// The transport's traffic counter at the last tick.
     traffic: u64,
-    /// Whether the size of packets could explain a silence.
+    /// Whether packet size could explain the missing acknowledgements.
     has_large_packets: bool,
-    /// How much longer than usual answers may take.
+    /// Extra time added to response timeouts.
     #[serde(skip)]
     grace: Duration,
     #[serde(skip)]
@@ -76,7 +78,7 @@ pub struct Circuit {
 }
 
 impl Circuit {
-    /// A circuit between this node and its peer whose QUIC packets have up to `packet_bytes`.
+    /// Creates one end of a circuit whose QUIC packets are at most `packet_bytes` long.
     #[must_use]
     pub fn new(now: MonotonicTime, me: NodeId, peer: NodeId, packet_bytes: u32) -> Self {
         Self {
@@ -103,7 +105,7 @@ impl Circuit {
         }
     }
 
-    /// Extends the timeouts by `grace`, because the node runs late. The circuit then also ticks and probes less.
+    /// Extends the timeouts by `grace` because the node is lagging. The circuit also ticks and probes less often.
     #[doc(hidden)]
     pub fn set_grace(&mut self, grace: Duration) {
         self.graces.of_node = grace;
@@ -116,19 +118,19 @@ impl Circuit {
         self.path
     }
 
-    /// The path that gets a copy of new packets too, after a silence.
+    /// The path that also gets a copy of new packets after a failover.
     #[must_use]
     pub fn duplicate_path(&self) -> Option<Path> {
         self.duplicate.as_ref().map(|double| double.path)
     }
 
-    /// How often the circuit has moved since it began.
+    /// The number of times the circuit has moved.
     #[must_use]
     pub const fn moves(&self) -> u64 {
         self.moves
     }
 
-    /// Whether the circuit's relay is silent and there is no other.
+    /// Whether the circuit has no working relay.
     #[must_use]
     pub const fn has_no_relay(&self) -> bool {
         self.has_no_relay || self.path.relay.is_none()
@@ -140,7 +142,8 @@ impl Circuit {
         self.connected
     }
 
-    /// Whether `relay` may be assigned the circuit now. One that is too small would be left again at once.
+    /// Whether the circuit may be assigned to `relay` now. A relay that drops large packets is excluded, because the
+    /// circuit would leave it again immediately.
     #[must_use]
     pub fn can_move_to(&self, relay: NodeId) -> bool {
         self.channels.get(&relay).is_some_and(|channel| channel.candidate() && !channel.too_small)
@@ -151,8 +154,8 @@ impl Circuit {
         self.channels.get(&relay).is_some_and(Channel::candidate)
     }
 
-    /// Whether the next round leaves out the channels that are not in doubt. An overloaded node puts its rounds off: they would
-    /// measure its own queues.
+    /// Whether the next round probes only suspect channels. An overloaded node postpones its full rounds, because they
+    /// would only measure its own queues.
     const fn rests(&self) -> bool {
         (self.rounds_left == 0 || self.is_overloaded()) && self.connected && !self.has_no_relay()
     }
@@ -167,7 +170,7 @@ impl Circuit {
         self.channels.values().map(due).min().unwrap_or(MonotonicTime::NEVER).max(self.round_at)
     }
 
-    /// Every channel, in order of relays.
+    /// Returns the status of every channel, ordered by relay.
     #[must_use]
     pub fn channels(&self, now: MonotonicTime) -> Vec<ChannelStatus> {
         let view = |(relay, channel): (&NodeId, &Channel)| ChannelStatus {
@@ -190,7 +193,7 @@ impl Circuit {
         let channels = self.channels.values().map(|channel| channel.next_due(self.data_round_trip));
         let channels = channels.min().unwrap_or(MonotonicTime::NEVER);
         let double = self.duplicate.as_ref().map_or(MonotonicTime::NEVER, |double| double.until);
-        // Without a relay there is nothing to choose: only probes can end that, and they have their own times.
+        // Without a relay there is nothing to choose. Only a probe can change that, and probes have their own timers.
         let tick = if self.failure_detector.in_flight && !self.has_no_relay {
             now.saturating_add(self.tick_interval())
         } else {
@@ -199,7 +202,7 @@ impl Circuit {
         channels.min(self.round_due()).min(double).min(tick)
     }
 
-    /// Handles one event and appends what is to be done to `effects`.
+    /// Handles one event and appends the resulting actions to `effects`.
     pub fn on(&mut self, now: MonotonicTime, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::ChannelAdded { relay, shares } => self.channel_added(now, relay, shares, effects),
@@ -227,7 +230,7 @@ impl Circuit {
                     self.leave_last_resort(now, effects);
                 }
             }
-            // Until now, answers to probes were not authenticated.
+            // Probe replies were not authenticated until now.
             Event::Connected => {
                 self.connected = true;
                 self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
@@ -251,7 +254,7 @@ impl Circuit {
         shares: BTreeSet<NodeId>,
         effects: &mut Vec<Effect>,
     ) {
-        // A channel that is opened again has new tokens: what the old one proved no longer counts.
+        // A reopened channel has new tokens, so the old channel's probe results no longer count.
         self.channels.insert(relay, Channel::new(now, shares).with_grace(self.grace));
         self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
         if self.path.relay.is_none() && !self.connected {
@@ -260,8 +263,8 @@ impl Circuit {
         self.probe_due(now, effects);
     }
 
-    /// Handles a closed port of `relay`. The cause may only be a firewall, so the circuit leaves only if it has another
-    /// relay.
+    /// Handles a closed port on `relay`. The cause may be just a firewall, so the circuit moves only if another relay
+    /// is available.
     fn relay_down(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.path.relay == Some(relay) {
             if self.chooses() && self.best(now, Some(relay)).is_some() {
@@ -275,7 +278,7 @@ impl Circuit {
         }
     }
 
-    /// The channel of `relay` is gone, or its session is: leaves it at once.
+    /// Leaves `relay` immediately after its channel or session was lost.
     fn lost(&mut self, now: MonotonicTime, relay: NodeId, reason: MoveReason, effects: &mut Vec<Effect>) {
         if self.duplicate.as_ref().is_some_and(|double| double.path.relay == Some(relay)) {
             self.duplicate = None;
@@ -315,7 +318,7 @@ impl Circuit {
         self.probe_due(now, effects);
     }
 
-    /// Whether this end may choose: both once there is a key, before that only the one that dials.
+    /// Whether this end may choose the relay. Both ends may once there is a key. Before that, only the dialing end may.
     fn chooses(&self) -> bool {
         self.connected || self.me < self.peer
     }
@@ -346,7 +349,7 @@ impl Circuit {
         self.leave_last_resort(now, effects);
     }
 
-    /// A probe came back while no relay carried the circuit.
+    /// Handles a probe reply that arrives while the circuit has no working relay.
     fn recover(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if !self.candidate(relay) || !self.chooses() {
             return;
@@ -360,7 +363,7 @@ impl Circuit {
         }
     }
 
-    /// The other end has sent by another path than ours; its authenticity was checked.
+    /// Handles a packet that the other end sent on a different path. The caller has already authenticated it.
     fn heard(&mut self, now: MonotonicTime, path: Path, effects: &mut Vec<Effect>) {
         let Some(relay) = path.relay else { return };
         if !self.channels.contains_key(&relay) {
@@ -384,13 +387,14 @@ impl Circuit {
         self.switch(now, path, MoveReason::Followed, effects);
     }
 
-    /// This end moves the circuit to `to`.
+    /// Moves the circuit to `to` on this end's initiative.
     fn take(&mut self, now: MonotonicTime, to: NodeId, reason: MoveReason, effects: &mut Vec<Effect>) {
-        // Without the key nobody could check a generation: the other end follows the path by which packets arrive.
+        // Without the key, a generation cannot be verified. The other end then follows the path on which packets
+        // arrive.
         let generation = if self.connected { self.path.generation.next() } else { self.path.generation };
         let path = Path { relay: Some(to), generation, after_silence: reason.after_silence() };
         self.switch(now, path, reason, effects);
-        // Announces the move at once, also when there is nothing to send.
+        // Announce the move immediately, even if there is no data to send.
         if self.connected {
             self.probe(now, to, None, effects);
         }
@@ -424,13 +428,13 @@ impl Circuit {
         effects.push(Effect::ChangePath(PathChange { from: old.relay, path, reason, hold }));
     }
 
-    /// Sends the probes that are due: a round, and quick ones.
+    /// Sends the probes that are due, both for the regular round and for bursts.
     fn probe_due(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let rests = self.rests();
         let round = (self.round_due() <= now).then(|| {
             self.round += 1;
             self.rounds_left = self.rounds_left.saturating_sub(u8::from(!self.is_overloaded()));
-            // A fixed interval, but no catching up after a suspension.
+            // Keep a fixed interval, but do not catch up after the process was suspended.
             let soonest = now.saturating_add(PATH_PROBE_INTERVAL / 2 + self.grace);
             self.round_at = self.round_at.saturating_add(PATH_PROBE_INTERVAL).max(soonest);
             self.round
@@ -453,13 +457,14 @@ impl Circuit {
     fn probe(&mut self, now: MonotonicTime, relay: NodeId, round: Option<u64>, effects: &mut Vec<Effect>) {
         let Some(channel) = self.channels.get_mut(&relay) else { return };
         self.sequence += 1;
-        // The acknowledgement of a lone message is delayed, so each one begins a silence. That must be cheap.
+        // The acknowledgement of a single message is delayed, so every such message triggers a check. The check must be
+        // cheap.
         let may_be_bare = round.is_some() || (self.failure_detector.checks > 0 && !self.has_large_packets);
         let bytes = channel.send(now, self.sequence, self.packet_bytes, round, may_be_bare);
         effects.push(Effect::Probe { relay, sequence: self.sequence, bytes });
     }
 
-    /// Reports which relays became candidates or ceased to be.
+    /// Reports the relays that became candidates or stopped being candidates.
     fn tell(&mut self, effects: &mut Vec<Effect>) {
         for (relay, channel) in &mut self.channels {
             let candidate = channel.candidate();

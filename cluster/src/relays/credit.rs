@@ -1,13 +1,13 @@
-//! Credit: how far the sender of a flow may be ahead of the application at the other end.
+//! Credit-based flow control, which limits how far a flow's sender can get ahead of the receiving application.
 //!
 //! One window covers a flow's stream, its lanes and its trunk. The sender sizes it, because only the sender knows which
-//! flows have bytes to send. So an idle flow holds no part of the budget.
+//! flows have bytes to send. As a result, an idle flow holds none of the node's budget.
 //!
 //! ```text
 //! sender                        receiver
 //! Ask(f, n)            ──▶                     flow f has sent n bytes
-//!                      ◀──      Taken(f, m)    its application has taken m bytes, and m ≥ n
-//!                      ◀──      Used(u)        the receiver uses u bytes of its budget
+//!                      ◀──      Taken(f, m)    the application has read m bytes, and m ≥ n
+//!                      ◀──      Used(u)        the receiver is using u bytes of its budget
 //! ```
 
 #[cfg(test)]
@@ -25,21 +25,21 @@ use crate::limits::{
     NEAR_DIVISOR,
 };
 
-/// What one end of a circuit tells the other. A flow is named by the number of its stream.
+/// A flow control message from one end of a circuit to the other. A flow is identified by its stream number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The sender wants to know when the application has taken the flow up to this offset.
+    /// The sender asks to be notified when the application has read the flow up to this offset.
     Ask { flow: u64, offset: u64 },
-    /// The application has taken the flow up to this offset.
+    /// The application has read the flow up to this offset.
     Taken { flow: u64, offset: u64 },
-    /// The node uses so many bytes of its budget.
+    /// The node is using this many bytes of its budget.
     Used(u64),
-    /// The application lets bytes wait. Until this is said, a late answer only shows a slow path.
+    /// The application is not keeping up. Without this notice, a late reply is attributed to a slow path.
     Slow { flow: u64 },
 }
 
 impl Notice {
-    /// The length of each.
+    /// The encoded length of a notice.
     pub const BYTES: usize = 17;
 
     #[must_use]
@@ -70,23 +70,24 @@ impl Notice {
     }
 }
 
-/// A class holds the flows whose readers have taken a similar amount since their last pause. A flow competes for its
-/// window only within its class, so stalled readers do not slow down one that keeps reading. The sizes are in bytes.
+/// A class of flows whose readers have consumed a similar amount since their last pause. A flow competes for window
+/// space only within its class, so stalled readers do not slow down an active one. All sizes are in bytes.
 struct Class {
-    /// What a reader must have taken.
+    /// How much a reader must have consumed to enter the class.
     after: u64,
     /// The window of a flow that is alone in the class.
     window: u64,
-    /// The window halves each time that the other flows of the class have this much more under way.
+    /// The window halves each time the other flows in the class put this many more bytes in flight.
     halving: u64,
 }
 
 const WINDOW_BYTES_MAX: u64 = LANE_WINDOW_BYTES_MAX as u64;
 
-/// How many classes there are.
+/// The number of classes.
 pub const CLASS_COUNT: usize = 5;
 
-/// Slow readers stay in the first class. It reaches the slow window after five halvings, and so holds about 20 MiB.
+/// Slow readers stay in the first class. Its window shrinks to the slow reader window after five halvings, so the class
+/// holds about 20 MiB.
 const CLASSES: [Class; CLASS_COUNT] = [
     Class { after: 0, window: CREDIT_BYTES_FIRST, halving: 4 << 20 },
     Class { after: FAST_READER_BYTES, window: 8 << 20, halving: 4 << 20 },
@@ -96,7 +97,7 @@ const CLASSES: [Class; CLASS_COUNT] = [
 ];
 
 impl Class {
-    /// The window beside flows that have so much under way. It falls linearly between two halvings.
+    /// Returns the window when the other flows have `others_bytes` in flight. It decreases linearly between halvings.
     fn window_beside(&self, others_bytes: u64) -> u64 {
         let halvings = (others_bytes / self.halving).min(32);
         let window = self.window >> halvings;
@@ -104,21 +105,21 @@ impl Class {
     }
 }
 
-/// Which way a flow's next bytes take.
+/// The transport for a flow's next bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
     /// The flow's stream or its circuit's trunk.
     Circuit,
-    /// A lane of its own.
+    /// A dedicated lane.
     Lane,
 }
 
-/// What a window depends on outside its flow.
+/// The inputs to a window's size that come from outside its flow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
     pub now: MonotonicTime,
     pub round_trip: Duration,
-    /// The use of the budget, at the end that uses more of it.
+    /// The budget usage of whichever end uses more.
     pub used_bytes: u64,
     /// The sum of [`Window::class_bytes`] over the other flows of the same class to the same peer.
     pub others_bytes: u64,
@@ -129,8 +130,9 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// The bytes that a slow reader takes in the time that a window should last, given that it has needed from `since`
-    /// until now for `bytes`. Returns `None` if it has needed less than that time, or if the path causes the delay.
+    /// Returns how many bytes a slow reader consumes in the time that a window should last, given that it took from
+    /// `since` until now to consume `bytes`. Returns `None` if the reader was faster than that, or if the path caused
+    /// the delay.
     fn late_pace(&self, bytes: u64, since: MonotonicTime) -> Option<u64> {
         let allowed = CREDIT_DURATION + self.round_trip * CREDIT_ROUND_TRIPS;
         let needed = self.now.duration_since(since);
@@ -141,11 +143,11 @@ impl Conditions {
     }
 }
 
-/// A question that the receiver has not answered.
+/// An `Ask` that the receiver has not replied to.
 #[derive(Clone, Copy, Debug)]
 struct Ask {
     offset: u64,
-    /// What was under way when it was asked.
+    /// The bytes in flight when it was sent.
     bytes: u64,
     at: MonotonicTime,
 }
@@ -156,11 +158,11 @@ pub struct Window {
     sent: u64,
     taken: u64,
     asks: VecDeque<Ask>,
-    /// The writes to the circuit since the last question.
+    /// The number of writes to the circuit since the last `Ask`.
     writes: u32,
     /// The window that the reader's speed justifies.
     pace: u64,
-    /// What the reader has taken since its last pause.
+    /// The bytes that the reader has consumed since its last pause.
     streak: u64,
 }
 
@@ -171,7 +173,8 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Skips what the flow has sent before this window began: early data, or the bytes on earlier streams.
+    /// Skips the bytes that the flow sent before this window was created, such as early data or bytes on earlier
+    /// streams.
     pub const fn skip_to(&mut self, offset: u64) {
         if self.sent < offset {
             self.sent = offset;
@@ -179,25 +182,26 @@ impl Window {
         }
     }
 
-    /// The bytes that were sent, and that the reader is not known to have taken.
+    /// The bytes in flight: sent, but not yet known to be consumed by the reader.
     #[must_use]
     pub const fn under_way(&self) -> u64 {
         self.sent - self.taken
     }
 
-    /// The number of its class.
+    /// The index of the flow's class.
     #[must_use]
     pub fn class(&self) -> usize {
         CLASSES.iter().rposition(|class| class.after <= self.streak).unwrap_or(0)
     }
 
-    /// What it counts for in its class. Slow readers count for nothing once they have caught up with their first window.
+    /// The bytes that this flow counts against its class. A slow reader counts as zero once it has consumed its first
+    /// window.
     #[must_use]
     pub const fn class_bytes(&self) -> u64 {
         self.under_way().saturating_sub(CREDIT_BYTES_SLOW)
     }
 
-    /// How much may be under way now.
+    /// Returns how many bytes may be in flight now.
     #[must_use]
     pub fn size(&self, conditions: &Conditions, carrier: Carrier) -> u64 {
         let free_bytes = FLOW_BUDGET_BYTES.saturating_sub(conditions.used_bytes);
@@ -208,15 +212,15 @@ impl Window {
         if carrier == Carrier::Circuit {
             size = size.min(FLOW_WINDOW_BYTES.into());
         }
-        // A reader that has stopped gives no answer by which its pace could fall.
+        // A reader that has stopped sends no reply, so its pace must be lowered without one.
         if let Some(pace) = self.asks.front().and_then(|ask| conditions.late_pace(ask.bytes, ask.at)) {
             size = size.min(pace);
         }
         size.max(scale(CREDIT_BYTES_SLOW)).max(CREDIT_BYTES_MIN)
     }
 
-    /// How much more may be sent in a window of this size. Less than an eighth counts as 0, or reads would get ever
-    /// smaller.
+    /// Returns how many more bytes may be sent in a window of this size. Less than an eighth of the window is rounded
+    /// down to 0, because reads would otherwise keep getting smaller.
     #[must_use]
     pub fn room(&self, size: u64) -> u64 {
         let room = size.saturating_sub(self.under_way());
@@ -234,20 +238,20 @@ impl Window {
         self.sent - self.asks.back().map_or(self.taken, |ask| ask.offset)
     }
 
-    /// Whether the flow must ask at once, because it would otherwise have to wait.
+    /// Whether the flow must send an `Ask` immediately to avoid blocking.
     #[must_use]
     pub fn must_ask(&self, size: u64) -> bool {
         self.unasked_bytes() >= size / 2 || self.writes >= CREDIT_WRITES_PER_ASK || self.room(size) == 0
     }
 
-    /// Whether the flow should ask in a while, because it would otherwise keep a part of the budget for ever.
+    /// Whether the flow should send an `Ask` soon, because it would otherwise hold part of the budget forever.
     #[must_use]
     pub fn should_ask(&self) -> bool {
         self.asks.is_empty() && self.under_way() > CREDIT_BYTES_MIN
     }
 
-    /// Records an `Ask` and returns its offset. Returns `None` if every sent byte was asked about, or too many are
-    /// open.
+    /// Records an `Ask` and returns its offset. Returns `None` if earlier asks cover every byte sent, or if too many
+    /// are outstanding.
     pub fn ask(&mut self, now: MonotonicTime) -> Option<u64> {
         if self.unasked_bytes() == 0 || self.asks.len() >= CREDIT_ASKS_MAX {
             return None;
@@ -257,11 +261,11 @@ impl Window {
         Some(self.sent)
     }
 
-    /// Takes the receiver's word that its application has everything before `offset`.
+    /// Handles the receiver's confirmation that its application has consumed everything before `offset`.
     pub fn note_taken(&mut self, offset: u64, conditions: &Conditions) {
         // Bytes may arrive before the thread that wrote them has counted them.
         let offset = offset.min(self.sent);
-        // An earlier answer may have covered a question that was still on its way.
+        // An earlier reply may have covered an `Ask` that was still in transit.
         let Some(oldest) = self.asks.pop_front_if(|ask| ask.offset <= offset) else { return };
         self.asks.retain(|ask| ask.offset > offset);
         let bytes = offset - self.taken;
@@ -273,7 +277,7 @@ impl Window {
                 self.streak = 0;
             }
         } else {
-            // The socket of a slow reader takes bytes in bursts, which must not earn a large window.
+            // A slow reader's socket accepts bytes in bursts, which must not earn it a large window.
             let growth = if self.class() == 0 { bytes / 4 } else { bytes };
             self.pace = (self.pace + growth).min(WINDOW_BYTES_MAX);
         }

@@ -1,4 +1,4 @@
-//! Drains: a relay goes out of service while what it carries moves elsewhere, and the progress of that.
+//! Tracks the progress of a drain, which takes a relay out of service while its traffic moves to other relays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,37 +10,40 @@ use crate::{
     limits::DRAIN_TIMEOUT,
 };
 
-/// A drain as it was agreed.
+/// A drain as recorded in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The entry that began it: nodes with this snapshot version or a newer one know of it.
+    /// The version of the log entry that started the drain. Nodes with a snapshot at this version or later know about
+    /// it.
     pub version: Version,
-    /// When it began.
+    /// When the drain started.
     pub since: WallTime,
-    /// When the relay disconnects what could not move.
+    /// The deadline, at which the relay disconnects any remaining connections.
     pub ends: WallTime,
-    /// Whether the audit has a line about what its end cut: one for each drain, by the leader of that time.
+    /// Whether the audit log has an entry for the connections cut at the deadline. The leader at that time writes one
+    /// per drain.
     pub audited: bool,
 }
 
 impl Drain {
-    /// A drain that begins with this entry (RP-40: what cannot move may go on for [`DRAIN_TIMEOUT`]).
+    /// Creates a drain that starts at this log entry. Connections that cannot move may continue for [`DRAIN_TIMEOUT`]
+    /// (RP-40).
     #[must_use]
     pub const fn new(version: Version, since: WallTime) -> Self {
         Self { version, since, ends: since.after(DRAIN_TIMEOUT), audited: false }
     }
 }
 
-/// A statement on whether a relay drains, with the version of the state that it is from.
+/// A relay's drain status, with the state version that it comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainNotice {
     pub version: Version,
-    /// Whether the relay drains.
+    /// Whether the relay is draining.
     pub draining: bool,
 }
 
-/// Whether a relay is to be left, by the node's own snapshot and by the relay's notice on its session: the newer one
-/// counts, since either may be cut off from the control nodes.
+/// Whether a relay is draining, according to the node's own snapshot and the relay's notice on the session. The newer
+/// source wins, because either node may be cut off from the control nodes.
 #[must_use]
 pub fn is_draining(agreed: Option<DrainNotice>, notice: Option<DrainNotice>) -> bool {
     match (agreed, notice) {
@@ -54,18 +57,18 @@ pub fn is_draining(agreed: Option<DrainNotice>, notice: Option<DrainNotice>) -> 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// The relay is not connected to the control nodes: it drains as soon as it is (RP-41).
+    /// The relay is not connected to the control nodes. It starts draining as soon as it connects (RP-41).
     Pending,
-    /// Flows move to other relays.
+    /// Flows are moving to other relays.
     Moving,
-    /// Nothing is left.
+    /// No flows remain.
     Over,
-    /// Its time has run out, and the relay disconnects what is left.
+    /// The deadline has passed, and the relay is disconnecting the remaining flows.
     Disconnecting,
 }
 
 impl Phase {
-    /// The phase, for people.
+    /// Returns a human-readable name for the phase.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -83,30 +86,31 @@ pub struct Progress {
     pub phase: Phase,
     /// Circuits that the relay still carries.
     pub circuits: u64,
-    /// Flows on them.
+    /// The number of flows on those circuits.
     pub flows: u64,
-    /// Nodes that have not reported their load there since the drain began.
+    /// Nodes that have not reported their load on the relay since the drain started.
     pub unreported: BTreeSet<NodeId>,
 }
 
-/// What a relay carries for a node.
+/// The load that one node puts on a relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayLoad {
     pub circuits: u64,
-    /// Flows on them, and those with a lane through it unless it drains.
+    /// The flows on those circuits, plus flows with a lane through the relay unless it is draining.
     pub flows: u64,
 }
 
-/// What a drain needs of a node's report.
+/// The parts of a node's report that a drain needs.
 pub trait LoadReport {
     /// The version of the node's active snapshot.
     fn snapshot(&self) -> Version;
 
-    /// What the relay carries for the node.
+    /// Returns the node's load on the relay.
     fn load(&self, relay: NodeId) -> RelayLoad;
 }
 
-/// What the relay carries according to the nodes' reports: circuits and flows. Both ends of each report it.
+/// Returns the relay's circuits and flows according to the nodes' reports. Both ends report each one, so the sums are
+/// halved.
 #[must_use]
 pub fn relay_load<R: LoadReport>(relay: NodeId, reports: &BTreeMap<NodeId, R>) -> (u64, u64) {
     summed(relay, reports.values())
@@ -121,7 +125,7 @@ fn summed<'a, R: LoadReport + 'a>(relay: NodeId, reports: impl Iterator<Item = &
     (circuits.div_ceil(2), flows.div_ceil(2))
 }
 
-/// The progress of a drain, by the reports of the nodes that are `present`: others do not count.
+/// Computes a drain's progress from the reports of the `present` nodes. Other nodes are ignored.
 #[must_use]
 pub fn progress<R: LoadReport>(
     drain: &Drain,
@@ -155,7 +159,7 @@ mod tests {
         DrainNotice { version: Version(version), draining }
     }
 
-    // The relay's notice and the snapshot race; whichever is newer counts.
+    // The relay's notice races with the snapshot, and the newer one wins.
     #[test]
     fn the_newer_notice_counts() {
         for (agreed, notice, is) in [
@@ -172,7 +176,7 @@ mod tests {
         }
     }
 
-    /// What node 9 carries for a node with this snapshot version.
+    /// A report with a snapshot version and the load on relay 9.
     struct Said(Version, RelayLoad);
 
     impl LoadReport for Said {

@@ -1,4 +1,4 @@
-//! Grants: signed permissions to register an endpoint or to open tunnels, and their lifetime.
+//! Defines and checks grants, which are signed, time-limited permissions to register an endpoint or open tunnels.
 
 use core::{fmt, time::Duration};
 
@@ -17,18 +17,18 @@ use crate::{
 /// What a grant allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Right {
-    /// To register the endpoint of a link.
+    /// Register the endpoint of a link.
     Register,
-    /// To open tunnels on a link.
+    /// Open tunnels on a link.
     Open,
 }
 
-/// A permission, as signed.
+/// The signed content of a grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub cluster: Name,
     pub link: LinkId,
-    /// The generation of its route.
+    /// The generation of the link's route.
     pub generation: Generation,
     /// The node that may use the grant.
     pub holder: NodeId,
@@ -48,18 +48,18 @@ impl Message for Grant {
 /// A grant with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedGrant {
-    /// The encoded [`Grant`]. Every connection carries it, so it is copied as a whole and not byte by byte.
+    /// The encoded [`Grant`]. Every connection carries it, so it is serialized in bulk rather than byte by byte.
     #[serde(with = "serde_bytes")]
     pub grant: Vec<u8>,
-    /// The control node that signed.
+    /// The control node that signed the grant.
     pub signer: NodeId,
-    /// Its snapshot key.
+    /// The signer's snapshot key.
     pub key: PublicKeyBytes,
     /// The Ed25519 signature over the grant.
     #[serde(with = "serde_bytes")]
     pub signature: Vec<u8>,
-    /// The authority's signature over the key, for a verifier whose snapshot is older than the signer (RP-26). It is
-    /// empty in snapshots, which hold it once: the holder adds it when it presents the grant.
+    /// The authority's signature over the key, for a verifier whose snapshot predates the signer (RP-26). Snapshots
+    /// store the signature only once and leave this field empty. The holder fills it in when it presents the grant.
     #[serde(default, with = "Since::<2>")]
     pub key_signature: Vec<u8>,
 }
@@ -68,40 +68,40 @@ impl Message for SignedGrant {
     const NAME: &'static str = "signed grant";
 }
 
-/// The lifetime of a pool member's grant: the configured one, or a third more than the policy's lease (RP-24, RP-26),
-/// whichever is longer.
+/// Returns the lifetime of a pool member's grant: the configured lifetime or 4/3 of the policy lease, whichever is
+/// longer (RP-24, RP-26).
 #[must_use]
 pub fn lifetime(configured: Duration, policy_lease: Duration) -> Duration {
     configured.max(policy_lease + policy_lease / 3)
 }
 
-/// How old grants may get before they are issued again, so that a quarter more than the policy's lease is always left.
+/// Returns the age at which grants are reissued, chosen so that at least 5/4 of the policy lease always remains.
 #[must_use]
 pub fn renewal_age(configured: Duration, policy_lease: Duration) -> Duration {
     lifetime(configured, policy_lease).saturating_sub(policy_lease + policy_lease / 4)
 }
 
-/// What a grant is presented for.
+/// The use that a grant is checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantCheck<'a> {
-    /// The cluster of the node that checks.
+    /// The verifier's cluster.
     pub cluster: &'a Name,
     pub link: LinkId,
-    /// The generation of its route.
+    /// The generation of the link's route.
     pub generation: Generation,
-    /// The node that presents the grant, by its certificate.
+    /// The node that presents the grant, as identified by its certificate.
     pub holder: NodeId,
-    /// The target node of the link, as the checking node knows it.
+    /// The link's target node, according to the verifier.
     pub target: NodeId,
     /// The requested right.
     pub right: Right,
     pub now: WallTime,
 }
 
-/// Why a grant does not allow what it is presented for.
+/// Why a grant does not allow the requested use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GrantRefusal {
-    /// It is another cluster's.
+    /// It belongs to another cluster.
     Cluster,
     /// It is for another link.
     Link {
@@ -111,7 +111,7 @@ pub enum GrantRefusal {
     Generation {
         granted: Generation,
     },
-    /// It is another node's.
+    /// It was issued to another node.
     Holder {
         granted: NodeId,
     },
@@ -120,12 +120,12 @@ pub enum GrantRefusal {
         /// The target of the grant.
         granted: NodeId,
     },
-    /// It allows something else.
+    /// It grants a different right.
     Right {
         /// What the grant allows.
         granted: Right,
     },
-    /// It is not valid yet, by more than clocks may differ.
+    /// It is not valid yet, even allowing for clock skew.
     Early,
     Expired,
 }
@@ -179,10 +179,12 @@ impl From<GrantRefusal> for Refusal {
     }
 }
 
-/// Whether a grant with a valid signature allows this use, now. Relays and target nodes apply the same rule.
+/// Checks that a grant allows the requested use now. The caller must verify the signature. Relays and target nodes
+/// apply the same rule.
 ///
 /// # Errors
-/// The first mismatch.
+///
+/// Returns the first mismatch.
 pub fn check(grant: &Grant, wanted: &GrantCheck<'_>) -> Result<(), GrantRefusal> {
     let unfit = |fits: bool, refusal: GrantRefusal| if fits { Ok(()) } else { Err(refusal) };
     unfit(grant.cluster == *wanted.cluster, GrantRefusal::Cluster)?;
@@ -231,9 +233,9 @@ mod tests {
         assert_eq!(code(GrantCheck { holder: NodeId(4), ..fit }), code::POLICY_MISMATCH);
         assert_eq!(code(GrantCheck { target: NodeId(3), ..fit }), code::POLICY_MISMATCH);
         assert_eq!(code(GrantCheck { right: Right::Register, ..fit }), code::POLICY_MISMATCH);
-        // A stable text.
+        // This text is stable.
         assert!(GrantRefusal::Cluster.to_string().contains("does not match policy"));
-        // To the millisecond; clocks may differ by an hour.
+        // The bounds are exact to the millisecond, with an hour of allowed clock skew.
         assert_eq!(check(&grant, &GrantCheck { now: WallTime(2 * hour.0 - 1), ..fit }), Ok(()));
         assert_eq!(code(GrantCheck { now: WallTime(2 * hour.0), ..fit }), code::GRANT_EXPIRED);
         assert_eq!(check(&grant, &GrantCheck { now: WallTime(0), ..fit }), Ok(()));

@@ -1,4 +1,5 @@
-//! What is known of a flow while one of its ends changes its worker, and whether the flow may go on afterwards.
+//! Defines the flow state that one worker hands over to the next, and the check that decides whether the flow can
+//! resume.
 
 use core::time::Duration;
 
@@ -10,18 +11,18 @@ use crate::{
     limits::{RETURN_RETRY_MAX, RETURN_RETRY_MIN},
 };
 
-/// How far one end of a flow has come in both directions.
+/// The byte counts of one end of a flow, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// Bytes that it has read from its application.
+    /// Bytes read from the local application.
     pub sent: u64,
-    /// Bytes that it has for its application, delivered or pending.
+    /// Bytes received for the local application, whether delivered or pending.
     pub received: u64,
 }
 
 impl Position {
-    /// Whether each end has exactly what the other has sent. Whatever has gone wrong before, a flow that goes on under
-    /// this condition loses and repeats no byte.
+    /// Whether each end has received exactly what the other has sent. A flow that resumes under this condition neither
+    /// loses nor repeats a byte, regardless of earlier failures.
     #[must_use]
     pub fn meets(self, other: Self) -> bool {
         if crate::mutation::ignores_positions() {
@@ -41,36 +42,36 @@ pub struct FlowIdentity {
     pub peer: NodeId,
     /// Whether this node is the consumer's end.
     pub consumer: bool,
-    /// The number by which both ends know it; none until it has opened.
+    /// The ID that both ends use for the flow, or `None` until it has opened.
     pub tunnel: Option<TunnelId>,
 }
 
 /// What the next worker has to do with a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Open it. Its bytes are those that were read from the application.
+    /// Open the flow. The attached bytes were read from the application.
     Unopened,
-    /// Attach it to a new stream. Its bytes are pending for the application.
+    /// Attach the flow to a new stream. The attached bytes are pending delivery to the application.
     Detached,
-    /// Give the application the bytes and an end of file. The other end has finished.
+    /// Deliver the attached bytes and then EOF to the application. The other end has finished.
     Delivering,
 }
 
-/// A flow as one worker leaves it to the next.
+/// The record of a flow that one worker hands over to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlowRecord {
     pub flow: FlowIdentity,
     pub stage: Stage,
-    /// For how long it has been open.
+    /// How long the flow has been open.
     pub age_ms: u64,
     /// Bytes that were read from the application.
     pub sent: u64,
-    /// Bytes that were written to the application. The next worker adds the pending bytes that it really has, so that
-    /// [`Position::meets`] finds any that were lost on the way.
+    /// Bytes written to the application. The next worker adds the pending bytes that it actually received, so that
+    /// [`Position::meets`] detects any that were lost in the handover.
     pub delivered: u64,
-    /// What that sum should be, for a flow whose other end has finished and cannot tell.
+    /// The expected value of that sum, for a flow whose other end has finished and can no longer confirm it.
     pub received: u64,
-    /// Whether the application has had its end of file.
+    /// Whether EOF has been sent to the application.
     pub is_shut: bool,
 }
 
@@ -79,17 +80,18 @@ impl Message for FlowRecord {
 }
 
 impl FlowRecord {
-    /// The record's length in one byte, the record, and the flow's own bytes.
+    /// Encodes the record's length as one byte, followed by the record and the flow's buffered bytes.
     #[must_use]
     pub fn pack(&self, bytes: &[u8]) -> Vec<u8> {
         let record = codec::encode(self);
         [&[record.len() as u8][..], &record, bytes].concat()
     }
 
-    /// What [`FlowRecord::pack`] has packed.
+    /// Decodes the output of [`FlowRecord::pack`].
     ///
     /// # Errors
-    /// If it is anything else.
+    ///
+    /// Fails if the input is malformed.
     pub fn unpack(packed: &[u8]) -> Result<(Self, &[u8]), WireError> {
         let parts = packed.split_first().and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)));
         let (record, bytes) = parts.ok_or(WireError::Malformed { what: Self::NAME })?;
@@ -97,8 +99,8 @@ impl FlowRecord {
     }
 }
 
-/// The pause before a node asks again for a peer that is changing its worker. It grows with the wait so far, so it adds a
-/// quarter to that wait at most.
+/// Returns the delay before retrying a peer that is in a handover. The delay grows with the time already waited, so it
+/// adds at most a quarter to the total wait.
 #[must_use]
 pub fn retry_pause(waited: Duration) -> Duration {
     (waited / 4).clamp(RETURN_RETRY_MIN, RETURN_RETRY_MAX)

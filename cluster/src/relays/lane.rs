@@ -1,27 +1,28 @@
-//! Lanes: TCP connections through a relay, each of which carries a range of what a large flow sends in one direction.
+//! Lanes, which are TCP connections through a relay that each carry a byte range of one direction of a large flow.
 //!
-//! Records travel on the lane, and acknowledgements back. Everything else is said on its *control stream*, a stream of
-//! the flow's circuit:
+//! The lane carries records one way and acknowledgements the other way. All other messages use the lane's
+//! *control stream*, which is a stream on the flow's circuit:
 //!
 //! ```text
 //! sender                        receiver
 //! Begin(b)             ──▶
-//!                      ◀──      Started        it has read the flow's own stream up to b
-//! End(e)               ──▶                     the flow goes on from e on its own stream, at once
-//! Abort                ──▶                     only if the lane is lost
-//!                      ◀──      Received(r)    it reads the lane no more
-//! records from r to e  ──▶                     if r < e, as they were sealed
+//!                      ◀──      Started        the receiver has read the flow's own stream up to b
+//! End(e)               ──▶                     the flow immediately continues from e on its own stream
+//! Abort                ──▶                     sent only if the lane is lost
+//!                      ◀──      Received(r)    the receiver has stopped reading the lane
+//! records from r to e  ──▶                     resent as originally sealed, if r < e
 //! ```
 //!
-//! Only the flow's own stream ends a flow. So a relay can delay a lane or cut it, and shorten nothing.
+//! Only the flow's own stream can end a flow. A relay can therefore delay or cut a lane, but cannot truncate the data.
 //!
-//! - [`sender`], [`receiver`]: the two ends; `queue_limit`: how much may be under way on a slow path
-//! - `courtesy`: how a lane makes room for small messages
-//! - [`pairing`]: how a relay joins them
-//! - [`table`]: the lanes of a node: their memory and their relays
-//! - `trunk`: a lane that the flows of a circuit share
+//! - [`sender`], [`receiver`]: the two ends of a lane
+//! - `queue_limit`: limits the bytes in flight on a slow path
+//! - `courtesy`: shrinks the window so that small messages are not delayed
+//! - [`pairing`]: joins the two connections on the relay
+//! - [`table`]: tracks the memory and the relays of a node's lanes
+//! - `trunk`: a lane shared by the flows of a circuit
 //!
-//! The transport drives these behaviors itself: there is an event for each record.
+//! The transport drives these behaviors directly, because every record is an event.
 
 #[doc(hidden)]
 pub mod courtesy;
@@ -37,28 +38,28 @@ use core::time::Duration;
 
 use crate::limits::{LANE_AVOID_LOST, LANE_AVOID_USELESS};
 
-/// A message on the control stream of a lane. Offsets count the bytes of the flow in the lane's direction.
+/// A message on a lane's control stream. Offsets count the flow's bytes in the lane's direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Of the sender: the lane carries what follows this offset.
+    /// From the sender: the lane starts at this offset.
     Begin(u64),
-    /// Of the sender: it carries what comes before this offset.
+    /// From the sender: the lane ends at this offset.
     End(u64),
-    /// Of the sender: the connection is given up. Only records follow.
+    /// From the sender: the TCP connection is abandoned. Only records follow on the control stream.
     Abort,
-    /// Of the receiver: it reads the lane.
+    /// From the receiver: it has started reading the lane.
     Started,
-    /// Of the receiver: its application takes nothing at the moment.
+    /// From the receiver: its application is not reading right now.
     Busy,
-    /// Of the receiver: it has everything before this offset, and reads the connection no more.
+    /// From the receiver: it has everything before this offset, and has stopped reading the TCP connection.
     Received(u64),
 }
 
 impl Message {
-    /// The length of each.
+    /// The encoded length of a message.
     pub const BYTES: usize = 9;
 
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> [u8; Self::BYTES] {
         let (kind, offset) = match self {
@@ -74,7 +75,7 @@ impl Message {
         bytes
     }
 
-    /// The message that these bytes are.
+    /// Decodes a message.
     pub const fn decode([kind, offset @ ..]: [u8; Self::BYTES]) -> Result<Self, Violation> {
         match (kind, u64::from_be_bytes(offset)) {
             (1, offset) => Ok(Self::Begin(offset)),
@@ -88,7 +89,7 @@ impl Message {
     }
 }
 
-/// The other end has broken the protocol, so the flow is reset. No relay can cause that.
+/// A protocol violation by the other end, which resets the flow. A relay cannot cause one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation;
 
@@ -97,24 +98,24 @@ pub struct Violation;
 pub enum LaneEnd {
     /// The application has sent everything.
     Finished,
-    /// The flow carries little.
+    /// The flow has too little traffic.
     Idle,
-    /// The relay drains.
+    /// The relay is draining.
     Draining,
-    /// Its circuit is on the same relay, and another one is free.
+    /// The flow's circuit uses the same relay, and another relay is free.
     Moved,
-    /// The connection was reset or cut short, or something on it was altered.
+    /// The connection was reset or truncated, or its data was tampered with.
     Broken,
     /// Neither the lane nor the circuit's probes get through the relay.
     Unreachable,
-    /// The relay answers probes, and next to nothing arrives.
+    /// The relay forwards probes, but almost no data arrives.
     Stalled,
-    /// It carries less than is worth a lane, though both applications want more.
+    /// Throughput is too low to justify a lane, although neither application is the bottleneck.
     Slow,
 }
 
 impl LaneEnd {
-    /// The reason in one word, for metrics.
+    /// Returns the reason as a metric label.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -129,7 +130,7 @@ impl LaneEnd {
         }
     }
 
-    /// If the relay is to blame: for how long it gets no lanes, and why, for people.
+    /// If the relay is at fault, returns how long to avoid it for lanes, and a human-readable reason.
     #[must_use]
     pub const fn blame(self) -> Option<(Duration, &'static str)> {
         match self {
@@ -141,7 +142,7 @@ impl LaneEnd {
         }
     }
 
-    /// Whether the flow asks for another lane at once.
+    /// Whether the flow requests another lane immediately.
     #[must_use]
     pub const fn needs_successor(self) -> bool {
         !matches!(self, Self::Finished | Self::Idle | Self::Slow)

@@ -1,9 +1,11 @@
-//! How late a node and its relays run, and how much longer peers therefore get to answer.
+//! Measures how much a node and its relays are lagging, and derives the *grace*: extra time that peers get to respond.
 //!
-//! Under overload everything is late at once. A node that took that for failures would move circuits and dial again, and
-//! so add to the load that made it late. Its pings show the lateness at no extra cost: they wait for this node's timer, for
-//! its threads, and in the queue of the relay. But a sudden storm lets no ping through, so the node also watches how late its
-//! timers are. They show a saturated host within milliseconds, before any queue has filled.
+//! Under overload, everything is late at the same time. A node that mistook this for failures would move circuits and
+//! redial, adding to the load that caused the lag.
+//!
+//! Pings measure the lag at no extra cost, because they wait for this node's timer, its threads, and the relay's queue.
+//! A sudden burst of load lets no ping through, so the node also measures how late its timers fire. Timers reveal a
+//! saturated host within milliseconds, before any queue has filled.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -16,22 +18,22 @@ use crate::limits::{
     WAKEUP_GRACE_MAX, WAKEUP_LATE_MIN,
 };
 
-/// The shortest recent round trip of one session, which is taken for the time that the path itself needs.
+/// The minimum recent round-trip time of a session, used as an estimate of the path's latency without queuing.
 #[derive(Clone, Copy, Debug)]
 pub struct BaseRoundTrip {
-    /// The shortest round trip of the previous period, and of the present one.
+    /// The minimum round-trip times of the previous and current periods.
     shortest: [Duration; 2],
     since: MonotonicTime,
 }
 
 impl BaseRoundTrip {
-    /// Begins with the round trip of a handshake.
+    /// Starts with the round-trip time of a handshake.
     #[must_use]
     pub const fn new(now: MonotonicTime, round_trip: Duration) -> Self {
         Self { shortest: [round_trip; 2], since: now }
     }
 
-    /// Takes a ping's round trip, and returns how much of it was spent waiting.
+    /// Records a ping's round-trip time, and returns how much of it was queuing delay.
     pub fn excess(&mut self, now: MonotonicTime, round_trip: Duration) -> Duration {
         if now.duration_since(self.since) >= ROUND_TRIP_BASE_FOR {
             self.shortest = [self.shortest[1], round_trip];
@@ -47,8 +49,8 @@ impl BaseRoundTrip {
 struct Recent(VecDeque<Duration>);
 
 impl Recent {
-    /// Adds a delay, and returns the longest delay that most of the recent ones reach. So a single slow relay earns no
-    /// grace: the node should leave it, and not wait for it.
+    /// Records a delay, and returns the longest delay that most of the recent samples reach. A single slow relay
+    /// therefore adds no grace, because the node should leave that relay rather than wait for it.
     fn note(&mut self, late: Duration) -> Duration {
         if self.0.len() == LATENESS_PINGS {
             self.0.pop_front();
@@ -59,7 +61,7 @@ impl Recent {
     }
 }
 
-/// A grace, and when it ends.
+/// A grace and its expiry time.
 #[derive(Clone, Copy, Debug, Default)]
 struct Grace {
     duration: Duration,
@@ -72,7 +74,7 @@ impl Grace {
     }
 }
 
-/// The lateness of a node's last pings, to whichever relay, and of its last timers.
+/// The lateness of a node's recent pings, across all relays, and of its recent timers.
 #[derive(Clone, Debug, Default)]
 pub struct Lateness {
     pings: Recent,
@@ -85,21 +87,23 @@ pub struct Lateness {
 }
 
 impl Lateness {
-    /// Takes how late the answer to a ping was. An unanswered ping says nothing, so dead relays are left as soon as ever.
+    /// Records how late a ping's reply was. Pings without a reply are ignored, so failover from a dead relay is not
+    /// delayed.
     pub fn note(&mut self, now: MonotonicTime, late: Duration) {
         let late = self.pings.note(late).max(self.own[0].min(self.own[1]));
         let duration = if late < LATENESS_MIN { Duration::ZERO } else { late.saturating_mul(GRACE_FACTOR) };
         self.by_pings = Grace { duration: duration.min(GRACE_MAX), until: now.saturating_add(LATENESS_VALID_FOR) };
     }
 
-    /// The same for a ping to the node's own relay. It shows how far behind this node is with all who send to it.
+    /// Like [`Self::note`], for a ping to the node's own relay. Such a ping shows the backlog that all senders to this
+    /// node face.
     pub fn note_own(&mut self, now: MonotonicTime, late: Duration) {
         self.own = [self.own[1], late];
         self.note(now, late);
     }
 
-    /// Takes the round trip of a ping to the node's own relay. A single very long one gives a grace, because the session
-    /// turns to TCP after it, and its next pings no longer wait in the queue of datagrams.
+    /// Records the round-trip time of a ping to the node's own relay. A single very slow ping adds grace, because the
+    /// session then falls back to TCP and later pings no longer wait in the datagram queue.
     #[doc(hidden)]
     pub fn note_own_round_trip(&mut self, now: MonotonicTime, round_trip: Duration) {
         if round_trip >= SESSION_PING_INTERVAL {
@@ -107,7 +111,7 @@ impl Lateness {
         }
     }
 
-    /// Takes how late a timer was.
+    /// Records how late a timer fired.
     pub fn note_wakeup(&mut self, now: MonotonicTime, late: Duration) {
         let common = self.wakeups.note(late);
         let duration = common.saturating_mul(WAKEUP_GRACE_FACTOR).min(WAKEUP_GRACE_MAX);
@@ -116,7 +120,7 @@ impl Lateness {
         }
     }
 
-    /// How much longer than usual peers get now. Zero unless the node is late.
+    /// Returns the extra time that peers currently get to respond. It is zero unless the node is lagging.
     #[must_use]
     pub fn grace(&self, now: MonotonicTime) -> Duration {
         if crate::mutation::ignores_lateness() {

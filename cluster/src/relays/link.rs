@@ -1,5 +1,5 @@
-//! One link on one of its nodes: the consumer's listener, the target's readiness, and the order in which relays are
-//! tried.
+//! The state of one link on one of its nodes. It covers the consumer's listener, the target's route check, and the
+//! order in which relays are tried.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Link {
     pub link: LinkId,
-    /// Its description in the snapshot.
+    /// The link's configuration from the snapshot.
     pub view: Box<LinkView>,
     /// The consumer's listener.
     pub listener: Listener,
@@ -33,46 +33,46 @@ pub enum Listener {
     /// Being opened.
     Opening,
     Open,
-    /// Could not be opened; tried again.
+    /// The listener could not be opened, and will be retried.
     Failed {
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
 }
 
-/// What happens to a link.
+/// The inputs of [`Link`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The link starts on this node.
     Started,
-    /// Its description in the snapshot has changed.
+    /// The link's configuration in the snapshot changed.
     Changed {
-        /// The description.
+        /// The new configuration.
         view: Box<LinkView>,
     },
     /// The listener is open.
     Listening { address: String },
-    /// It could not be opened.
+    /// The listener could not be opened.
     ListenFailed { address: String, reason: String },
-    /// The retry timer has run out.
+    /// The retry timer fired.
     ListenTimer,
 }
 
-/// What the link's actor is to do.
+/// The actions that the link's actor performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Listen; each connection is a new flow.
+    /// Open the listener. Each accepted connection becomes a new flow.
     Listen { address: String },
     /// Close the listener.
     StopListening,
-    /// End the flows of generations before this one at once: their route is revoked.
+    /// Immediately close the flows of older generations, because their route was revoked.
     EndFlowsBefore {
         /// The oldest valid generation.
         generation: Generation,
     },
     /// Send [`Event::ListenTimer`] later.
     ListenAfter { after_ms: u64 },
-    /// End the flows that come from these nodes, which are no longer consumers.
+    /// Close the flows from these nodes, which are no longer consumers.
     EndFlowsFrom { consumers: BTreeSet<NodeId> },
 }
 
@@ -96,7 +96,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Link {
-    /// A link as the snapshot describes it.
+    /// Creates a link from its configuration in the snapshot.
     #[must_use]
     pub const fn new(link: LinkId, view: Box<LinkView>) -> Self {
         Self { link, view, listener: Listener::None }
@@ -117,7 +117,7 @@ impl Link {
         if before.generation != self.view.generation {
             effects.push(Effect::EndFlowsBefore { generation: self.view.generation });
         }
-        // The target does not rely on a removed consumer to stop by itself.
+        // The target does not trust a removed consumer to close its own flows.
         if self.view.target_address.is_some() {
             let consumers = &before.consumers - &self.view.consumers;
             if !consumers.is_empty() {
@@ -167,20 +167,20 @@ impl Behavior for Link {
     }
 }
 
-/// The state of a tunnel's route, by the target node's own snapshot.
+/// The state of a tunnel's route, according to the target node's own snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteState {
     /// It ends at this node.
     Live,
-    /// It is newer than the snapshot, which may be about to be replaced (RP-31): it may well be valid.
+    /// It is newer than the snapshot. It may still be valid, because a newer snapshot may be about to arrive (RP-31).
     Ahead,
-    /// It ends at this node, and not for this consumer: that was removed, or added after the snapshot.
+    /// It ends at this node, but the consumer is not listed. The consumer was removed, or was added after the snapshot.
     Unlisted,
     /// It was revoked, or it never ended here.
     Gone,
 }
 
-/// The state of a route of this generation for a consumer, at the target node `me`, which knows the link as `view`.
+/// Returns the state of a consumer's route at the target node `me`. `view` is the link in that node's snapshot.
 #[must_use]
 pub fn route(
     view: Option<&LinkView>,
@@ -192,7 +192,7 @@ pub fn route(
     match view {
         _ if revoked => RouteState::Gone,
         None => RouteState::Ahead,
-        // Also where the snapshot has another target: the link may have moved here.
+        // This applies even if the snapshot has a different target, because the link may have moved here.
         Some(view) if generation > view.generation => RouteState::Ahead,
         Some(view) if view.target != me || generation < view.generation => RouteState::Gone,
         Some(view) if view.consumers.contains(&consumer) => RouteState::Live,
@@ -204,16 +204,19 @@ pub fn route(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdmissionCandidate {
     pub relay: NodeId,
-    /// The round-trip time to it in microseconds, where measured.
+    /// The round-trip time to the relay in microseconds, if measured.
     pub round_trip_us: Option<u64>,
-    /// It has refused tunnels of the link lately, so others are tried first (RP-21).
+    /// The relay recently rejected this link's tunnels, so others are tried first (RP-21).
     pub refusing: bool,
     /// It is being drained, so it is tried last.
     pub draining: bool,
 }
 
-/// The order in which a tunnel tries relays: first the one that carries the circuit, since its answer comes with the
-/// path, then the nearest; then those that have refused lately, and last those that drain. The number breaks ties.
+/// Returns the order in which a tunnel tries relays.
+///
+/// The relay that carries the circuit comes first, because its reply shares the circuit's path. The others follow by
+/// distance. Relays that recently rejected tunnels come after those, and draining relays come last. The node ID breaks
+/// ties.
 #[must_use]
 pub fn admission_order(carrying: Option<NodeId>, mut relays: Vec<AdmissionCandidate>) -> Vec<NodeId> {
     relays.stable_sort_by_key(|asked| {
@@ -283,8 +286,8 @@ mod tests {
         assert_eq!(effects, [Effect::EndFlowsFrom { consumers: [NodeId(1)].into() }]);
     }
 
-    // A route newer than the snapshot waits for it; one that is older, revoked or another node's is
-    // gone.
+    // A route that is newer than the snapshot waits for the next one. A route that is older, revoked, or served by
+    // another node is gone.
     #[test]
     fn a_route_is_live_ahead_or_gone() {
         let known = view(2, None);
@@ -302,7 +305,7 @@ mod tests {
         assert_eq!(at(Some(&*known), 7, 1, 2, false), RouteState::Gone, "its target is another node");
     }
 
-    // A relay that has refused lately comes after all others but those that drain, even if it carries the
+    // A relay that recently rejected tunnels comes after all others except draining ones, even if it carries the
     // circuit.
     #[test]
     fn the_carrying_relay_is_tried_first_and_a_draining_one_last() {

@@ -1,8 +1,10 @@
-//! One pair of nodes: its circuits, one for each relay that takes their new connections, and the channels of each over
-//! the relays that both nodes reach.
+//! Manages the circuits between this node and one peer.
 //!
-//! The node with the lower number dials, chooses the circuits' numbers and closes those that are surplus; the other
-//! accepts what relays offer it.
+//! The pair has one circuit for each relay that takes its new connections. Each circuit has channels through the relays
+//! that both nodes can reach.
+//!
+//! The node with the lower ID dials, chooses the circuit IDs and closes surplus circuits. The other node accepts the
+//! channels that relays offer it.
 
 mod circuit;
 mod event;
@@ -43,25 +45,25 @@ pub struct Peer {
     pub peer: NodeId,
     /// Relays with which this node has a session.
     pub relays: BTreeSet<NodeId>,
-    /// Circuits by number.
+    /// The circuits, by ID.
     pub circuits: BTreeMap<CircuitId, PairCircuit>,
-    /// Relays that take the pair's new connections: the dialling end has a circuit at each.
+    /// The relays that take the pair's new connections. The dialing end keeps a circuit on each.
     pub assigned_relays: Vec<NodeId>,
     /// The circuits as they were last reported.
     pub reported_circuits: BTreeMap<CircuitId, CircuitSummary>,
-    /// Circuits in a row whose relay did not open their channel.
+    /// The number of consecutive circuits whose relay did not open their channel.
     pub refusals: u32,
-    /// Why the last circuit or dial ended, for people.
+    /// A human-readable reason why the last circuit or dial ended.
     pub last_error: Option<String>,
-    /// A number for the present run of the dialling end, which is the upper half of the number of each of its circuits.
-    /// By it the other end distinguishes an additional circuit from one that follows a restart.
+    /// A random ID for the dialing end's current incarnation, which forms the upper half of each circuit ID. The other
+    /// end uses it to tell an additional circuit from one that follows a restart.
     pub(crate) incarnation: Option<u32>,
-    /// Which relays of a large pool get its channels.
+    /// Selects the relays that get channels in a large pool.
     #[serde(default, with = "Since::<2>")]
     pub selection: Selection,
 }
 
-/// The incarnation of the dialling end that a circuit is from.
+/// Returns the incarnation of the dialing end that opened a circuit.
 const fn incarnation_of(circuit: CircuitId) -> u64 {
     circuit.0 >> 32
 }
@@ -96,11 +98,11 @@ impl Peer {
         self.circuits.values().any(PairCircuit::serves)
     }
 
-    /// Opens another circuit: over the channel of `assigned_relay` first, if it is for one relay.
+    /// Opens another circuit. If `assigned_relay` is set, the channel through that relay is opened first.
     fn open(&mut self, turn: Turn, assigned_relay: Option<NodeId>, effects: &mut Vec<Effect>) {
         let half = |salt| turn.random_below(salt, u64::from(u32::MAX)) + 1;
         let incarnation = *self.incarnation.get_or_insert(half(1) as u32);
-        // Several may open in one turn.
+        // The salt varies because several circuits may open in one turn.
         let circuit = CircuitId(u64::from(incarnation) << 32 | half(2 + self.circuits.len() as u64));
         if self.circuits.contains_key(&circuit) {
             return;
@@ -111,7 +113,8 @@ impl Peer {
         self.ask_all(circuit, effects);
     }
 
-    /// Makes sure that there is a circuit for any relay: the first, or one in place of the last that ended.
+    /// Ensures that at least one circuit exists, through any relay. This opens the first circuit or replaces the last
+    /// one.
     fn open_if_none(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         if self.is_dialer() && !self.relays.is_empty() && self.circuits.values().all(|known| known.closing) {
             self.open(turn, None, effects);
@@ -140,14 +143,14 @@ impl Peer {
             if known.waits && known.assigned_relay == Some(relay) {
                 self.give_up(turn, circuit, "the session with its relay ended", effects);
             } else if self.is_dialer() {
-                // Another relay may take its place, where there are more relays than a circuit has channels.
+                // If there are more relays than channels per circuit, another relay can take this one's place.
                 self.ask_all(circuit, effects);
             }
         }
     }
 
-    /// Removes an additional circuit that could not be established. Another one serves meanwhile, and a timer tries the
-    /// relay again.
+    /// Removes an additional circuit that could not be established. Another circuit carries the flows until a timer
+    /// retries the relay.
     fn give_up(&mut self, turn: Turn, circuit: CircuitId, reason: &str, effects: &mut Vec<Effect>) {
         self.remove(circuit, reason, effects);
         self.refusals = self.refusals.saturating_add(1);
@@ -160,7 +163,7 @@ impl Peer {
         let Some(known) = self.circuits.get_mut(&circuit) else {
             return effects.push(Effect::ChannelClose { relay, circuit });
         };
-        // The relay's notice that it has closed the channel may overtake this answer. The timer then asks again.
+        // The relay's notice that it closed the channel may arrive before this response. The timer then retries.
         let is_closed = known.channels.get(&relay).is_some_and(|channel| channel.phase == ChannelPhase::Waiting);
         if is_closed || !self.relays.contains(&relay) {
             return;
@@ -182,7 +185,8 @@ impl Peer {
     }
 
     fn offered(&mut self, relay: NodeId, circuit: CircuitId, tokens: ChannelTokens, effects: &mut Vec<Effect>) {
-        // The relay's notice may arrive before that of its session; with the session, the channel goes again.
+        // The offer may arrive before `RelayUp`, so the session is not checked. The channel is removed when the session
+        // ends.
         if self.is_dialer() {
             return;
         }
@@ -199,8 +203,8 @@ impl Peer {
         self.channel_add(relay, circuit, tokens, effects);
     }
 
-    /// The circuit to evict for an offered one. It is never an established one, and those from another incarnation of
-    /// the dialling end go first.
+    /// Returns the circuit to evict in favor of an offered one. Established circuits are never evicted, and circuits
+    /// from another incarnation of the dialing end go first.
     fn spare(&self, offered: CircuitId) -> Option<CircuitId> {
         let free = self.circuits.iter().filter(|(_, known)| known.connection.is_none());
         free.map(|(circuit, _)| *circuit)
@@ -235,7 +239,7 @@ impl Peer {
             self.refusals = 0;
             return;
         }
-        // The dialling end has restarted: its earlier circuits are dead.
+        // If the dialing end restarted, its earlier circuits are dead.
         let older = self.circuits.keys().filter(|other| incarnation_of(**other) != incarnation_of(circuit)).copied();
         for older in older.collect::<Vec<_>>() {
             self.remove(older, "the peer opened another circuit", effects);
@@ -247,7 +251,7 @@ impl Peer {
         if let Some(known) = self.circuits.get(&circuit)
             && !self.is_dialer()
         {
-            // The dialling end may go on with this circuit: it must learn that its channels are closed.
+            // The dialing end may still be using this circuit, so it must learn that the channels are closed.
             for relay in known.added() {
                 effects.push(Effect::ChannelClose { relay, circuit });
             }
@@ -256,7 +260,7 @@ impl Peer {
         self.open_if_none(turn, effects);
     }
 
-    /// Keeps a circuit at each relay that takes new connections, and none that is unneeded and unused.
+    /// Keeps one circuit on each relay that takes new connections, and marks unneeded idle circuits as surplus.
     fn level(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         if !self.is_dialer() {
             return;
@@ -285,7 +289,7 @@ impl Peer {
         open.filter(move |(circuit, known)| is_there(circuit, known)).map(|(circuit, _)| *circuit)
     }
 
-    /// An empty circuit that no relay needs where it is.
+    /// Returns an idle circuit that is not needed on its current relay.
     fn idle_elsewhere(&self) -> Option<CircuitId> {
         let needed = self.needed();
         let idle = self.circuits.iter().filter(|(circuit, known)| known.serves() && !needed.contains(circuit));
@@ -293,8 +297,8 @@ impl Peer {
         idle.map(|(circuit, _)| *circuit).find(|circuit| self.reported_circuits.get(circuit).is_some_and(empty))
     }
 
-    /// The circuits to keep open: one at each assigned relay. If no assigned relay has one, a single other circuit
-    /// stays.
+    /// Returns the circuits to keep open: one on each assigned relay, or a single other circuit if no assigned relay
+    /// has one.
     fn needed(&self) -> BTreeSet<CircuitId> {
         let serves = |circuit: &CircuitId| self.circuits.get(circuit).is_some_and(PairCircuit::serves);
         let busy = |circuit: &CircuitId| self.reported_circuits.get(circuit).is_some_and(|summary| summary.busy);
@@ -320,8 +324,8 @@ impl Peer {
         }
     }
 
-    /// At the accepting end, removes a circuit that was never established and has no channel left. The dialling end has
-    /// given it up.
+    /// At the accepting end, removes a circuit that was never established and has no channels left. The dialing end has
+    /// abandoned it.
     fn forsaken(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let known = if self.is_dialer() { None } else { self.circuits.get(&circuit) };
         if known.is_some_and(|known| known.connection.is_none() && known.added().next().is_none()) {

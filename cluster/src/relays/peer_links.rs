@@ -1,5 +1,5 @@
-//! A node's links, indexed by the node at their other end. Searching all links for each circuit would cost links times
-//! peers.
+//! Indexes a node's links by the peer at the other end. Scanning all links for each circuit would cost O(links ×
+//! peers).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct PeerLinks(BTreeMap<NodeId, Shared>);
 
-/// The links that join two nodes, and the spread of each.
+/// The links between two nodes, and the spread of each.
 #[derive(Debug, Default)]
 struct Shared {
     links: Vec<LinkId>,
@@ -33,7 +33,7 @@ impl PeerLinks {
         Self(peers)
     }
 
-    /// The links that join this node and a peer, in either direction.
+    /// The links between this node and a peer, in either direction.
     #[must_use]
     pub fn with(&self, peer: NodeId) -> &[LinkId] {
         self.0.get(&peer).map_or(&[], |shared| &shared.links)

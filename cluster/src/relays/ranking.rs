@@ -1,4 +1,4 @@
-//! The order in which a pair of nodes takes the relays of a large pool for its channels.
+//! Ranks the relays of a large pool, to decide which ones get a pair's channels.
 
 use core::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::{
     relays::assignment::{is_near, is_near_enough},
 };
 
-/// A relay as the dialling end of a pair knows it.
+/// A relay as seen by the dialing end of a pair.
 #[derive(Clone, Copy, Debug)]
 pub struct RankedRelay<'a> {
     pub relay: NodeId,
-    /// The usual round trip of the session with it; nothing without a session.
+    /// The session's typical round-trip time, or `None` without a session.
     pub distance: Option<Duration>,
     /// Whether it takes new connections of the pair.
     pub is_usable: bool,
@@ -23,10 +23,11 @@ pub struct RankedRelay<'a> {
     pub is_local: bool,
 }
 
-/// The relays, best first: usable ones before others, and near ones before far ones. A hash of the pair orders those that
-/// are equally near, so that pairs spread over them and a lost relay changes only its own pairs (RP-13).
+/// Ranks the relays, best first: usable before unusable, then near before far. A hash of the pair orders equally near
+/// relays, so pairs are spread across them and losing a relay affects only its own pairs (RP-13).
 ///
-/// The first `channels` get a channel. `before` is the previous order, whose first relays jitter does not replace (RP-12).
+/// The first `channels` relays get a channel. `before` is the previous order, whose top relays are not displaced by
+/// jitter (RP-12).
 #[must_use]
 pub fn rank(pair: [NodeId; 2], relays: &[RankedRelay<'_>], channels: usize, before: &[NodeId]) -> Vec<NodeId> {
     let held = &before[..channels.min(before.len())];
@@ -45,7 +46,7 @@ pub fn rank(pair: [NodeId; 2], relays: &[RankedRelay<'_>], channels: usize, befo
     order.iter().chain(&left).map(|ranked| ranked.relay).collect()
 }
 
-/// Moves a relay that runs on no control node up to the second-last channel, unless one already ranks that high
+/// Promotes a relay that is not a control node to the second-to-last channel, unless one already ranks that high
 /// (RP-15).
 fn include_remote(order: &mut [RankedRelay<'_>], channels: usize) {
     let last = channels.saturating_sub(2);
@@ -54,7 +55,8 @@ fn include_remote(order: &mut [RankedRelay<'_>], channels: usize) {
     }
 }
 
-/// Gives the last channel to a relay that would outlive the first one, if none of the others would (RP-11).
+/// Gives the last channel to a relay in a different failure domain from the first, unless another channel already has
+/// one (RP-11).
 fn include_another_domain(order: &mut [RankedRelay<'_>], channels: usize) {
     let Some(first) = order.first().map(|ranked| ranked.domain) else { return };
     let is_apart = |ranked: &RankedRelay<'_>| !matches!(first.independence(ranked.domain), Independence::Shares(_));
@@ -76,7 +78,7 @@ mod tests {
 
     const PAIR: [NodeId; 2] = [NodeId(100), NodeId(101)];
 
-    /// Relays from 1 on, at these milliseconds.
+    /// Returns relays numbered from 1, with these distances in milliseconds.
     fn pool<'a>(distances: &[u64], domain: &'a FailureDomain) -> Vec<RankedRelay<'a>> {
         let relay = |(relay, ms): (u64, &u64)| RankedRelay {
             relay: NodeId(relay),

@@ -1,4 +1,4 @@
-//! Which relays are unreachable, by the vote of the nodes that measure them (RP-18).
+//! Decides which relays are unreachable, by a vote of the nodes that measure them (RP-18).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,15 @@ use crate::{
     vote::{self, Ballot, Opinion, Rules, Subject},
 };
 
-/// Observers that it takes to call a relay unreachable. Where its own node is silent too, one is enough.
+/// The number of observers needed to declare a relay unreachable. One is enough if the relay's own node has also
+/// stopped reporting.
 const QUORUM: usize = 2;
 
-/// What one node has reported of each relay: the round trip, or why it was not reached.
+/// One node's report for each relay: the round-trip time, or the error.
 type Measured = BTreeMap<NodeId, Result<u64, String>>;
 
-/// The relays that more nodes miss than reach. Reports are the newest of the nodes that are present.
+/// Returns the relays that more nodes fail to reach than reach. `reports` holds the latest report of each node that is
+/// present.
 pub fn unreachable(
     relays: &BTreeSet<NodeId>,
     reports: &BTreeMap<NodeId, &Measured>,
@@ -25,13 +27,13 @@ pub fn unreachable(
 ) -> BTreeSet<NodeId> {
     let places: BTreeMap<NodeId, usize> = relays.iter().enumerate().map(|(place, relay)| (*relay, place)).collect_map();
     let observer = |(place, (from, report)): (usize, (&NodeId, &&Measured))| {
-        // A relay's own report says nothing of the path to it.
+        // A relay's own report says nothing about the network path to it.
         let others = report.iter().filter(|(relay, _)| *relay != from);
         let opinion =
             |measured: &Result<u64, String>| if measured.is_ok() { Opinion::Reached } else { Opinion::Missed };
         let opinions = others.filter_map(|(relay, measured)| Some((*places.get(relay)?, opinion(measured))));
-        // Each node is a failure domain of its own here, because only its own measurement matters and zones are not
-        // weighed.
+        // Each node counts as its own failure domain here, because only its own measurement matters and zones are not
+        // weighted.
         Ballot { domain: Some(place), opinions: opinions.collect(), ..Ballot::default() }
     };
     let observers: Vec<Ballot> = reports.iter().enumerate().map(observer).collect();
@@ -49,11 +51,11 @@ pub fn unreachable(
     places.iter().filter(found).map(|(relay, _)| *relay).collect_set()
 }
 
-/// Decides, for one term of a leader, which results of the vote enter the log. From there they reach every pair.
+/// Decides which vote results a leader writes to the log during its term. From the log they reach every pair.
 #[derive(Clone, Debug)]
 pub struct Verdicts {
     elected: MonotonicTime,
-    /// Since when most nodes miss each relay while some reach it.
+    /// For each relay that only a minority of nodes can reach, the time when that started.
     disputed: BTreeMap<NodeId, MonotonicTime>,
 }
 
@@ -63,9 +65,10 @@ impl Verdicts {
         Self { elected, disputed: BTreeMap::new() }
     }
 
-    /// The relays whose agreed verdict is to change, each with whether it is unreachable.
+    /// Returns the relays whose recorded verdict should change, each with whether it is now unreachable.
     ///
-    /// A relay that no node reaches gets none. No pair can assign it, and a verdict would only delay its return.
+    /// A relay that no node can reach gets no verdict. No pair can assign it anyway, and a verdict would only delay its
+    /// return.
     pub fn changes(
         &mut self,
         now: MonotonicTime,
@@ -81,7 +84,7 @@ impl Verdicts {
         let has_lasted = |since: &MonotonicTime| now.duration_since(*since) >= RELAY_VERDICT_AFTER;
         let has_changed = |(relay, view): &(&NodeId, &RelayView)| {
             if view.is_unreachable {
-                // A new leader has yet to hear the nodes that miss it.
+                // A new leader may not have heard yet from the nodes that cannot reach the relay.
                 !voted.contains(*relay) && has_lasted(&self.elected)
             } else {
                 self.disputed.get(*relay).is_some_and(has_lasted)
@@ -98,7 +101,8 @@ mod tests {
     use super::*;
     use crate::failure_domain::FailureDomain;
 
-    /// Relays 1 to 4 as the nodes from 11 on measure them: `+` is reached, `-` is missed, anything else not measured.
+    /// Builds the measurements of relays 1 to 4 by nodes numbered from 11. `+` is reached, `-` is failed, and anything
+    /// else is not measured.
     fn measurements(marks: &[&str]) -> Vec<Measured> {
         let result = |mark| match mark {
             '+' => Some(Ok(900)),
@@ -119,7 +123,8 @@ mod tests {
         found.into_iter().map(|relay| relay.0).collect()
     }
 
-    /// What it is about, what each node measures, whose nodes are silent, and which relays are unreachable.
+    /// A description, each node's measurements, the relays whose nodes are not reporting, and the expected unreachable
+    /// relays.
     type Case = (&'static str, &'static [&'static str], &'static [u64], &'static [u64]);
 
     #[test]

@@ -1,5 +1,6 @@
-//! Which circuits to move so that flows are spread over the relays: a plan that an operator asks for. Automatic
-//! rebalancing follows distances, spreads and failures but not load, so load may pile up on one relay.
+//! Plans circuit moves that spread flows evenly across the relays, at an operator's request.
+//!
+//! Automatic rebalancing considers latency, spread and failures but not load, so load can pile up on one relay.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use crate::{
     limits::{NEARER_DURATION, NEARER_PERCENT, REBALANCE_MOVES_MAX},
 };
 
-/// A circuit on its relay.
+/// A circuit, its relay and its load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitLoad {
     /// The end that chooses its relay.
@@ -21,13 +22,12 @@ pub struct CircuitLoad {
     pub peer: NodeId,
     pub circuit: CircuitId,
     pub relay: NodeId,
-    /// Flows on it.
+    /// The number of flows on the circuit.
     pub flows: u64,
 }
 
 impl CircuitLoad {
-    /// An idle circuit weighs nothing. Its pair keeps it at a relay that takes new flows, and would open it there
-    /// again.
+    /// An idle circuit has no weight. Its pair keeps it on a relay that takes new flows, and would reopen it there.
     const fn weight(&self) -> u64 {
         self.flows
     }
@@ -36,24 +36,24 @@ impl CircuitLoad {
 /// One move, with the numbers that justify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitMove {
-    /// The circuit as it is.
+    /// The circuit before the move.
     pub circuit: CircuitLoad,
     /// The new relay.
     pub to: NodeId,
-    /// Flows on the relay that it leaves, before.
+    /// The flows on the source relay before the move.
     pub from_flows: u64,
-    /// Flows on the relay that it goes to, before.
+    /// The flows on the destination relay before the move.
     pub to_flows: u64,
-    /// The round trip over the relay that it leaves, in microseconds, as far as it is known.
+    /// The round-trip time through the source relay in microseconds, if known.
     pub from_round_trip_us: Option<u64>,
-    /// The round trip over the relay that it goes to, in microseconds.
+    /// The round-trip time through the destination relay, in microseconds.
     pub to_round_trip_us: u64,
 }
 
-/// What is known of the relays.
+/// The usable relays and their distances from the nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RelayTopology {
-    /// Those that take circuits: ready and not draining.
+    /// The relays that accept circuits: ready and not draining.
     pub usable: Vec<NodeId>,
     /// The round trip from each node to each relay that it reaches, in microseconds.
     pub round_trips_us: BTreeMap<(NodeId, NodeId), u64>,
@@ -66,7 +66,8 @@ impl RelayTopology {
         Some(of(circuit.node)? + of(circuit.peer)?)
     }
 
-    /// The round trip over `relay`, or `None` if the circuit would leave that relay by itself for a much nearer one.
+    /// Returns the round-trip time through `relay`, or `None` if the circuit would automatically leave that relay for a
+    /// much closer one.
     fn holds(&self, circuit: &CircuitLoad, relay: NodeId) -> Option<u64> {
         let to = self.round_trip_us(circuit, relay)?;
         let nearest = self.usable.iter().filter_map(|other| self.round_trip_us(circuit, *other)).min()?;
@@ -75,8 +76,8 @@ impl RelayTopology {
     }
 }
 
-/// The moves that spread flows best, one after the other: always from the relay with most to one that has less and
-/// that both ends reach, only while that lowers the larger of the two. Equal input gives equal plans.
+/// Plans the moves greedily. Each move takes a circuit from the busiest relay to a less loaded relay that both ends can
+/// reach, and must lower the larger of the two loads. The plan is deterministic.
 #[must_use]
 pub fn plan(circuits: &[CircuitLoad], relays: &RelayTopology) -> Vec<CircuitMove> {
     let mut circuits = circuits.to_vec();
@@ -90,7 +91,7 @@ pub fn plan(circuits: &[CircuitLoad], relays: &RelayTopology) -> Vec<CircuitMove
             *flows += circuit.flows;
         }
         let Some((at, next)) = best(&circuits, relays, &loads) else { break };
-        // One circuit moves once: a second move would only correct the plan itself.
+        // Each circuit moves at most once, because a second move would only correct the plan itself.
         let name = |load: &CircuitLoad| (load.node, load.peer, load.circuit);
         if moves.iter().any(|known| name(&known.circuit) == name(&next.circuit)) {
             break;
@@ -159,7 +160,7 @@ mod tests {
         let all_on_one = [carried(1, 1, 10), carried(2, 1, 10), carried(3, 1, 10)];
         assert_eq!(moved(&all_on_one, &near), [(1, 3), (2, 2)], "the nearer relay first");
         assert_eq!(moved(&[carried(1, 1, 10), carried(2, 2, 10), carried(3, 3, 11)], &near), []);
-        // Moving one circuit alone would only shift its load elsewhere.
+        // Moving the only circuit would just shift its load elsewhere.
         assert_eq!(moved(&[carried(1, 1, 50)], &near), []);
         assert_eq!(moved(&[carried(1, 1, 0), carried(2, 1, 0)], &near), [], "idle circuits are no load");
         let page = plan(&all_on_one, &near);
@@ -174,14 +175,14 @@ mod tests {
         let mut unreached = relays(&[(1, 2), (2, 2)]);
         unreached.round_trips_us.remove(&(NodeId(11), NodeId(2)));
         assert_eq!(moved(&circuits, &unreached), [], "both ends must reach it");
-        // A relay that drains is no destination, and the load that is still on it does not count.
+        // A draining relay is not a destination, and its remaining load does not count.
         let mut draining = relays(&[(1, 2), (2, 2)]);
         draining.usable.retain(|relay| *relay != NodeId(2));
         assert_eq!(moved(&circuits, &draining), []);
     }
 
     proptest! {
-        /// In every case a plan ends, moves no circuit twice and never adds load to the fullest relay.
+        /// For any input, planning terminates, moves no circuit twice, and never adds load to the busiest relay.
         #[test]
         fn plans_help(flows in vec((1_u64..5, 0_u64..200), 0..60)) {
             let circuits: Vec<CircuitLoad> =

@@ -1,4 +1,4 @@
-//! One bound on the retries of a whole node. Each retry has its own backoff, but a node may have thousands of things to retry.
+//! A node-wide rate limit on retries. Each retry has its own backoff, but a node may have thousands of things to retry.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -7,15 +7,16 @@ use postroad_core::time::MonotonicTime;
 
 use crate::limits::{RETRIES_PER_SLOT, RETRY_DELAY_MAX, RETRY_SLOT};
 
-/// The retries that a node has planned.
+/// The retries that a node has scheduled.
 #[derive(Clone, Debug, Default)]
 pub struct Retries {
-    /// How much of each slot of time is taken.
+    /// The capacity used in each time slot.
     slots: BTreeMap<u64, u32>,
 }
 
 impl Retries {
-    /// Plans a retry after `wait`, and returns how long it really has to wait. A node that is late retries later and less.
+    /// Schedules a retry no earlier than `wait`, and returns the actual delay. A lagging node retries later and less
+    /// often.
     pub fn plan(&mut self, now: MonotonicTime, wait: Duration, grace: Duration) -> Duration {
         let slot_of = |time: MonotonicTime| time.0 / RETRY_SLOT.as_nanos() as u64;
         self.slots = self.slots.split_off(&slot_of(now));

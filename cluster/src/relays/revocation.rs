@@ -1,5 +1,6 @@
-//! Revoked routes: cumulative, signed, forwarded by every node that has newer ones, and which relay is stale for
-//! which route (RP-35).
+//! The list of revoked routes, and the rule for when a relay is stale for a route (RP-35).
+//!
+//! The list is cumulative and signed, so any node with a newer list can forward it.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +12,16 @@ use crate::{
     limits::{REVOCATION_RETENTION, REVOCATION_STALE_AFTER, REVOCATIONS_MAX},
 };
 
-/// The numbers of links that stand for nodes begin here: above those of added links, and below those of workloads.
+/// The first link ID that represents a revoked node. The range lies above the IDs of added links and below those of
+/// workloads.
 const NODE_ROUTES: u64 = 1 << 62;
 
 /// The newest revocation of a link's routes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// Routes of generations below this one are revoked; of a deleted link, all.
+    /// Routes with a lower generation are revoked. For a deleted link, that is every route.
     pub below_generation: Generation,
-    /// The entry that revoked them.
+    /// The version of the log entry that revoked them.
     pub version: Version,
     pub at: WallTime,
 }
@@ -27,13 +29,13 @@ pub struct Revocation {
 /// Every revocation that may still matter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocations {
-    /// The entry of the newest one: a node that has applied this version has applied all.
+    /// The version of the newest revocation. A node that has applied this version has applied them all.
     pub version: Version,
-    /// By link.
+    /// The revocations, by link.
     pub routes: BTreeMap<LinkId, Revocation>,
 }
 
-/// What is signed: revocations and their cluster.
+/// The signed content: the revocations and the cluster that they belong to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevocationList {
     pub cluster: Name,
@@ -50,9 +52,9 @@ impl Message for RevocationList {
 pub struct SignedRevocations {
     /// The encoded [`RevocationList`].
     pub list: Vec<u8>,
-    /// The control node that signed.
+    /// The control node that signed the list.
     pub signer: NodeId,
-    /// Its snapshot key.
+    /// The signer's snapshot key.
     pub key: PublicKeyBytes,
     /// The authority's signature over that key.
     pub key_signature: Vec<u8>,
@@ -65,7 +67,7 @@ impl Message for SignedRevocations {
 }
 
 impl Revocations {
-    /// Revokes routes of a link. The oldest make room where there are too many.
+    /// Revokes routes of a link. If the list is full, the oldest revocations are evicted.
     pub fn revoke(&mut self, link: LinkId, revocation: Revocation) {
         self.version = self.version.max(revocation.version);
         self.routes.insert(link, revocation);
@@ -76,8 +78,8 @@ impl Revocations {
         }
     }
 
-    /// Revokes a node. It is listed as a route of its own, so that it reaches nodes and relays that are cut off from the
-    /// control nodes in the same way.
+    /// Revokes a node. The node is listed as a pseudo-route, so its revocation also reaches nodes and relays that are
+    /// cut off from the control nodes.
     pub fn revoke_node(&mut self, node: NodeId, version: Version, at: WallTime) {
         self.revoke(LinkId(NODE_ROUTES | node.0), Revocation { below_generation: Generation(u64::MAX), version, at });
     }
@@ -87,12 +89,12 @@ impl Revocations {
         self.routes.range(LinkId(NODE_ROUTES)..LinkId(NODE_ROUTES << 1)).map(|(link, _)| NodeId(link.0 - NODE_ROUTES))
     }
 
-    /// When [`Self::revoke_node`] was called last.
+    /// The time of the most recent [`Self::revoke_node`].
     pub(crate) fn last_of_a_node(&self) -> Option<WallTime> {
         self.routes.range(LinkId(NODE_ROUTES)..LinkId(NODE_ROUTES << 1)).map(|(_, revocation)| revocation.at).max()
     }
 
-    /// Forgets those whose grants and policies have all expired. Returns whether there were any.
+    /// Removes revocations whose grants and policies have all expired. Returns whether any were removed.
     pub fn forget(&mut self, now: WallTime) -> bool {
         let before = self.routes.len();
         self.routes.retain(|_, revocation| now.since(revocation.at) <= REVOCATION_RETENTION);
@@ -105,15 +107,15 @@ impl Revocations {
         self.routes.get(&link).is_some_and(|revocation| generation < revocation.below_generation)
     }
 
-    /// Whether the link leads elsewhere since that generation, and was not deleted.
+    /// Whether the link was retargeted, rather than deleted, since `generation`.
     #[must_use]
     pub fn is_changed(&self, link: LinkId, generation: Generation) -> bool {
         let newest = self.routes.get(&link).map(|revocation| revocation.below_generation);
         newest.is_some_and(|newest| generation < newest && newest < Generation(u64::MAX))
     }
 
-    /// Whether a relay that has applied `applied` is stale for a link: it lacks a revocation of it that is older than
-    /// [`REVOCATION_STALE_AFTER`], so nothing new of that link uses it.
+    /// Whether a relay that has applied version `applied` is stale for a link, meaning that it is missing one of the
+    /// link's revocations that is older than [`REVOCATION_STALE_AFTER`]. The link's new connections avoid such a relay.
     #[must_use]
     pub fn is_stale(&self, link: LinkId, applied: Version, now: WallTime) -> bool {
         self.routes
@@ -121,7 +123,7 @@ impl Revocations {
             .is_some_and(|revocation| applied < revocation.version && now.since(revocation.at) > REVOCATION_STALE_AFTER)
     }
 
-    /// How many revocations are pending at a relay that has applied `applied`, and for how many it is stale.
+    /// Returns the numbers of pending and of stale revocations at a relay that has applied version `applied`.
     #[must_use]
     pub fn outstanding(&self, applied: Version, now: WallTime) -> (usize, usize) {
         let open = self.routes.iter().filter(|(_, revocation)| revocation.version > applied);
@@ -140,7 +142,7 @@ mod tests {
         Revocation { below_generation: Generation(below), version: Version(version), at: WallTime(at) }
     }
 
-    // 90 s to the millisecond, and for those routes only.
+    // The limit is exactly 90 s, and applies only to the affected routes.
     #[test]
     fn a_relay_is_stale_for_what_it_has_not_applied_in_time() {
         let mut all = Revocations::default();

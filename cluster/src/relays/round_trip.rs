@@ -1,5 +1,6 @@
-//! Notices that a relay has become much nearer or farther, by the pings of the session with it. Circuits at rest measure
-//! nothing themselves, so this tells them when to compare their relays again.
+//! Detects large changes in the latency to a relay, using the session's pings.
+//!
+//! Idle circuits take no measurements, so this tells them when to compare their relays again.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -17,13 +18,15 @@ pub struct RoundTripWatch {
 }
 
 impl RoundTripWatch {
-    /// Begins with the round trip of a handshake, so that a change during the first, perhaps rare, pings is noticed too.
+    /// Starts with the handshake's round-trip time, so that a change during the first pings, which may be infrequent,
+    /// is also detected.
     #[must_use]
     pub const fn new(usual: Duration) -> Self {
         Self { recent: VecDeque::new(), usual }
     }
 
-    /// Adds a measurement. True once for each lasting change that is large enough to move a circuit (RP-12).
+    /// Adds a measurement. Returns `true` once for each sustained change that is large enough to move a circuit
+    /// (RP-12).
     pub fn note(&mut self, round_trip: Duration) -> bool {
         self.recent.push_back(round_trip);
         if self.recent.len() < SESSION_PINGS_FOR_CHANGE {

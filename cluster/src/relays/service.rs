@@ -1,27 +1,28 @@
-//! The relay service of a node: its sessions, registered endpoints, open channels and admitted tunnels. It dials
-//! nobody (RP-5) and handles no packets: the packet switch forwards them as `SwitchOpen` directs.
+//! The relay service, which tracks sessions, registered endpoints, open channels and admitted tunnels.
+//!
+//! The service never dials out (RP-5) and handles no packets. The packet switch forwards them as `SwitchOpen` directs.
 //!
 //! # Events and effects
 //!
-//! The actor numbers connections and never uses a number twice. For a connection it sends `Connected` once the
-//! certificate was checked, then a `Request` for each request, `Activity` for everything that arrives, and
-//! `Disconnected` once.
-//! - Each `Request` gets exactly one `Reply` with its `ReplyId`, at once or later, also when its connection has ended.
-//!   That for a lane may get a `SwitchLane` instead.
-//! - Each `Ask` is answered by exactly one `Answered` with its number, in time; `Notify` and `Ping` are not answered.
-//! - A request with a grant carries the result of the actor's check, by the issuers of the accepted snapshot
-//!   ([`GrantVerification`]). `VerifyGrant` asks for that check again, after a newer policy has come, and is answered
-//!   by one `GrantVerified`.
-//! - `Revoked` comes whenever the revocations that count are others. That need not be newer ones: those of a control node
-//!   that was removed do not count any more.
-//! - `Policy` comes whenever a snapshot was accepted, and first from disk after a start (RP-25, RP-30).
-//! - `Resources` comes before a request for a tunnel or a lane, once a second at most (RP-20).
-//! - `Request` brings fresh random numbers for a channel's four tokens, from the entropy port: they must be
-//!   unguessable.
-//! - `StartTimer` starts a timer in place of an earlier one of the same name; it comes back as `Timer`.
-//! - `CloseSession` closes a connection; its later `Disconnected` changes nothing.
+//! The actor gives each connection an ID that is never reused. For each connection it sends `Connected` once the
+//! certificate is verified, a `Request` for each request, `Activity` whenever data arrives, and one `Disconnected`.
 //!
-//! A tunnel of node 2 over link 1, which node 3 serves:
+//! - Each `Request` gets exactly one `Reply` with its `ReplyId`, immediately or later, even if its connection has
+//!   ended. A lane request may get a `SwitchLane` instead.
+//! - Each `Ask` results in exactly one `Answered` with its ID, within a timeout. `Notify` and `Ping` have no result.
+//! - A request with a grant includes the result of verifying the grant against the issuers in the accepted snapshot
+//!   ([`GrantVerification`]). After a newer policy arrives, `VerifyGrant` asks the actor to repeat that check, and
+//!   results in one `GrantVerified`.
+//! - `Revoked` is sent whenever the effective revocations change. They are not always newer, because the revocations
+//!   of a removed control node are discarded.
+//! - `Policy` is sent whenever a snapshot is accepted. After a start, the first one comes from disk (RP-25, RP-30).
+//! - `Resources` is sent before a tunnel or lane request, at most once per second (RP-20).
+//! - `Request` includes fresh random numbers for a channel's four tokens. They come from the entropy port, because the
+//!   tokens must be unguessable.
+//! - `StartTimer` replaces any earlier timer with the same name, and results in `Timer`.
+//! - `CloseSession` closes a connection. The `Disconnected` that follows has no effect.
+//!
+//! In this example, node 2 opens a tunnel on link 1, which node 3 serves:
 //!
 //! ```text
 //! Policy { version: v7, .. }
@@ -36,11 +37,12 @@
 //!
 //! # Rules
 //!
-//! A node has one session, the one of the highest generation. Its registrations outlive the change of
-//! session, its channels do not, since they belong to a source address; it opens them again. When the policy's lease
-//! has ended, no endpoint is registered and no tunnel admitted; sessions and channels, and so open flows, go on.
-//! While the relay drains it admits no tunnel and notifies every session; its channels stay, as a last resort,
-//! until the drain's time has run out (RP-40).
+//! - A node has one session, which is the one with the highest generation. Registrations carry over to a new session.
+//!   Channels do not, because they are tied to a source address, so the node reopens them.
+//! - After the policy's lease expires, the relay registers no endpoints and admits no tunnels. Sessions and channels
+//!   continue, and so do open flows.
+//! - A draining relay admits no tunnels and notifies every session. Its channels stay open as a last resort until the
+//!   drain's deadline (RP-40).
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,19 +90,19 @@ pub use records::{Channel, ChannelKey, Connection, Registration};
 /// The relay service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Relay {
-    /// The active policy; nothing before the first snapshot.
+    /// The active policy, or `None` before the first snapshot.
     pub policy: Option<ActivePolicy>,
-    /// Revoked routes, whatever the policy says.
+    /// The revoked routes, which override the policy.
     pub revocations: Revocations,
-    /// Connections by the actor's number, with or without a session.
+    /// All connections, with or without a session, by the ID that the actor assigned.
     pub connections: BTreeMap<u64, Connection>,
-    /// The one session of each node, by its connection.
+    /// The connection ID of each node's only session.
     pub sessions: BTreeMap<NodeId, u64>,
     /// Endpoints by link.
     pub registrations: Shared<BTreeMap<LinkId, Registration>>,
     /// Channels by pair and circuit.
     pub channels: Shared<BTreeMap<ChannelKey, Channel>>,
-    /// What happened since the start.
+    /// Counters since startup.
     pub counters: Counters,
     links_of: Shared<BTreeMap<NodeId, BTreeSet<LinkId>>>,
     channels_of: Shared<BTreeMap<NodeId, BTreeSet<ChannelKey>>>,
@@ -110,21 +112,22 @@ pub struct Relay {
     waiting: BTreeMap<u64, PendingRequest>,
     last_waiting: u64,
     sweeping: bool,
-    /// When the timer of the next sweep runs out.
+    /// When the next sweep timer fires.
     #[serde(default, with = "Since::<2>")]
     next_sweep: MonotonicTime,
     #[serde(default, with = "Since::<2>")]
     shedding: Shedding,
-    /// The nodes of the policy that have had a session since the start, whose next one is a reconnect.
+    /// The nodes in the policy that have had a session since startup. Their next session counts as a reconnect.
     #[serde(default, with = "Since::<2>")]
     greeted: Shared<BTreeSet<NodeId>>,
-    /// When the sessions have ended that did so lately, and have no successor.
+    /// The end times of sessions that ended recently and have not been replaced.
     #[serde(default, with = "Since::<3>")]
     ended: Shared<BTreeMap<NodeId, MonotonicTime>>,
-    /// The registrations whose routes have left the policy, until their nodes withdraw them or their sessions end.
+    /// Registrations whose routes were removed from the policy. They are kept until their nodes withdraw them or their
+    /// sessions end.
     #[serde(default, with = "Since::<3>")]
     unrouted: Shared<BTreeMap<NodeId, BTreeMap<LinkId, Generation>>>,
-    /// How much longer than usual a node may be silent.
+    /// Extra time added to the session inactivity timeout.
     #[serde(default, with = "Since::<3>")]
     grace: Duration,
     /// The nodes whose session has ended in this turn.
@@ -140,56 +143,56 @@ pub struct ActivePolicy {
     pub version: Version,
     /// When the snapshot was issued.
     pub issued: WallTime,
-    /// When the lease ends, on this node's monotonic clock, fixed when the snapshot came: a jump of the wall clock
-    /// neither prolongs nor ends it.
+    /// When the lease expires, on this node's monotonic clock. It is fixed when the snapshot arrives, so a wall clock
+    /// jump neither extends nor shortens the lease.
     pub until: MonotonicTime,
     /// Shared, because the relay's state is copied for each publication, and a policy has thousands of routes.
     pub policy: Shared<RelayPolicy>,
-    /// When the relay disconnects what its drain has left, on the same clock.
+    /// When a draining relay disconnects its remaining channels, on the same clock.
     pub disconnects: Option<MonotonicTime>,
-    /// The pairs of nodes that a live route connects, the lower one first.
+    /// The pairs of nodes that a live route connects, lower ID first.
     pairs: Shared<BTreeSet<(NodeId, NodeId)>>,
 }
 
-/// Counters since the start, for status and metrics.
+/// Counters since startup, for status and metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Sessions established.
     pub welcomed: u64,
-    /// Sessions that a newer one of the same node replaced.
+    /// Sessions replaced by a newer session from the same node.
     pub replaced: u64,
-    /// Sessions closed for their silence.
+    /// Sessions closed for inactivity.
     pub dropped: u64,
     /// Registrations accepted.
     pub registered: u64,
     pub channels_opened: u64,
-    /// Tunnels admitted, in advance too.
+    /// Tunnels admitted, including those admitted in advance.
     pub admitted: u64,
-    /// Refusals by code.
+    /// Rejections by error code.
     pub refused: BTreeMap<String, u64>,
-    /// Sessions of nodes that have had one before.
+    /// Sessions from nodes that had a session before.
     #[serde(default, with = "Since::<2>")]
     pub reconnects: u64,
 }
 
-/// The current numbers.
+/// The relay's current gauge values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayGauges {
     pub sessions: usize,
     /// Registered endpoints.
     pub registrations: usize,
-    /// Channels, including those that wait for their peer.
+    /// Channels, including those waiting for their peer.
     pub channels: usize,
-    /// Requests that wait for a policy or a registration.
+    /// Requests waiting for a policy or a registration.
     pub waiting: usize,
 }
 
 /// The next step of a request.
 enum Step {
     Answer(NodeResponse),
-    /// Answer it when something has changed, or with this refusal when that long has passed since it came.
+    /// Retry when the state changes, or reply with this error once the timeout has passed since the request arrived.
     Wait(Duration, Refusal),
-    /// A node was asked; its answer decides.
+    /// The request was passed to a node, whose response decides the outcome.
     Asked,
 }
 
@@ -233,7 +236,7 @@ impl Behavior for Relay {
 }
 
 impl Relay {
-    /// The current numbers.
+    /// Returns the current gauge values.
     #[must_use]
     pub fn gauges(&self) -> RelayGauges {
         RelayGauges {
@@ -244,7 +247,7 @@ impl Relay {
         }
     }
 
-    /// With the mutation that ignores changes, refuses them all.
+    /// Drops or rejects every policy and revocation update. Used only by the mutation that ignores updates.
     fn ignores_change(&mut self, event: &Event, effects: &mut Vec<Effect>) -> bool {
         match event {
             Event::Policy { .. } | Event::Revoked { .. } => true,
@@ -256,7 +259,7 @@ impl Relay {
         }
     }
 
-    /// The requests that will be answered later.
+    /// The requests that are still waiting for a reply.
     #[must_use]
     pub fn unanswered(&self) -> BTreeSet<ReplyId> {
         let asks = self.asks.values().filter_map(|asked| match asked.what {
@@ -267,7 +270,7 @@ impl Relay {
         asks.chain(channels).chain(self.waiting.values().map(PendingRequest::reply)).collect_set()
     }
 
-    /// Whether there is a policy whose lease has ended.
+    /// Whether the relay has a policy whose lease has expired.
     #[must_use]
     pub fn lease_has_ended(&self, now: MonotonicTime) -> bool {
         self.policy.as_ref().is_some_and(|held| held.until <= now)
@@ -318,7 +321,7 @@ impl Relay {
                 let tokens = [LaneToken(draws[0].0), LaneToken(draws[1].0)];
                 effects.push(Effect::SwitchLane { reply: asker.reply, admission, tokens });
             }
-            // The actor has handled these; the transport has removed the trace.
+            // The actor has already handled these, and the transport has unwrapped `Traced`.
             NodeRequest::Revocations { .. }
             | NodeRequest::RevocationsGet
             | NodeRequest::Lease { .. }
@@ -340,7 +343,7 @@ impl Relay {
     }
 
     fn answered(&mut self, turn: Turn, ask: u64, response: Result<RelayResponse, String>, effects: &mut Vec<Effect>) {
-        // A request to a session that has ended was settled then.
+        // Requests to a session that has ended were settled when it ended.
         let Some(Asked { connection, what }) = self.asks.remove(&ask) else { return };
         let refusal = match response {
             Ok(RelayResponse::Done) => None,
@@ -369,7 +372,7 @@ impl Relay {
         ask
     }
 
-    /// Answers a request, and counts it if it is refused.
+    /// Replies to a request, and counts rejections.
     fn reply(&mut self, reply: ReplyId, response: NodeResponse, effects: &mut Vec<Effect>) {
         if let NodeResponse::Refused(refusal) = &response {
             *self.counters.refused.entry(refusal.code.to_string()).or_default() += 1;
@@ -377,7 +380,7 @@ impl Relay {
         effects.push(Effect::Reply { reply, response });
     }
 
-    /// Answers a request that was still pending.
+    /// Replies to a pending request.
     fn settle(&mut self, asker: Asker, response: NodeResponse, effects: &mut Vec<Effect>) {
         if let Some(connection) = self.connections.get_mut(&asker.connection) {
             connection.owed = connection.owed.saturating_sub(1);
@@ -385,14 +388,14 @@ impl Relay {
         self.reply(asker.reply, response, effects);
     }
 
-    /// Records that a request will be answered later.
+    /// Records that a request will get its reply later.
     fn owe(&mut self, asker: Asker) {
         if let Some(connection) = self.connections.get_mut(&asker.connection) {
             connection.owed += 1;
         }
     }
 
-    /// Refuses what would be answered later, where too much is pending already.
+    /// Rejects a request that would have to wait if too many are already pending.
     fn check_room(&self, asker: Asker) -> Result<(), Refusal> {
         use crate::limits::{RELAY_ASKS_MAX, RELAY_PENDING_PER_SESSION_MAX, RELAY_WAITING_MAX};
         let owed = self.connections.get(&asker.connection).map_or(0, |connection| connection.owed);

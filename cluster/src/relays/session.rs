@@ -1,4 +1,5 @@
-//! A node's session with one relay: when to dial, what to register, and when the relay counts as reachable.
+//! The state machine for a node's session with one relay. It decides when to dial, which endpoints to register, and
+//! when the relay counts as reachable.
 
 mod event;
 #[doc(hidden)]
@@ -35,13 +36,13 @@ pub struct Session {
     /// The relay's address.
     pub address: String,
     pub phase: Phase,
-    /// Failed attempts in a row.
+    /// The number of consecutive failed attempts.
     pub failures: u32,
-    /// Why the last attempt or session ended, for people.
+    /// A human-readable reason why the last attempt or session ended.
     pub last_error: Option<String>,
-    /// The generation of the last session; the boot count is its upper half.
+    /// The generation of the last session. Its upper half is the node's boot count.
     pub generation: Generation,
-    /// The last round-trip time, in microseconds, of this session.
+    /// The session's latest round-trip time, in microseconds.
     pub round_trip_us: Option<u64>,
     /// The version of the relay's active policy, as the relay reported it.
     pub policy: Version,
@@ -49,14 +50,14 @@ pub struct Session {
     pub endpoints: BTreeMap<LinkId, Endpoint>,
     /// Pings sent in this session.
     pub pings: u64,
-    /// Whether none was answered since the last one was sent.
+    /// Whether no reply has arrived since the last ping was sent.
     #[serde(default)]
     pub awaits_pong: bool,
-    /// What the relay reports to have applied.
+    /// The version that the relay reports as applied.
     pub applied: Version,
-    /// The newest of this node's revocations.
+    /// The version of this node's newest revocation.
     pub revocations: Version,
-    /// The seconds between two pings in a large pool; nothing where the relay is pinged each second.
+    /// The ping interval in seconds in a large pool, or `None` if the relay is pinged every second.
     #[serde(default, with = "Since::<2>")]
     pub rare_ping_seconds: Option<u8>,
 }
@@ -66,35 +67,35 @@ pub struct Session {
 pub enum Phase {
     /// Not started, or stopped.
     Idle,
-    /// A dial is under way.
+    /// A dial is in progress.
     Dialling,
-    /// Connected, hello not yet answered.
+    /// Connected, and waiting for the response to the hello.
     Greeting { connection: u64 },
     /// The session is established.
     Up { connection: u64 },
-    /// Until the retry timer.
+    /// Waiting for the retry timer.
     Waiting,
-    /// Ended on purpose: this node stops.
+    /// Closed deliberately because this node is shutting down.
     Stopped,
 }
 
-/// An endpoint of this node, as it is to be registered at the relay.
+/// An endpoint of this node that should be registered with the relay.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// The generation of its route.
+    /// The generation of the link's route.
     pub generation: Generation,
-    /// The grant to register.
+    /// The grant that permits the registration.
     pub grant: SignedGrant,
     /// The generation that the relay has confirmed in this session.
     pub registered: Option<Generation>,
-    /// Refusals in a row.
+    /// The number of consecutive rejections.
     pub refusals: u32,
-    /// The last refusal, for people.
+    /// The last rejection, for display.
     pub refusal: Option<Refusal>,
 }
 
 impl Session {
-    /// A session that has not begun. `boots` counts the starts of the node, so that generations only grow.
+    /// Creates an idle session. `boots` is the node's boot count, which ensures that generations only increase.
     #[must_use]
     pub fn new(relay: NodeId, boots: u32) -> Self {
         Self {
@@ -133,10 +134,10 @@ impl Session {
         effects.push(Effect::Dial { address: self.address.clone() });
     }
 
-    /// The dial has failed or the session has ended: waits and dials again.
+    /// Handles a failed dial or a closed session by scheduling a redial.
     fn ended(&mut self, turn: Turn, reason: String, effects: &mut Vec<Effect>) {
         let was_up = self.is_up();
-        // An established session proves that the relay works: only failures after it count.
+        // An established session proves that the relay works, so only later failures count.
         self.failures = if was_up { 1 } else { self.failures.saturating_add(1) };
         if was_up {
             effects.push(Effect::Down { reason: reason.clone() });
@@ -161,7 +162,7 @@ impl Session {
         self.address = address;
         match self.phase {
             Phase::Idle | Phase::Waiting => self.dial(effects),
-            // The pending dial ends by itself, and the next goes to the new address.
+            // Let the pending dial finish. The next one uses the new address.
             Phase::Dialling | Phase::Stopped => {}
             Phase::Greeting { connection } | Phase::Up { connection } => {
                 effects.push(Effect::Close { connection, reason: "the relay has a new address".to_owned() });
@@ -225,7 +226,8 @@ impl Session {
         }
     }
 
-    /// Starts the timer that forwards revocations to the relay. The delay lets the relay learn of them by itself first.
+    /// Starts the timer that forwards revocations to the relay. The delay gives the relay a chance to receive them
+    /// directly first.
     fn pass_on_later(&self, turn: Turn, effects: &mut Vec<Effect>) {
         if self.is_up() && self.applied < self.revocations {
             let spread = turn.random_below(3, REVOCATION_FORWARD_JITTER.as_millis() as u64);
@@ -260,7 +262,8 @@ impl Session {
         }
     }
 
-    /// Sends a rare ping with the node's next ones. While a ping is unanswered, the next follows within a second anyway.
+    /// Sends the next infrequent ping with the node's next batch of pings. If a ping is outstanding, another follows
+    /// within a second anyway.
     fn ping_soon(&self, effects: &mut Vec<Effect>) {
         if self.is_up() && !self.awaits_pong && self.rare_ping_seconds.is_some() {
             effects.push(Effect::StartTimer { timer: Timer::Ping, after_ms: 0 });
@@ -335,7 +338,7 @@ impl Behavior for Session {
                     self.failures = 0;
                     effects.push(Effect::Up { connection });
                     effects.push(start_ping());
-                    // The relay may have reported more than its policy's version while it answered the hello.
+                    // The relay may have reported a newer version than its policy's while it was handling the hello.
                     self.applied(turn, policy, Version(0), effects);
                     let links: Vec<LinkId> = self.endpoints.keys().copied().collect();
                     for link in links {

@@ -1,4 +1,5 @@
-//! When a relay is short of CPU, memory or file descriptors, and whom it refuses then (RP-20).
+//! Load shedding: detects when a relay is short of CPU, memory or file descriptors, and decides which requests it
+//! rejects (RP-20).
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,10 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-/// What a relay's process uses, and what is left to it. The default is short of nothing.
+/// The resource usage and headroom of a relay's process. The default value has no shortage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
-    /// How much of the processors that it may use it has used in the last seconds.
+    /// The CPU usage over the last few seconds, as a percentage of the processors available to the process.
     pub cpu_percent: u8,
     pub memory_bytes: Supply,
     pub descriptors: Supply,
@@ -30,7 +31,8 @@ pub struct Supply {
 }
 
 impl Supply {
-    /// `None` while at least the margin is left. Otherwise, whether the share for reserved links is used up too.
+    /// Returns `None` while at least the margin is free. Otherwise returns whether the share for reserved links is also
+    /// used up.
     fn shortage(self, margin_max: u64) -> Option<bool> {
         let margin = (self.total.saturating_mul(SHORTAGE_LEFT_PERCENT) / 100).min(margin_max);
         (self.left < margin).then_some(self.left <= margin / RESERVED_SHARE_DIVISOR)
@@ -48,12 +50,12 @@ enum Resource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Shortage {
     resource: Resource,
-    /// Whether reserved links are refused too.
+    /// Whether reserved links are also rejected.
     is_severe: bool,
     measured: MonotonicTime,
 }
 
-/// What a node asks of a relay.
+/// The kind of request that a node makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Demand {
     Tunnel,
@@ -61,16 +63,16 @@ enum Demand {
     Lane,
 }
 
-/// Decides what a relay refuses under load.
+/// Decides which requests a relay rejects under load.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shedding {
     shortage: Option<Shortage>,
-    /// When each consumer of a link was sent to other relays for a lack of CPU. The policy bounds it.
+    /// When each consumer of a link was turned away because of a CPU shortage. The policy bounds the size of this map.
     sent_away: BTreeMap<LinkId, BTreeMap<NodeId, MonotonicTime>>,
 }
 
 impl Shedding {
-    /// Takes a measurement. `is_alone` says that the pool has no other relay in service.
+    /// Records a measurement. `is_alone` means that the pool has no other relay in service.
     pub fn measured(&mut self, now: MonotonicTime, resources: Resources, is_alone: bool) {
         self.shortage = Shortage::of(now, resources, is_alone);
         self.sent_away.retain(|_, consumers| {
@@ -79,16 +81,16 @@ impl Shedding {
         });
     }
 
-    /// The refusal of a lane.
+    /// Returns an error if a lane should be rejected.
     #[must_use]
     pub fn lane(&self, now: MonotonicTime) -> Option<Refusal> {
         self.shortage?.refusal(now, Demand::Lane)
     }
 
-    /// The refusal of a tunnel.
+    /// Returns an error if a tunnel should be rejected.
     ///
-    /// A node that was refused tries all other relays first (RP-21), so if it asks again soon, they are dead, busy or out
-    /// of its reach. A lack of CPU then refuses it no longer, because slow service is better than none.
+    /// A rejected node tries all other relays first (RP-21). If it comes back soon, those relays must be down, busy or
+    /// unreachable. A CPU shortage then no longer rejects it, because slow service is better than none.
     pub fn tunnel(&mut self, now: MonotonicTime, link: LinkId, consumer: NodeId, is_reserved: bool) -> Option<Refusal> {
         let shortage = self.shortage?;
         let refusal = shortage.refusal(now, if is_reserved { Demand::ReservedTunnel } else { Demand::Tunnel })?;
@@ -99,15 +101,15 @@ impl Shedding {
         if now.duration_since(*since) >= RELAY_BACKOFF_MIN {
             *since = now;
         }
-        // Requests that come sooner were sent before the node knew of the refusal.
+        // Requests that arrive sooner were sent before the node saw the rejection.
         (now.duration_since(*since) < RELAY_BACKOFF_RETRY).then_some(refusal)
     }
 }
 
 impl Shortage {
-    /// The worst shortage in a measurement. A lack of CPU slows flows down but ends none, so it never refuses a
-    /// reserved link. It is ignored on a relay that `is_alone` in its pool, where a refusal would only delay a
-    /// connection.
+    /// Returns the worst shortage in a measurement. A CPU shortage slows flows down but does not break them, so it
+    /// never rejects a reserved link. It is ignored on a relay that `is_alone` in its pool, where a rejection would
+    /// only delay the connection.
     fn of(now: MonotonicTime, resources: Resources, is_alone: bool) -> Option<Self> {
         let found = [
             (Resource::Cpu, (resources.cpu_percent >= SHORTAGE_CPU_PERCENT && !is_alone).then_some(false)),
@@ -119,12 +121,12 @@ impl Shortage {
         Some(Self { resource, is_severe, measured: now })
     }
 
-    /// The refusal of a demand, unless the measurement is outdated.
+    /// Returns an error if the request should be rejected and the measurement is still current.
     fn refusal(&self, now: MonotonicTime, demand: Demand) -> Option<Refusal> {
         let is_refused = match demand {
             Demand::Tunnel => true,
             Demand::ReservedTunnel => self.is_severe,
-            // A flow costs less CPU on a lane than on its circuit, where it stays if it is refused.
+            // A flow uses less CPU on a lane than on its circuit, where it would stay if the lane were rejected.
             Demand::Lane => self.resource != Resource::Cpu,
         };
         let resource = match self.resource {
@@ -148,7 +150,7 @@ mod tests {
 
     const NOW: MonotonicTime = MonotonicTime::ZERO;
 
-    /// Whether an ordinary tunnel, a reserved one and a lane are refused.
+    /// Returns whether an ordinary tunnel, a reserved tunnel and a lane are rejected.
     fn refused(resources: Resources, is_alone: bool, age: Duration) -> [bool; 3] {
         let (shortage, now) = (Shortage::of(NOW, resources, is_alone), NOW.saturating_add(age));
         [Demand::Tunnel, Demand::ReservedTunnel, Demand::Lane]

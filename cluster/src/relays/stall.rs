@@ -1,4 +1,4 @@
-//! How long flows stalled while their circuit or their lane left a relay: a histogram for each cause.
+//! Histograms of how long flows stalled while their circuit or lane failed over, by cause.
 
 use core::{fmt, time::Duration};
 use std::collections::BTreeMap;
@@ -24,12 +24,12 @@ impl fmt::Display for StallCause {
     }
 }
 
-/// Stalls by cause, each within [`STALL_BOUNDS_MS`].
+/// A histogram for each cause, with the buckets in [`STALL_BOUNDS_MS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stalls(BTreeMap<StallCause, Histogram>);
 
 impl Stalls {
-    /// One more stall.
+    /// Records a stall.
     pub fn record(&mut self, cause: StallCause, duration: Duration) {
         self.0.entry(cause).or_default().record(&STALL_BOUNDS_MS, duration);
     }

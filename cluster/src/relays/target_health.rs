@@ -1,5 +1,7 @@
-//! Whether a node reaches the targets of its links, as the connections of applications show it. Nothing else tries a target:
-//! a database counts a connection without a login as an error, and blocks a host for too many.
+//! Passive health checks for link targets, based on the connections that applications make.
+//!
+//! Targets are never probed actively, because a database counts a connection without a login as an error, and blocks a
+//! host after too many.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +14,12 @@ use crate::{
     printable::shortened,
 };
 
-/// A target that no recent connection has reached.
+/// A target whose recent connections have failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetFailure {
-    /// The route that leads to it.
+    /// The generation of the route to the target.
     pub generation: Generation,
-    /// Connections that have failed in a row.
+    /// The number of consecutive failed connections.
     pub connections: u64,
     /// How long ago the first of them failed.
     pub seconds: u64,
@@ -25,7 +27,7 @@ pub struct TargetFailure {
     pub reason: String,
 }
 
-/// The recent connections of each link whose target is beside this node.
+/// The recent connection results for each link whose target this node connects to.
 #[derive(Debug, Default)]
 pub struct TargetHealth(BTreeMap<LinkId, Target>);
 
@@ -57,8 +59,8 @@ impl Target {
 }
 
 impl TargetHealth {
-    /// Notes how a connection to a target went: `failure` is why it was not reached. Returns whether that has begun or ended
-    /// a problem.
+    /// Records the result of a connection to a target. `failure` is the error, if any. Returns whether the target
+    /// changed between healthy and failing.
     pub fn note(&mut self, now: MonotonicTime, link: LinkId, generation: Generation, failure: Option<&str>) -> bool {
         let untried = || Target { generation, reached: None, failed: None };
         let target = self.0.entry(link).or_insert_with(untried);
@@ -76,12 +78,12 @@ impl TargetHealth {
         was_failing != target.failing(now).is_some()
     }
 
-    /// The link no longer ends here.
+    /// Forgets a link that no longer ends at this node.
     pub fn forget(&mut self, link: LinkId) {
         self.0.remove(&link);
     }
 
-    /// The targets that fail now.
+    /// The targets that are currently failing.
     pub fn failing(&self, now: MonotonicTime) -> impl Iterator<Item = (LinkId, TargetFailure)> {
         self.0.iter().filter_map(move |(link, target)| {
             let Failures { count, first, reason, .. } = target.failing(now)?;
@@ -98,8 +100,8 @@ mod tests {
 
     use super::*;
 
-    /// How many connections count as failed after these, one a second: `+` reaches the target, `-` does not, `.` is a long
-    /// pause and `>` gives the link another target.
+    /// Returns the failure count after a history of one event per second. `+` is a successful connection, `-` is a
+    /// failed one, `.` is a long pause, and `>` retargets the link.
     fn failed(history: &str) -> Option<u64> {
         let (mut health, mut now, mut generation) = (TargetHealth::default(), MonotonicTime::ZERO, Generation(1));
         for step in history.chars() {

@@ -1,8 +1,7 @@
-//! Whether packets to an address travel over UDP, or over TCP where a network blocks UDP. The answers that arrive
-//! decide.
+//! Falls back from UDP to TCP for an address whose network blocks UDP, based on which replies arrive.
 //!
-//! The usual order of the phases is `Udp`, `Connecting`, `Comparing`, `Tcp`, `Returning`, and `Udp` again. An answer
-//! over UDP during `Connecting` or `Comparing` ends the attempt. In `Tcp`, only the answer to a probe leads back.
+//! The usual order of the phases is `Udp`, `Connecting`, `Comparing`, `Tcp`, `Returning`, and `Udp` again. A reply over
+//! UDP during `Connecting` or `Comparing` cancels the fallback. In `Tcp`, only a reply to a probe switches back.
 
 use core::time::Duration;
 
@@ -14,28 +13,28 @@ use crate::limits::{
     UDP_SILENCE_MAX,
 };
 
-/// How one address is reached.
+/// The fallback state for one address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TcpFallback {
     phase: Phase,
-    /// Since when nothing has come back of what was sent.
+    /// When the oldest packet without a reply was sent.
     unanswered: Option<MonotonicTime>,
     /// When the last packet was sent.
     sent: MonotonicTime,
-    /// Until when a packet may be a bare acknowledgement of the last one that came back.
+    /// Until this time, an outgoing packet may be just an ACK of the last received packet, and needs no reply.
     acknowledges_until: MonotonicTime,
-    /// Whether only the answer to a probe counts: a firewall that lets no UDP out may still let it in.
+    /// Whether only a probe reply counts, because a firewall that blocks outbound UDP may still allow inbound UDP.
     is_suspected: bool,
-    /// From when UDP is given up until it works again.
+    /// Set from the time UDP is abandoned until it works again.
     blocked: Option<Blocked>,
-    /// How many connections over TCP have failed in a row.
+    /// The number of consecutive failed TCP connections.
     failures: u32,
-    /// Whether a packet was sent, or the address was suspected, since the last attempt over TCP began. Without this
-    /// condition, ticks would go on dialling a relay that was removed.
+    /// Whether a packet was sent, or the address was suspected, since the last TCP attempt started. Without this
+    /// condition, ticks would keep dialing a relay that was removed.
     is_used: bool,
     /// When the next connection over TCP may be tried.
     connects_from: MonotonicTime,
-    /// When UDP has worked again last.
+    /// When UDP last recovered.
     returned: Option<MonotonicTime>,
     probe_interval: Duration,
     grace: Duration,
@@ -44,8 +43,8 @@ pub struct TcpFallback {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Blocked {
     since: MonotonicTime,
-    /// When the first packet came back over TCP. Until then no firewall is to blame: the kernel of a frozen relay accepts
-    /// connections too.
+    /// When the first packet arrived over TCP. A firewall cannot be assumed before then, because the kernel of a frozen
+    /// relay also accepts connections.
     tcp_answered: Option<MonotonicTime>,
 }
 
@@ -53,64 +52,65 @@ struct Blocked {
 enum Phase {
     #[default]
     Udp,
-    /// UDP is silent, and TCP is tried.
+    /// UDP gets no replies, so TCP is being tried.
     Connecting,
-    /// TCP has connected, so the host is there. UDP is blocked if a probe is not answered either.
+    /// TCP connected, so the host is up. UDP is blocked if a probe still gets no reply.
     Comparing { until: MonotonicTime },
     Tcp {
         /// When UDP is tried again.
         probes_at: MonotonicTime,
     },
-    /// UDP works again. A relay forwards packets of channels only from an address that it knows, and learns the new one from
-    /// the session, so they stay on TCP for a moment.
+    /// UDP works again. Channel packets stay on TCP briefly, because a relay forwards them only from a known address
+    /// and has to learn the new address from the session first.
     Returning { until: MonotonicTime },
 }
 
-/// What happens.
+/// The inputs of [`TcpFallback`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A packet is sent.
     Sent,
     /// Some time has passed.
     Tick,
-    /// Probes of a circuit or pings of a session do not get through there.
+    /// Circuit probes or session pings to this address are not getting through.
     Suspected {
-        /// For how long that is known.
+        /// How long they have been failing.
         silence: Duration,
     },
-    /// A packet has come back over UDP.
+    /// A packet arrived over UDP.
     ReceivedUdp,
-    /// One has come back over TCP.
+    /// A packet arrived over TCP.
     ReceivedTcp,
-    /// A probe over UDP was answered.
+    /// A reply to a UDP probe arrived.
     ProbeAnswered,
     /// TCP has connected.
     Connected,
-    /// That connection has ended, or there was none in time.
+    /// The TCP connection ended, or the attempt timed out.
     Disconnected,
 }
 
-/// What the socket is to do.
+/// The actions that the socket performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Connect over TCP, in place of a connection that there may be.
+    /// Connect over TCP, replacing any existing connection.
     Connect,
-    /// The same after one that carried packets has ended. Circuits are to leave that relay: it has died, or does not know the
-    /// next connection yet.
+    /// Like `Connect`, after a connection that carried packets has ended. Circuits should leave that relay, because it
+    /// has either died or does not know the new connection yet.
     Reconnect,
-    /// End that connection.
+    /// Close the TCP connection.
     Disconnect,
-    /// Ask for an answer over UDP.
+    /// Send a probe over UDP.
     Probe,
-    /// Resend the packets that began a connection, because they get through now and their next repetition is seconds
-    /// away.
+    /// Resend the initial packets of a connection, because they can get through now and their next retransmission is
+    /// seconds away.
     Repeat,
-    /// Have the session show the relay this node's UDP address now. Its next ping may come after TCP is closed.
+    /// Make the session announce this node's UDP address to the relay now. Its next ping might come only after TCP is
+    /// closed.
     Announce,
 }
 
 impl TcpFallback {
-    /// Extends the timeouts by `grace`, because the node runs late.
+    /// Extends the timeouts by `grace` because the node is lagging.
     #[doc(hidden)]
     pub const fn set_grace(&mut self, grace: Duration) {
         self.grace = grace;
@@ -126,7 +126,7 @@ impl TcpFallback {
         }
     }
 
-    /// Since when everything travels over TCP, if it does and is answered.
+    /// Returns when the fallback started, if all packets use TCP and replies are arriving.
     #[must_use]
     pub fn blocked_since(&self) -> Option<MonotonicTime> {
         let blocked = self.blocked?;
@@ -136,29 +136,30 @@ impl TcpFallback {
         blocked.tcp_answered.map(|_| blocked.since)
     }
 
-    /// Whether the address is reached over UDP, and no fallback is under way.
+    /// Whether the address uses UDP and no fallback is in progress.
     #[must_use]
     pub const fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Udp) && self.blocked.is_none()
     }
 
-    /// Whether [`Event::Tick`] is needed. One unanswered packet needs none, because QUIC repeats whatever matters.
+    /// Whether [`Event::Tick`] is needed. A single packet without a reply needs no tick, because QUIC retransmits
+    /// anything important.
     #[must_use]
     pub fn needs_ticks(&self) -> bool {
         self.is_overdue() || self.is_suspected || !matches!(self.phase, Phase::Udp | Phase::Tcp { .. })
     }
 
-    /// Whether packets were still sent well after the first unanswered one.
+    /// Whether more packets were sent well after the first one that got no reply.
     fn is_overdue(&self) -> bool {
         self.unanswered.is_some_and(|since| self.sent.duration_since(since) >= FALLBACK_TICK)
     }
 
-    /// Takes an event, and returns what follows from it.
+    /// Handles an event and returns the resulting effect, if any.
     pub fn on(&mut self, now: MonotonicTime, event: Event) -> Option<Effect> {
         let unused = now.duration_since(self.sent);
         match event {
             Event::Sent => {
-                // A packet that was never repeated has needed no answer.
+                // A packet that was never retransmitted did not need a reply.
                 if unused > TCP_SILENCE_MAX && !self.is_overdue() {
                     self.unanswered = None;
                 }
@@ -169,7 +170,7 @@ impl TcpFallback {
                 }
                 self.follow(now)
             }
-            // Otherwise an address that the node no longer uses would need ticks for ever.
+            // Otherwise an address that the node no longer uses would need ticks forever.
             Event::Tick | Event::Disconnected if unused >= TCP_STREAM_IDLE_MAX => {
                 (core::mem::take(self).phase != Phase::Udp).then_some(Effect::Disconnect)
             }
@@ -194,7 +195,7 @@ impl TcpFallback {
         }
     }
 
-    /// Does what is due.
+    /// Handles expired timeouts.
     fn follow(&mut self, now: MonotonicTime) -> Option<Effect> {
         let silence = now.duration_since(self.unanswered.unwrap_or(now)).saturating_sub(self.grace);
         match self.phase {
@@ -225,7 +226,7 @@ impl TcpFallback {
         Effect::Connect
     }
 
-    /// Switches to TCP. If UDP has returned only lately, the interval between its probes doubles.
+    /// Switches to TCP. If UDP recovered only recently, the probe interval doubles.
     fn give_up_udp(&mut self, now: MonotonicTime) -> Effect {
         let flaps = self.returned.is_some_and(|at| now.duration_since(at) < UDP_FLAPS_WITHIN);
         let longer = if flaps { self.probe_interval * 2 } else { UDP_PROBE_INTERVAL_MIN };
@@ -237,7 +238,7 @@ impl TcpFallback {
         Effect::Repeat
     }
 
-    /// Begins the return to UDP. If UDP answers about as soon as TCP did, the host itself was silent, so the outage
+    /// Starts switching back to UDP. If UDP replies about as soon as TCP did, the host itself was down, so the outage
     /// does not count as blocked UDP.
     fn return_to_udp(&mut self, now: MonotonicTime) {
         self.phase = Phase::Returning { until: now.saturating_add(TCP_LINGER) };
@@ -249,7 +250,7 @@ impl TcpFallback {
         }
     }
 
-    /// The first answer shows that the host is awake, so UDP is asked once more.
+    /// The first TCP reply shows that the host is running, so UDP is probed once more.
     fn heard_over_tcp(&mut self, now: MonotonicTime) -> Option<Effect> {
         let blocked = self.blocked.as_mut()?;
         if !matches!(self.phase, Phase::Tcp { .. }) {
@@ -268,7 +269,7 @@ impl TcpFallback {
             self.acknowledges_until = now.saturating_add(FALLBACK_ACK_WITHIN);
         }
         match self.phase {
-            // Perhaps only the other direction works.
+            // UDP may work only in the inbound direction.
             Phase::Tcp { .. } => None,
             Phase::Returning { .. } => {
                 self.unanswered = None;
@@ -301,8 +302,8 @@ impl TcpFallback {
 
     fn disconnected(&mut self, now: MonotonicTime) -> Option<Effect> {
         match self.phase {
-            // Reconnects at once only if the connection has answered, because a proxy in front of a dead relay accepts
-            // every one.
+            // Reconnect immediately only if the connection delivered a reply, because a proxy in front of a dead relay
+            // accepts every connection.
             Phase::Tcp { .. } if self.failures == 0 => {
                 self.phase = Phase::Connecting;
                 self.failures = 1;
@@ -330,7 +331,7 @@ impl TcpFallback {
 mod tests {
     use super::*;
 
-    /// What happens at which millisecond, with what follows.
+    /// Plays a list of steps, each with a time in milliseconds, an event and the expected effect.
     #[track_caller]
     fn play(fallback: &mut TcpFallback, steps: &[(u64, Event, Option<Effect>)]) {
         for (ms, event, expected) in steps {
@@ -360,7 +361,7 @@ mod tests {
     #[test]
     fn tcp_takes_over_where_only_udp_is_silent() {
         blocked();
-        // A host that is gone answers on neither, and is asked for less and less.
+        // A host that is down replies on neither protocol, and is retried with backoff.
         let mut fallback = TcpFallback::default();
         play(
             &mut fallback,
@@ -375,7 +376,7 @@ mod tests {
                 (1_602, Event::Sent, Some(Effect::Connect)),
             ],
         );
-        // One that has just come back answers on both.
+        // A host that has just come back replies on both.
         play(
             &mut fallback,
             &[
@@ -478,7 +479,7 @@ mod tests {
     fn pings_that_are_answered_need_no_tick_and_no_tcp() {
         for (mut fallback, received) in [(TcpFallback::default(), Event::ReceivedUdp), (blocked(), Event::ReceivedTcp)]
         {
-            // The acknowledgement of each pong stays unanswered for more than a second.
+            // The ACK of each pong gets no reply for more than a second.
             for start in [3_000, 4_100, 5_200] {
                 for (after, event) in [(0, Event::Sent), (10, received), (35, Event::Sent)] {
                     play(&mut fallback, &[(start + after, event, None)]);
@@ -516,7 +517,7 @@ mod tests {
                 (2_110, Event::Connected, Some(Effect::Repeat)),
                 (2_120, Event::Sent, Some(Effect::Probe)),
                 (5_120, Event::Sent, Some(Effect::Connect)),
-                // But not one after the other, if none answers.
+                // It does not keep reconnecting immediately if no connection delivers a reply.
                 (5_130, Event::Connected, Some(Effect::Repeat)),
                 (5_140, Event::Disconnected, None),
             ],

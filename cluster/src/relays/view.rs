@@ -1,4 +1,5 @@
-//! What snapshots contain about relays and links: for the nodes that use them, and for the relays that admit tunnels.
+//! The parts of a snapshot that describe relays and links, both for the nodes that use them and for the relays that
+//! admit tunnels.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +22,15 @@ pub struct RelayView {
     pub domain: FailureDomain,
     /// Whether it runs on a control node.
     pub local: bool,
-    /// Whether it counts as capacity: its address was reached (RP-7). Nodes dial pending ones too, to find out.
+    /// Whether the relay counts as capacity because a node has reached its address (RP-7). Nodes also dial pending
+    /// relays to verify them.
     pub ready: bool,
     /// Whether it is being drained.
     pub draining: bool,
-    /// Whether most nodes miss it, so that the others use it only as a last resort (RP-18).
+    /// Whether most nodes cannot reach it, in which case the others use it only as a last resort (RP-18).
     #[serde(default, with = "Since::<3>")]
     pub is_unreachable: bool,
-    /// Whether it runs on a control node that has never had the right to sign, and may get it at any time (RP-26).
+    /// Whether it runs on a control node that has never been allowed to sign, but could be at any time (RP-26).
     #[serde(default, with = "Since::<3>")]
     pub awaits_promotion: bool,
 }
@@ -54,7 +56,7 @@ pub struct LinkView {
 }
 
 impl LinkView {
-    /// Whether the recipient accepts HTTP requests for the link, at the ports that its host has for all of them.
+    /// Whether the recipient accepts HTTP requests for the link on its host's shared HTTP ports.
     #[doc(hidden)]
     #[must_use]
     pub fn has_http_addresses(&self) -> bool {
@@ -87,13 +89,13 @@ pub struct PolicyRoute {
     pub consumers: BTreeSet<NodeId>,
     /// The node that may register the endpoint.
     pub target: NodeId,
-    /// Whether an overloaded relay refuses it last (RP-20).
+    /// Whether an overloaded relay rejects this route last (RP-20).
     #[serde(default, with = "Since::<2>")]
     pub is_reserved: bool,
 }
 
 impl RelayPolicy {
-    /// Whether a live route connects these two nodes, in either direction; a channel needs one.
+    /// Whether a live route connects these two nodes, in either direction. A channel requires such a route.
     #[must_use]
     pub fn is_allowed(&self, one: NodeId, other: NodeId) -> bool {
         self.routes.values().any(|route| {

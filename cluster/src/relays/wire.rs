@@ -1,4 +1,4 @@
-//! Messages between nodes and relays, and on the streams of a circuit.
+//! Wire messages between nodes and relays, and on the streams of a circuit.
 
 pub mod detach;
 pub mod flow;

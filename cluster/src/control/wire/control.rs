@@ -1,4 +1,5 @@
-//! Messages of the control protocol (`postroad-control/LEVEL`): from any node to a control node, and among control nodes.
+//! Messages of the control protocol (`postroad-control/LEVEL`), which nodes use to talk to control nodes and control
+//! nodes use to talk to each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,34 +23,36 @@ use crate::{
 /// A request to a control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlRequest {
-    /// The caller's next snapshot; answered as soon as there is a newer one, else at the request's deadline.
+    /// Long-polls for the caller's next snapshot. The response comes as soon as a newer snapshot exists, or at the
+    /// request's deadline.
     SnapshotAfter {
         /// The version that the caller has.
         have: Version,
-        /// The hash of its content, so that equal content is not sent again.
+        /// The hash of that snapshot's content, so that unchanged content is not sent again.
         content_hash: Option<[u8; 32]>,
     },
-    /// A new certificate for the caller's (new) key.
+    /// Requests a new certificate for the caller's key, which may be new.
     CertificateRenew {
         /// The key.
         public: PublicKeyBytes,
     },
-    /// Forwards a command to the leader. Control nodes may propose anything, others only what concerns themselves.
+    /// Forwards a command to the leader. Control nodes may propose any command. Other nodes may only propose commands
+    /// about themselves.
     Propose { command: Box<Command> },
-    /// Soft state; the newest wins.
+    /// A node's report. Reports are soft state, and the newest one wins.
     Report(FleetReport),
-    /// A message of the Raft group, between control nodes only.
+    /// A Raft message. Only control nodes may send it.
     Raft {
         /// The message, encoded by the Raft crate.
         message: Vec<u8>,
     },
-    /// A request of the HTTP API, by an operator or another node's command line: method, path and JSON body.
+    /// An HTTP API request from an operator or from another node's CLI.
     Api {
         /// `GET`, `POST` or `DELETE`.
         method: String,
         /// Path and query.
         path: String,
-        /// The JSON body, or nothing.
+        /// The JSON body, which may be empty.
         body: Vec<u8>,
     },
     /// A node's report, forwarded to the leader by the control node that received it.
@@ -58,109 +61,113 @@ pub enum ControlRequest {
         from: NodeId,
         report: FleetReport,
     },
-    /// A page of a node's console, through a control node that it is connected to; for any member, since it only
-    /// reads.
+    /// Fetches a page of a node's console through a control node that the node is connected to. Any member may send it,
+    /// because it is read-only.
     PageGet {
         node: NodeId,
         /// The page: path and query.
         path: String,
     },
-    /// An action of a node's console, through a control node that it is connected to; for control nodes only.
+    /// Runs a console action on a node through a control node that the node is connected to. Only control nodes may
+    /// send it.
     RemoteAction {
         node: NodeId,
-        /// The path of the API that does it.
+        /// The API path of the action.
         path: String,
     },
-    /// Any other request, as part of a trace, which the receiver continues.
+    /// Wraps another request with a trace ID, so that the receiver continues the trace.
     Traced {
         trace: TraceId,
-        /// The request, encoded like one.
+        /// The encoded inner request.
         request: Vec<u8>,
     },
-    /// A report with the sender's release. It takes the place of `Report` on connections of level 2 and above.
+    /// A report with the sender's release. Replaces `Report` on connections at level 2 and above.
     AnnouncedReport { release: Release, report: FleetReport },
-    /// The same in place of `ReportForward`.
+    /// A forwarded report with the reporting node's release. Replaces `ReportForward` at level 2 and above.
     AnnouncedReportForward { from: NodeId, release: Release, report: FleetReport },
-    /// The releases that a control node has heard of; between control nodes, on connections of level 2 and above.
+    /// Requests the release announcements that a control node has received. Used between control nodes, at level 2 and
+    /// above.
     Releases,
-    /// Takes the place of `SnapshotAfter` from level 2 on. Entries that do not concern the caller leave it waiting.
+    /// Replaces `SnapshotAfter` at level 2 and above. Log entries that do not concern the caller do not end the poll.
     SnapshotPoll(SnapshotPoll),
-    /// Takes the place of `AnnouncedReport` from level 2 on. The answer is `Done` once the leader has the report, and
-    /// `Refused` if the report has to be sent whole.
+    /// Replaces `AnnouncedReport` at level 2 and above. The response is `Done` once the leader has the report, or
+    /// `Refused` if the caller must send the full report.
     ReportUpdate {
         release: Release,
-        /// From the previous report on this connection.
+        /// The delta from the previous report on this connection.
         report: Delta,
     },
-    /// The same in place of `AnnouncedReportForward`, for many nodes at once.
+    /// Forwards the report deltas of many nodes in one batch. Replaces `AnnouncedReportForward`.
     ReportsForward(Vec<ForwardedReport>),
-    /// The last report of each node; from another control node to the leader, from level 2 on.
+    /// Requests the latest report of each node. Sent by another control node to the leader, at level 2 and above.
     FleetReports,
-    /// Keys of secrets; at level 2 and above. A control node gets any, another node those of its own snapshot.
+    /// Requests the encryption keys of secrets, at level 2 and above. A control node can get any key. Other nodes get
+    /// only the keys for their own snapshot.
     SecretKeys { ids: BTreeSet<SecretKeyId> },
-    /// Stores the key of a value that the sender is about to propose; between control nodes, at level 2 and above.
+    /// Stores the key of a secret value that the sender is about to propose. Used between control nodes, at level 2 and
+    /// above.
     SecretKeyStore { id: SecretKeyId, key: SecretKeyBytes },
-    /// A `RemoteAction` with a JSON body; for control nodes only, at level 2 and above.
+    /// A `RemoteAction` with a JSON body. Only control nodes may send it, at level 2 and above.
     RemoteRequest { node: NodeId, path: String, body: Vec<u8> },
-    /// A part of the archive of a release; on connections of level 2 and above.
+    /// Reads part of a release archive, on connections at level 2 and above.
     ArchiveRead {
         id: Digest,
         offset: u64,
-        /// Whether a control node that lacks the archive should fetch it from the others.
+        /// Whether a control node that does not have the archive should fetch it from the others.
         fetch_missing: bool,
     },
-    /// From a restored control node to a node: its last snapshot, as it was signed; at level 2 and above. The answer is
-    /// `Snapshot`, or `Unchanged` if the node has none.
+    /// Sent by a restored control node to ask a node for its last signed snapshot, at level 2 and above. The response
+    /// is `Snapshot`, or `Unchanged` if the node has none.
     LastSnapshot,
 }
 
-/// A control node's answer.
+/// A control node's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlResponse {
     /// A newer snapshot.
     Snapshot(Box<SignedSnapshot>),
-    /// No newer one until the deadline.
+    /// No newer snapshot appeared before the deadline.
     Unchanged,
-    /// A certificate and its issuer's, DER, leaf first.
+    /// The certificate and its issuer's certificate, DER-encoded, leaf first.
     Certificate { chain: Vec<Vec<u8>> },
     /// The outcome of a command.
     Outcome(Outcome),
     /// This node is not the leader and could not reach it.
     NoLeader {
-        /// The leader, as far as known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// Accepted.
     Done,
-    /// A message of the Raft group.
+    /// A Raft message.
     Raft {
         /// The message, encoded by the Raft crate.
         message: Vec<u8>,
     },
-    /// An answer of the HTTP API.
+    /// An HTTP API response.
     Api {
         /// The HTTP status.
         status: u16,
         /// The JSON body.
         body: Vec<u8>,
     },
-    /// Not done, and why.
+    /// The request was rejected.
     Refused(Refusal),
-    /// A newer snapshot that is part of a trace: that of the newest entry in it.
+    /// A newer snapshot, with the trace ID of the newest log entry that it reflects.
     SnapshotTraced {
         trace: TraceId,
         /// The snapshot.
         signed: Box<SignedSnapshot>,
     },
-    /// The answer to [`ControlRequest::Releases`].
+    /// The response to [`ControlRequest::Releases`].
     Releases(Announcements),
-    /// The answer to [`ControlRequest::SnapshotPoll`].
+    /// The response to [`ControlRequest::SnapshotPoll`].
     SnapshotUpdate(Box<SnapshotUpdate>),
-    /// The answer to [`ControlRequest::FleetReports`].
+    /// The response to [`ControlRequest::FleetReports`].
     FleetReports(BTreeMap<NodeId, FleetReport>),
-    /// Those of the requested keys that the control node has and that the caller may have.
+    /// The requested keys, limited to those that the control node has and the caller is allowed to read.
     SecretKeys(BTreeMap<SecretKeyId, SecretKeyBytes>),
-    /// The answer to [`ControlRequest::ArchiveRead`].
+    /// The response to [`ControlRequest::ArchiveRead`].
     ArchivePart(ArchivePart),
 }
 

@@ -1,12 +1,15 @@
-//! Messages of `postroad-directory/LEVEL`, by which a fleet finds a control node at an address that it does not know.
-//! Nodes can dial only relays then, and so can a control node that was restored from a backup.
+//! Messages of the directory protocol (`postroad-directory/LEVEL`), which lets nodes find a control node at an address
+//! that they do not know.
+//!
+//! In that situation relays are the only peers that nodes can dial. The same is true of a control node that was
+//! restored from a backup.
 
 use postroad_core::codec::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 
-/// Asks a relay for a control node.
+/// Asks a relay for the address of a control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryRequest {
     /// The caller's own address, if it is a control node that the relay may not know.
@@ -19,7 +22,7 @@ impl Message for DirectoryRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryResponse {
-    /// A control node to which the relay is connected, with its address. The caller checks both by dialling it.
+    /// A control node that the relay is connected to, and its address. The caller verifies both by dialing it.
     pub control: Option<(NodeId, String)>,
 }
 

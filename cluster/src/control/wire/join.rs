@@ -1,4 +1,6 @@
-//! Messages of joining (`postroad-join/1`): one request, one response, without a valid certificate of the joiner.
+//! Messages of the join protocol (`postroad-join/1`).
+//!
+//! The protocol is a single request and response, and the joining host does not need a valid certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +13,23 @@ use crate::{
     refusal::Refusal,
 };
 
-/// A request of whoever has no valid certificate.
+/// A request from a host that has no valid certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinRequest {
-    /// To be enrolled.
+    /// Requests enrollment in the cluster.
     Enrol {
-        /// The token's public number.
+        /// The token's public ID.
         token: TokenId,
-        /// The proof that the joiner knows the secret: an HMAC over the TLS exporter and its public key.
+        /// Proof that the joining host knows the token's secret: an HMAC over the TLS exporter and the host's public
+        /// key.
         proof: [u8; 32],
-        /// Who joins.
+        /// The details of the joining host.
         enrolment: Enrolment,
     },
-    /// A node wants a new certificate for the key that it joined with, since its last one has expired.
+    /// Requests a new certificate for the key that the node joined with, because its last certificate has expired.
     Renew {
         node: NodeId,
-        /// The signature of that key over the TLS exporter.
+        /// A signature over the TLS exporter, made with that key.
         signature: Vec<u8>,
     },
 }
@@ -35,23 +38,23 @@ impl Message for JoinRequest {
     const NAME: &'static str = "join request";
 }
 
-/// A control node's answer.
+/// A control node's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinResponse {
-    /// The joiner is a node, with this certificate.
+    /// The host is a member of the cluster and receives its certificate.
     Welcome {
         cluster: Name,
-        /// Its number.
+        /// The node's ID.
         node: NodeId,
         roles: BTreeSet<Role>,
-        /// Its certificate and the issuer's, DER, leaf first.
+        /// The node's certificate and its issuer's certificate, DER-encoded, leaf first.
         chain: Vec<Vec<u8>>,
-        /// The trusted authorities' certificates, DER.
+        /// The certificates of the trusted authorities (root CAs), DER-encoded.
         authorities: Vec<Vec<u8>>,
         /// The control nodes' addresses.
         controls: BTreeMap<NodeId, String>,
     },
-    /// Not enrolled, and why.
+    /// The request was rejected.
     Refused(Refusal),
 }
 

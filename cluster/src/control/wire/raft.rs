@@ -1,5 +1,6 @@
-//! Messages of the Raft group, and what it stores on disk: types of our own, so that the Raft library can change
-//! while logs and peers stay.
+//! Raft messages and on-disk records.
+//!
+//! Postroad defines its own types for these, so that changing the Raft library does not break existing logs or peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{command::Command, id::NodeId};
 
-/// The position of an entry: indexes have no gaps, and of two logs the one with the higher last term is newer.
+/// The position of a log entry. Indexes are contiguous. Of two logs, the one with the higher last term is newer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
     /// The term of the leader that proposed it.
     pub term: u64,
-    /// Its index, from 0.
+    /// The entry's index, starting at 0.
     pub index: u64,
 }
 
@@ -27,7 +28,7 @@ pub struct VoteRecord {
     pub term: u64,
     /// The candidate or leader.
     pub node: NodeId,
-    /// Whether a majority has granted it: the node leads the term.
+    /// Whether a quorum granted the vote, which makes `node` the leader for the term.
     pub granted: bool,
 }
 
@@ -35,20 +36,21 @@ impl Message for VoteRecord {
     const NAME: &'static str = "vote";
 }
 
-/// The members of the group.
+/// The members of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipRecord {
-    /// One set of voters, two while the set changes; a decision then needs a majority of both.
+    /// One set of voters, or two during a membership change (joint consensus). A decision then needs a majority of both
+    /// sets.
     pub voters: Vec<BTreeSet<NodeId>>,
-    /// Every member with its address; one that is in no set of voters is a learner.
+    /// Every member with its address. A member that is not in any voter set is a learner.
     pub nodes: BTreeMap<NodeId, String>,
 }
 
-/// An entry of the log, as it is stored and sent.
+/// A log entry, in its stored and wire form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogRecord {
     pub place: LogPosition,
-    /// What it holds.
+    /// The entry's content.
     pub payload: LogPayload,
 }
 
@@ -56,10 +58,10 @@ impl Message for LogRecord {
     const NAME: &'static str = "log entry";
 }
 
-/// What an entry holds.
+/// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogPayload {
-    /// Nothing: a new leader begins its term with it.
+    /// A no-op entry, which a new leader appends at the start of its term.
     Blank,
     /// A command for the state machine.
     Command(Box<Command>),
@@ -69,12 +71,12 @@ pub enum LogPayload {
     Traced { trace: TraceId, command: Box<Command> },
 }
 
-/// What a snapshot of the state machine holds.
+/// The metadata of a state machine snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateSnapshotMeta {
-    /// The last entry in it.
+    /// The last entry included in the snapshot.
     pub last: LogPosition,
-    /// The entry of the last membership in it.
+    /// The position of the last membership entry included in the snapshot.
     pub membership_at: Option<LogPosition>,
     pub membership: MembershipRecord,
 }
@@ -83,59 +85,59 @@ impl Message for StateSnapshotMeta {
     const NAME: &'static str = "description of a state snapshot";
 }
 
-/// A request of one member to another.
+/// A request from one member of the Raft group to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RaftRequest {
-    /// The leader sends entries, or none as a heartbeat.
+    /// The leader replicates entries. An empty list is a heartbeat.
     Append {
-        /// Its term.
+        /// The leader's term and ID.
         vote: VoteRecord,
-        /// The entry before the first one.
+        /// The position of the entry that precedes `entries`.
         previous: Option<LogPosition>,
-        /// Encoded [`LogRecord`]s. Each is bounded by itself, so that numbers, which are shorter as bytes than in
-        /// memory, cannot add up to more than a reader allows.
+        /// Encoded [`LogRecord`]s. Each record is decoded under its own size limit. Integers are smaller on the wire
+        /// than in memory, so a batch decoded as a whole could exceed the reader's limit.
         entries: Vec<Vec<u8>>,
-        /// How far the log is committed.
+        /// The last committed position.
         committed: Option<LogPosition>,
     },
     /// A candidate asks for a vote.
     Vote {
-        /// Its term.
+        /// The candidate's term and ID.
         vote: VoteRecord,
-        /// The end of its log.
+        /// The last position in the candidate's log.
         last: Option<LogPosition>,
-        /// Whether the leader itself asked it to become a candidate, so that the leader's lease does not count.
+        /// Whether the leader asked the candidate to run, in which case voters ignore the leader's lease.
         handed_over: bool,
     },
-    /// A candidate asks whether it would get a vote; nothing is promised.
+    /// A candidate asks whether it would get a vote. The response is not binding.
     PreVote {
-        /// The term that it would have.
+        /// The term that the candidate would run in.
         vote: VoteRecord,
-        /// The end of its log.
+        /// The last position in the candidate's log.
         last: Option<LogPosition>,
     },
     /// The leader transfers its leadership.
     TransferLeadership {
-        /// Its term.
+        /// The leader's term and ID.
         vote: VoteRecord,
-        /// The next leader; for everybody else the message only ends the lease.
+        /// The next leader. For all other members, the message only ends the leader's lease.
         to: NodeId,
         /// The end of the leader's log, which the next leader must have.
         last: Option<LogPosition>,
     },
-    /// The leader sends one chunk of a snapshot to a member that is behind its log.
+    /// The leader sends one chunk of a snapshot to a member that is too far behind to catch up from the log.
     Snapshot {
-        /// Its term.
+        /// The leader's term and ID.
         vote: VoteRecord,
-        /// What the snapshot holds.
+        /// The snapshot's metadata.
         meta: StateSnapshotMeta,
-        /// The offset of this chunk, in bytes. A chunk at 0 starts over.
+        /// The offset of this chunk, in bytes. Offset 0 restarts the transfer.
         offset: u64,
-        /// The whole length, in bytes.
+        /// The total length of the snapshot, in bytes.
         total: u64,
         chunk: Vec<u8>,
     },
-    /// A follower asks up to which index it must have applied for a read to see everything acknowledged.
+    /// A follower asks which index it must apply before a read can see every acknowledged write.
     ReadIndex,
 }
 
@@ -143,50 +145,50 @@ impl Message for RaftRequest {
     const NAME: &'static str = "message of the Raft group";
 }
 
-/// The answer to a [`RaftRequest`].
+/// The response to a [`RaftRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RaftResponse {
     /// All entries are on disk.
     Appended,
-    /// The entry before the first one is not in the log.
+    /// The entry at `previous` is not in the responder's log.
     Conflict,
-    /// A newer term, or a newer leader, is known.
+    /// The responder knows of a newer term or leader.
     Newer { vote: VoteRecord },
-    /// The answer to a vote or pre-vote request.
+    /// The response to a vote or pre-vote request.
     Voted {
-        /// The newest vote here.
+        /// The responder's latest vote.
         vote: VoteRecord,
-        /// Whether the candidate got it.
+        /// Whether the vote was granted.
         granted: bool,
-        /// The end of the log here.
+        /// The last position in the responder's log.
         last: Option<LogPosition>,
     },
-    /// The transfer was accepted.
+    /// The leadership transfer was accepted.
     HandOverTaken,
-    /// The chosen member already has another term.
+    /// The chosen member is already in a different term.
     HandOverOutdated { vote: VoteRecord },
-    /// The chosen member's disk does not hold the leader's whole log.
+    /// The chosen member does not have the leader's complete log on disk.
     HandOverBehind {
-        /// What it holds.
+        /// The last position that the member has.
         last: Option<LogPosition>,
     },
-    /// The next chunk is expected from here.
+    /// The responder expects the next chunk to start at `offset`.
     SnapshotFrom {
         /// The offset, in bytes.
         offset: u64,
     },
-    /// The snapshot is complete and installed, or a newer one is already there.
+    /// The snapshot is complete and installed, or the responder already has a newer one.
     SnapshotTaken {
-        /// The newest vote here.
+        /// The responder's latest vote.
         vote: VoteRecord,
     },
-    /// Everything acknowledged is at or before this index.
+    /// Every acknowledged write is at or before this index.
     ReadIndex { index: u64 },
-    /// Not done, and why.
+    /// The request failed.
     Failed {
-        /// A stable code.
+        /// A stable error code.
         code: String,
-        /// What was found.
+        /// A description of the error.
         message: String,
     },
 }

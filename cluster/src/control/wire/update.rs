@@ -1,4 +1,4 @@
-//! Snapshots and reports that carry only what has changed. A cluster uses them from format level 2 on.
+//! Delta-encoded snapshots and reports, which a cluster uses at format level 2 and above.
 
 use postroad_core::trace::TraceId;
 use serde::{Deserialize, Serialize};
@@ -10,32 +10,33 @@ use crate::{
     snapshot::SignedSnapshot,
 };
 
-/// Identifies a snapshot's content without its signatures, so all control nodes compute the same. Nodes only repeat it.
+/// A digest of a snapshot's content. It excludes signatures, so every control node computes the same value. Nodes only
+/// echo it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContentDigest(pub [u8; 32]);
 
-/// A node waits for a snapshot with another content or a newer lease.
+/// A long poll for a snapshot with different content or a newer lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPoll {
     /// The version that the node has.
     pub have: Version,
-    /// The hash of its content, as it was signed.
+    /// The signed hash of that snapshot's content.
     pub content_hash: Option<[u8; 32]>,
-    /// The digest that came with that content. Without one, any newer version is sent.
+    /// The digest that came with that content. If it is `None`, any newer version is sent.
     pub digest: Option<ContentDigest>,
     /// Whether the node expects the snapshot from another control node, which gets a head start.
     pub is_spare: bool,
 }
 
-/// The answer to a [`SnapshotPoll`].
+/// The response to a [`SnapshotPoll`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotUpdate {
-    /// It has no content if the node has the same, or if there is a delta.
+    /// The signed snapshot. Its content is omitted if the node already has it, or if `delta` is set.
     pub signed: SignedSnapshot,
-    /// From the content that the node has to the new one.
+    /// The delta from the node's current content to the new content.
     pub delta: Option<Delta>,
     pub digest: ContentDigest,
-    /// The trace of the newest entry in it.
+    /// The trace ID of the newest log entry that the snapshot reflects.
     pub trace: Option<TraceId>,
 }
 
@@ -44,6 +45,6 @@ pub struct SnapshotUpdate {
 pub struct ForwardedReport {
     pub from: NodeId,
     pub release: Release,
-    /// From the node's previous report on this connection.
+    /// The delta from the node's previous report on this connection.
     pub report: Delta,
 }

@@ -1,7 +1,8 @@
-//! The relays that are assigned to one pair of nodes, over time.
+//! Tracks the relays assigned to one pair of nodes over time.
 //!
-//! A *repair* replaces relays that are lost and fills free places, within seconds. A *rebalancing* takes the role from
-//! a relay that works and moves its open flows, so it waits until the new assignment has been stable for 30 s.
+//! The assignment changes in two ways. A *repair* replaces lost relays and fills free slots within seconds. A
+//! *rebalancing* unassigns a working relay and moves its open flows, so it waits until the new assignment has been
+//! stable for 30 s.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,45 +19,46 @@ use crate::{
     relays::circuit::MoveReason,
 };
 
-/// What one check finds of a pair.
+/// The state of a pair at one check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
     /// The relays through which a circuit has a channel.
     pub paths: BTreeMap<NodeId, PairRelay>,
-    /// The circuits that a relay carries.
+    /// The circuits that currently have a relay.
     pub circuits: BTreeMap<CircuitId, PlacedCircuit>,
     pub spread: usize,
-    /// Whether an update of the fleet is under way. Its drains would undo any rebalancing.
+    /// Whether a fleet update is in progress. Its drains would undo any rebalancing.
     pub is_paused: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlacedCircuit {
     pub relay: NodeId,
-    /// Why the circuit moved last.
+    /// The reason for the circuit's last move.
     pub reason: Option<MoveReason>,
 }
 
-/// What came of the probe that precedes a move.
+/// The result of the probe that precedes a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
     Answered,
-    /// The peer is busy or not connected, or the relay restarts.
+    /// The peer is busy or disconnected, or the relay is restarting.
     Transient,
-    /// Both nodes have a session with the relay and the peer answers elsewhere, but nothing passes through the relay.
+    /// Both nodes have a session with the relay and the peer responds through other relays, but nothing gets through
+    /// this relay.
     Failed,
 }
 
-/// An assignment that is to replace the present one.
+/// A planned assignment that will replace the current one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) relays: Vec<NodeId>,
     pub(super) due: MonotonicTime,
-    /// How often a transient condition has put it off.
+    /// How many times a transient condition has deferred the plan.
     pub(super) deferrals: u32,
 }
 
-/// The relays that take a pair's new connections, and the changes that are under way.
+/// The relays that take a pair's new connections, and any pending changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RelayAssignment {
     pub(super) chosen: Vec<NodeId>,
@@ -65,11 +67,11 @@ pub struct RelayAssignment {
     pub(super) probations: BTreeMap<NodeId, Probation>,
     /// The relays to which a move has failed, with the time of the next attempt.
     pub(super) failures: BTreeMap<NodeId, MonotonicTime>,
-    /// The last repair, and how many checks in a row have found it.
+    /// The last computed repair, and the number of consecutive checks that produced it.
     repair: (Vec<NodeId>, u32),
     /// The relays that a rebalancing has dropped and that still carry a circuit.
     leaving: BTreeSet<NodeId>,
-    /// Whether the next plan repeats a failed move, and so has waited already.
+    /// Whether the next plan retries a failed move, in which case it has already waited.
     is_retry: bool,
 }
 
@@ -85,8 +87,8 @@ impl RelayAssignment {
         self.failures.keys().copied()
     }
 
-    /// Follows the pair's paths as soon as several calls in a row have found the same, for `spread` relays at most. It
-    /// knows no time, so it has neither probation nor the wait of a rebalancing; [`Self::check`] has both.
+    /// Assigns at most `spread` relays, once several consecutive calls produce the same result. This method has no
+    /// clock, so it applies neither probation nor the rebalancing delay. [`Self::check`] applies both.
     pub fn update(&mut self, paths: &BTreeMap<NodeId, PairRelay>, spread: usize) {
         let found = assign_relays(&self.chosen, paths, spread);
         if self.is_stable(&found) {
@@ -94,14 +96,14 @@ impl RelayAssignment {
         }
     }
 
-    /// Counts the checks in a row that have found these relays, and returns whether they are enough.
+    /// Counts the consecutive checks that produced `found`, and returns whether the result is now stable.
     fn is_stable(&mut self, found: &[NodeId]) -> bool {
         let checks = if self.repair.0 == found { self.repair.1.saturating_add(1) } else { 1 };
         self.repair = (found.to_vec(), checks);
         checks >= SPREAD_CHECKS_STABLE
     }
 
-    /// Takes the result of a check. `absence` explains a relay that is missing.
+    /// Processes the result of a check. `absence` gives the reason why a relay is missing.
     pub fn check(&mut self, now: MonotonicTime, seen: Observation, absence: impl Fn(NodeId) -> Absence) {
         let before = core::mem::replace(&mut self.seen, seen);
         self.watch(now, &before, absence);
@@ -112,7 +114,7 @@ impl RelayAssignment {
     fn watch(&mut self, now: MonotonicTime, before: &Observation, absence: impl Fn(NodeId) -> Absence) {
         let Observation { paths, circuits, .. } = &self.seen;
         let is_up = |relay: &NodeId| paths.get(relay).is_some_and(PairRelay::is_up);
-        // The other end moves a circuit only when it has to.
+        // The other end moves a circuit only when it is forced to.
         let is_forced = |reason: MoveReason| reason.after_silence() || reason == MoveReason::Followed;
         let has_lost_circuit = |relay: NodeId| {
             let carried = before.circuits.iter().filter(|(_, placed)| placed.relay == relay);
@@ -138,7 +140,7 @@ impl RelayAssignment {
             }
             true
         });
-        // A relay that has gone or drains since is no longer a destination.
+        // A relay that has since disappeared or started draining is no longer a destination.
         let is_destination = |path: &PairRelay| matches!(path.away, None | Some(RelayExclusion::Refuses));
         self.failures.retain(|relay, _| paths.get(relay).is_some_and(is_destination));
         self.leaving.retain(|relay| circuits.values().any(|placed| placed.relay == *relay));
@@ -160,7 +162,8 @@ impl RelayAssignment {
         usable.map(|(relay, path)| (*relay, path.clone())).collect_map()
     }
 
-    /// The relays to choose from: the trusted ones, or else the assigned ones that are usable, or else all usable ones.
+    /// Returns the relays to choose from. These are the trusted relays, falling back to the usable assigned relays, and
+    /// then to all usable relays.
     fn eligible(&self, now: MonotonicTime, after: Duration) -> BTreeMap<NodeId, PairRelay> {
         let mut eligible = self.trusted(now, after);
         if eligible.is_empty() {
@@ -182,8 +185,8 @@ impl RelayAssignment {
         }
     }
 
-    /// Changes the assignment and returns the relays that have lost their role. Those for which `is_setback` holds wait
-    /// longer each time, so that no condition that comes and goes moves flows back and forth.
+    /// Changes the assignment and returns the relays that were dropped. A dropped relay that matches `is_setback` gets
+    /// a longer probation each time, so that a flapping condition cannot move flows back and forth.
     fn adopt(
         &mut self,
         now: MonotonicTime,
@@ -198,7 +201,7 @@ impl RelayAssignment {
         dropped
     }
 
-    /// The last 30 s of a probation count as the time for which the plan has been stable.
+    /// Plans a rebalancing. The last 30 s of a probation count toward the time for which the plan must be stable.
     fn make_plan(&mut self, now: MonotonicTime) {
         let relays = assign_relays(&self.chosen, &self.eligible(now, REBALANCE_AFTER), self.seen.spread);
         let wait = if core::mem::take(&mut self.is_retry) { Duration::ZERO } else { REBALANCE_AFTER };
@@ -209,7 +212,8 @@ impl RelayAssignment {
         }
     }
 
-    /// The relays to probe now, one after the other: those of a plan that is due, and those whose failure is retried.
+    /// Returns the relays to probe now, in sequence: the relays in a plan that is due, and failed relays that are due
+    /// for a retry.
     #[must_use]
     pub fn probes_due(&self, now: MonotonicTime) -> Vec<NodeId> {
         let planned = self.plan.iter().filter(|plan| plan.due <= now).flat_map(|plan| &plan.relays);
@@ -217,7 +221,7 @@ impl RelayAssignment {
         planned.chain(retried.map(|(relay, _)| relay)).copied().collect()
     }
 
-    /// Takes the results of those probes, and carries out the plan if all of its relays have answered.
+    /// Processes the probe results, and applies the plan if all of its relays responded.
     pub fn probed(&mut self, now: MonotonicTime, results: &BTreeMap<NodeId, ProbeResult>) {
         for (relay, result) in results {
             let was_failed = self.failures.remove(relay).is_some();
@@ -249,7 +253,8 @@ impl RelayAssignment {
         self.leaving.extend(dropped);
     }
 
-    /// The circuits that should leave a relay that is not assigned, each with its destination. Load alone moves none.
+    /// Returns the circuits that should leave an unassigned relay, with their destinations. Load alone never moves a
+    /// circuit.
     #[must_use]
     pub fn moves(&self, now: MonotonicTime) -> Vec<(CircuitId, NodeId, MoveReason)> {
         let Observation { paths, circuits, is_paused, .. } = &self.seen;
@@ -266,8 +271,8 @@ impl RelayAssignment {
         let is_off_control_nodes = self.chosen.iter().all(|relay| paths.get(relay).is_some_and(|path| !path.is_local));
         let reason = |&PlacedCircuit { relay, reason }: &PlacedCircuit| {
             let path = paths.get(&relay)?;
-            // A circuit on a control node began there before the first assignment, or failed over to it. It moves away,
-            // unless it was moved there on purpose, as by an operator.
+            // A circuit on a control node either started there before the first assignment or failed over to it. Move
+            // it away, unless it was placed there deliberately, for example by an operator.
             let is_left_on_control_node = is_off_control_nodes && path.is_local && reason != Some(MoveReason::Assigned);
             let has_failed = self.probations.get(&relay).is_some_and(|probation| probation.has_failed_lately(now));
             match path.away {
@@ -276,7 +281,8 @@ impl RelayAssignment {
                     Some(MoveReason::Assigned)
                 }
                 Some(RelayExclusion::Pending) => Some(MoveReason::Assigned),
-                // A circuit leaves a draining relay by itself, and open flows stay on one that refuses new ones (RP-21).
+                // A circuit leaves a draining relay automatically, and open flows stay on a relay that rejects new ones
+                // (RP-21).
                 _ => None,
             }
         };
@@ -290,7 +296,7 @@ impl RelayAssignment {
         moves.collect()
     }
 
-    /// When the next check is needed even if nothing changes. A pair at rest needs none.
+    /// Returns when the next check is needed even if nothing changes, or `None` if the pair is in a steady state.
     #[must_use]
     pub fn next_due(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         let waits = self.seen.paths.keys().map(|relay| self.probation_left(now, *relay)).filter(|wait| !wait.is_zero());
@@ -301,26 +307,26 @@ impl RelayAssignment {
         probations.map(|left| now.saturating_add(left)).chain(retries).chain(planned).min()
     }
 
-    /// The relays that have had setbacks, which a node keeps across its restarts.
+    /// Returns the relays that have had setbacks. A node persists these across restarts.
     #[must_use]
     pub fn setbacks(&self) -> BTreeMap<NodeId, Setbacks> {
         let all = self.probations.iter().map(|(relay, probation)| (*relay, probation.setbacks));
         all.filter(|(_, setbacks)| setbacks.count > 0).collect_map()
     }
 
-    /// Takes over the setbacks from before a restart.
+    /// Restores the setbacks that were saved before a restart.
     pub fn restore(&mut self, now: MonotonicTime, kept: BTreeMap<NodeId, Setbacks>) {
         self.probations.extend(kept.into_iter().map(|(relay, setbacks)| (relay, Probation::restored(now, setbacks))));
     }
 
-    /// An operator wants the failed moves to be tried again at once.
+    /// Makes all failed moves due for a retry immediately, at an operator's request.
     pub fn retry_failed(&mut self, now: MonotonicTime) {
         for due in self.failures.values_mut() {
             *due = now;
         }
     }
 
-    /// An operator has moved a circuit to this relay, so it is to stay there.
+    /// Clears the relay's probation after an operator moved a circuit to it, so that the circuit stays there.
     pub fn trust(&mut self, relay: NodeId) {
         self.probations.remove(&relay);
         self.leaving.remove(&relay);

@@ -1,5 +1,7 @@
-//! What a pair remembers of one relay: a relay that has failed must work for a while before it is assigned again, and
-//! for twice as long after each further failure.
+//! Probation for failed relays, tracked for each pair of nodes.
+//!
+//! A relay that has failed must stay healthy for a while before it is assigned again. The wait doubles with each
+//! further failure.
 
 use core::time::Duration;
 
@@ -10,29 +12,30 @@ use crate::limits::{PROBATION_FORGOTTEN_AFTER, REBALANCE_AFTER, REBALANCE_RETRY_
 /// Why a relay may be missing from a pair's paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absence {
-    /// Nothing explains it, so the relay or a path to it has failed.
+    /// There is no known reason, so the relay or a path to it has failed.
     Unexplained,
-    /// The relay has just stopped or reloaded in order.
+    /// The relay just shut down or reloaded gracefully.
     Stopped,
-    /// The relay is not to blame: it drains, or the peer itself is away.
+    /// The relay is not at fault: it is draining, or the peer itself is unreachable.
     Excused,
-    /// The pair may have closed its channel. That excuses only an outage that begins so.
+    /// The pair may have closed its channel through the relay. This excuses an outage only if the outage started that
+    /// way.
     Unselected,
     /// The relay has left the cluster.
     Removed,
 }
 
-/// The wait after so many setbacks in a row: 30 s, doubling to 5 min (RP-17).
+/// Returns the wait after this many consecutive setbacks: 30 s, doubling up to 5 min (RP-17).
 pub(super) fn wait_after(setbacks: u32) -> Duration {
     REBALANCE_AFTER.saturating_mul(1 << setbacks.saturating_sub(1).min(16)).min(REBALANCE_RETRY_MAX)
 }
 
-/// What speaks against one relay.
+/// The failure history of one relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Setbacks {
-    /// How often the relay has failed, or lost its role because it refused or became far.
+    /// How many times the relay failed, or lost its role because it rejected tunnels or its latency rose.
     pub count: u32,
-    /// Whether the last setback was a failure, so that open flows should not stay on the relay either.
+    /// Whether the last setback was a failure, in which case open flows should also leave the relay.
     pub has_failed: bool,
     /// When the relay may be assigned again.
     pub wait_ends: MonotonicTime,
@@ -45,7 +48,7 @@ pub(super) struct Probation {
     outage: Option<Outage>,
 }
 
-/// An outage is judged at its end, because only then is it known whether the peer itself was away.
+/// An outage in progress. It is evaluated when it ends, because only then is it known whether the peer itself was down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Outage {
     checks: u32,
@@ -54,13 +57,13 @@ struct Outage {
 }
 
 impl Probation {
-    /// A clock that was set back meanwhile does not lengthen the wait.
+    /// Restores saved setbacks. The wait is capped, so a clock that was set back in the meantime cannot extend it.
     pub(super) fn restored(now: MonotonicTime, setbacks: Setbacks) -> Self {
         let wait_ends = setbacks.wait_ends.min(now.saturating_add(wait_after(setbacks.count)));
         Self { setbacks: Setbacks { wait_ends, ..setbacks }, ..Self::default() }
     }
 
-    /// How much longer the relay has to work before it is assigned.
+    /// Returns how much longer the relay must stay healthy before it can be assigned.
     pub(super) const fn left(&self, now: MonotonicTime) -> Duration {
         self.setbacks.wait_ends.duration_since(now)
     }
@@ -75,8 +78,8 @@ impl Probation {
         self.setbacks = Setbacks { count, has_failed, wait_ends: now.saturating_add(wait_after(count)) };
     }
 
-    /// A check has found no path through the relay. One such check may only be a lost probe, unless a circuit had to
-    /// leave the relay.
+    /// Records a check that found no path through the relay. A single miss may be just a lost probe, unless a circuit
+    /// had to leave the relay.
     pub(super) fn missed(&mut self, absence: Absence, has_lost_circuit: bool) {
         let outage =
             self.outage.get_or_insert(Outage { is_excused: absence == Absence::Unselected, ..Outage::default() });
@@ -85,7 +88,7 @@ impl Probation {
         outage.is_stop |= absence == Absence::Stopped;
     }
 
-    /// A check has found a path through the relay.
+    /// Records a check that found a path through the relay.
     pub(super) fn reached(&mut self, now: MonotonicTime) {
         let Some(outage) =
             self.outage.take().filter(|outage| outage.checks >= SPREAD_CHECKS_STABLE && !outage.is_excused)
@@ -93,7 +96,7 @@ impl Probation {
             return;
         };
         if outage.is_stop {
-            // A relay that is stopped again and again is as bad as one that dies.
+            // A relay that is stopped repeatedly is as disruptive as one that crashes.
             let before = self.last_stop.replace(now);
             if before.is_none_or(|before| now.duration_since(before) > REBALANCE_RETRY_MAX) {
                 return;

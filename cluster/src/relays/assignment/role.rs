@@ -1,4 +1,4 @@
-//! The role that a relay has for a pair of nodes, and why.
+//! Describes the role of each relay for a pair of nodes, and the reason for that role.
 
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ const DEFERRED: &str = "deferred by a transient condition, retried by itself";
 pub enum RelayRole {
     /// It takes new connections.
     Primary,
-    /// It is assigned and has a circuit, but is too far to take new connections while a primary works.
+    /// It is assigned and has a circuit, but is too distant to take new connections while a primary is working.
     Backup,
     /// It takes over a circuit whose relay fails.
     Spare,
@@ -23,7 +23,7 @@ pub enum RelayRole {
 }
 
 impl RelayRole {
-    /// The name that people read.
+    /// Returns the display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -35,18 +35,18 @@ impl RelayRole {
     }
 }
 
-/// A relay as one pair rates it.
+/// One pair's rating of a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RatedRelay {
     pub relay: NodeId,
-    /// The round trip through it to the peer and back, in microseconds.
+    /// The round-trip time to the peer through the relay, in microseconds.
     pub round_trip_us: Option<u64>,
     pub role: RelayRole,
     pub why: String,
 }
 
 impl RelayAssignment {
-    /// Every relay through which the pair has a channel, as of the last check.
+    /// Rates every relay through which the pair had a channel at the last check.
     #[must_use]
     pub fn ratings(&self, now: MonotonicTime) -> Vec<RatedRelay> {
         let rated = self.seen.paths.iter().map(|(relay, path)| {

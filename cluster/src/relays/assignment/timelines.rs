@@ -1,4 +1,4 @@
-//! A pair's assignment over time, checked once a second as its actor does.
+//! Tests a pair's assignment over time, with one check per second as in the real actor.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use crate::{
     relays::circuit::MoveReason,
 };
 
-/// A pair with one busy circuit, which fails over to the nearest relay by itself.
+/// A pair with one busy circuit, which automatically fails over to the nearest relay.
 struct Pair {
     assignment: RelayAssignment,
     now: MonotonicTime,
@@ -22,13 +22,13 @@ struct Pair {
     is_paused: bool,
     absence: Absence,
     probe: ProbeResult,
-    /// The second of each round of probes, and of each move.
+    /// The times of the probe rounds and of the moves, in seconds.
     probes: Vec<u64>,
     moves: Vec<u64>,
 }
 
 impl Pair {
-    /// Relays from 1 on at these round trips, after the first assignment.
+    /// Creates a pair whose relays are numbered from 1 and have these round-trip times, and runs the first assignment.
     fn new(round_trips_ms: &[u64], spread: usize) -> Self {
         let path = |ms: &u64| PairRelay { round_trip: Some(Duration::from_millis(*ms)), ..PairRelay::default() };
         let mut pair = Self {
@@ -100,7 +100,7 @@ impl Pair {
         }
     }
 
-    /// The seconds until a relay is assigned.
+    /// Runs until the relay is assigned, and returns the elapsed seconds.
     fn until_assigned(&mut self, relay: u64) -> u64 {
         let began = self.second();
         while !self.chosen().contains(&relay) {
@@ -155,7 +155,7 @@ fn a_changed_spread_rebalances_and_an_update_pauses_that_but_no_repair() {
 
 #[test]
 fn a_relay_that_has_died_waits_30_s_and_twice_as_long_after_each_death() {
-    // The nearest relay, and one that would only fill a free place.
+    // Covers both the nearest relay and a relay that would only fill a free slot.
     for (round_trips_ms, spread) in [([10, 40], 1), ([10, 10], 2)] {
         let mut pair = Pair::new(&round_trips_ms, spread);
         let mut waits = Vec::new();
@@ -258,7 +258,7 @@ fn a_relay_off_the_control_nodes_is_assigned_once_it_is_reachable_however_far() 
     assert_eq!(pair.why(3), (RelayRole::Backup, "one relay must be off the control nodes".to_owned()));
 }
 
-// After a node's start, its first flows open before any relay is assigned.
+// After a node starts, its first flows open before any relay is assigned.
 #[test]
 fn flows_that_began_on_a_control_node_follow_the_first_assignment_off_it() {
     for (spread, reason, ends_on) in
@@ -295,7 +295,7 @@ fn open_flows_stay_on_a_relay_that_refuses_new_ones() {
     assert!(pair.moves.is_empty(), "{:?}", pair.moves);
 }
 
-// Another relay comes nearer step by step, while some probes of the present one are lost.
+// Another relay's latency drops step by step, while some probes through the current relay are lost.
 #[test]
 fn nearer_means_30_percent_and_5_ms_and_missing_samples_move_nothing() {
     let mut pair = Pair::new(&[20, 40], 1);
@@ -317,8 +317,9 @@ fn nearer_means_30_percent_and_5_ms_and_missing_samples_move_nothing() {
     assert_eq!(pair.moves.len(), 1, "3 against 6 ms: half, but only 3 ms");
 }
 
-// Two near relays die, refuse or become far in rhythms of their own, beside a far relay that always works. Each is gone
-// back to once in 5 min at most, after four shorter waits, and each return costs two moves.
+// Two nearby relays crash, reject tunnels or slow down, each with its own period, while a distant relay always works.
+// After four shorter waits, the pair returns to each nearby relay at most once every 5 min. Each return costs two
+// moves.
 #[test]
 fn no_periodic_fault_causes_more_than_64_moves_an_hour() {
     let rhythms = [(3, 2), (13, 5), (35, 35), (100, 10), (305, 5), (200, 200)];

@@ -1,4 +1,5 @@
-//! One channel of a circuit: its probes, what they have proven, and whether its relay may carry the circuit.
+//! Tracks the probes on one channel of a circuit, and decides from their results whether the channel's relay can carry
+//! the circuit.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-/// A probe under way.
+/// A probe in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Sent {
     at: MonotonicTime,
@@ -33,56 +34,57 @@ pub(super) struct Channel {
     pub(super) shares: BTreeSet<NodeId>,
     /// Whether the session to the relay is up.
     pub(super) connected: bool,
-    /// Whether the relay is to be left because it drains: a last resort.
+    /// Whether the relay is draining, which makes it a last resort.
     pub(super) avoided: bool,
-    /// The smoothed round trip of probes, relay and peer included.
+    /// The smoothed round-trip time of probes through the relay to the peer.
     pub(super) round_trip: Option<Duration>,
-    /// The median of the newest rounds. Unlike the smoothed value it keeps no outlier for as long as the circuit rests.
+    /// The median of the most recent rounds. The smoothed value would retain an outlier for as long as the circuit is
+    /// idle.
     median_round_trip: Option<Duration>,
     /// The round trip of the last probe.
     #[serde(default)]
     last_round_trip: Duration,
-    /// The smoothed deviation of probes' round trips from that.
+    /// The smoothed deviation of the probes' round-trip times.
     variation: Duration,
-    /// Recent loss: of a million probes, how many get lost.
+    /// The recent probe loss rate, in parts per million.
     lost_of_million: u64,
     samples: BTreeMap<u64, Duration>,
     outstanding: BTreeMap<u64, Sent>,
-    /// When the newest probe that came back was sent.
+    /// The send time of the newest successful probe.
     proven: Option<MonotonicTime>,
-    /// When the newest probe that counts as lost was sent.
+    /// The send time of the newest lost probe.
     missing: Option<MonotonicTime>,
-    /// When the relay fell silent: only a probe sent since makes it a candidate again.
+    /// When the relay became unresponsive. Only a probe sent after this time makes it a candidate again.
     distrusted: Option<MonotonicTime>,
-    /// The largest packet that a probe has carried there and back, without our header.
+    /// The size of the largest successful probe, excluding our header.
     pub(super) carried_bytes: u32,
     missed_in_row: u32,
-    /// When the first small probe came back since one of full size did.
+    /// The send time of the first successful small probe since the last successful full-size probe.
     small_since: Option<MonotonicTime>,
-    /// Probes of full size that were lost since then.
+    /// The number of full-size probes lost since then.
     full_missing: u8,
     last_probe_bytes: u32,
-    /// The newest probe of full size, until it has come back.
+    /// The sequence number of the newest full-size probe, until its reply arrives.
     size_in_doubt: Option<u64>,
-    /// The probes at rest since the channel came into doubt, and when the next one is due.
+    /// The number of idle-time probes since the channel became suspect, and when the next one is due.
     rechecks: u32,
     recheck_at: MonotonicTime,
     /// Whether the relay carries small packets only.
     pub(super) too_small: bool,
     burst_left: u8,
     burst_at: MonotonicTime,
-    /// How often the relay has carried probes and no data, and until when it is a last resort for that.
+    /// How many times the relay forwarded probes but no data, and when the resulting penalty ends.
     penalties: u32,
     betrayed_until: MonotonicTime,
     /// Whether the relay was last reported as a candidate.
     pub(super) told: bool,
-    /// The grace of its circuit: how much longer than usual answers may take.
+    /// The circuit's grace, which is extra time added to response timeouts.
     #[serde(skip)]
     pub(super) grace: Duration,
 }
 
 impl Channel {
-    /// A new channel, which begins with a burst of probes so that it is a candidate soon.
+    /// Creates a channel. It starts with a burst of probes so that it quickly becomes a candidate.
     pub(super) fn new(now: MonotonicTime, shares: BTreeSet<NodeId>) -> Self {
         Self { shares, connected: true, burst_left: PATH_PROBE_BURST, burst_at: now, ..Self::default() }
     }
@@ -91,9 +93,9 @@ impl Channel {
         Self { grace, ..self }
     }
 
-    /// Whether the relay may carry the circuit: its session is up, and a probe has come back that was sent after the
-    /// last lost probe and the last silence. That proof does not expire, because at rest the sessions of both ends
-    /// watch the relay.
+    /// Whether the relay can carry the circuit. Its session must be up, and a successful probe must have been sent
+    /// after the last lost probe and the last timeout. The result does not expire, because the sessions of both ends
+    /// monitor the relay while the circuit is idle.
     pub(super) fn candidate(&self) -> bool {
         self.connected
             && self.proven.is_some_and(|proven| {
@@ -102,17 +104,17 @@ impl Channel {
             })
     }
 
-    /// Whether the channel has yet to prove that it carries packets of full size. It is then probed even at rest.
+    /// Whether the channel has yet to prove that it carries full-size packets. Such a channel is probed even when idle.
     fn is_in_doubt(&self) -> bool {
         self.connected && (!self.candidate() || self.size_in_doubt.is_some() || self.too_small)
     }
 
-    /// When a circuit at rest probes the channel next.
+    /// Returns when an idle circuit should next probe the channel.
     pub(super) fn next_recheck(&self) -> MonotonicTime {
         if self.is_in_doubt() { self.recheck_at } else { MonotonicTime::NEVER }
     }
 
-    /// Counts a probe at rest if it is due.
+    /// Returns whether an idle-time probe is due, and counts it if so.
     pub(super) fn recheck_due(&mut self, now: MonotonicTime) -> bool {
         if self.next_recheck() > now {
             return false;
@@ -125,33 +127,34 @@ impl Channel {
         true
     }
 
-    /// The round trip for choices that last, and for people.
+    /// The typical round-trip time, used for long-term choices and for display.
     pub(super) fn usual_round_trip(&self) -> Option<Duration> {
         self.median_round_trip.or(self.round_trip)
     }
 
-    /// When the newest probe that came back was sent.
+    /// The send time of the newest successful probe.
     pub(super) const fn proven(&self) -> Option<MonotonicTime> {
         self.proven
     }
 
-    /// Probes that are under way and not yet overdue.
+    /// The number of probes that are in flight and not yet overdue.
     pub(super) fn awaited(&self) -> usize {
         self.outstanding.values().filter(|sent| !sent.overdue).count()
     }
 
-    /// Probes lost since the last one that came back.
+    /// The number of probes lost since the last successful one.
     pub(super) const fn missed_in_row(&self) -> u32 {
         self.missed_in_row
     }
 
-    /// Ignores everything that was proven before `now`.
+    /// Discards the results of all probes sent before `now`.
     pub(super) fn invalidate_proofs(&mut self, now: MonotonicTime) {
         self.distrusted = Some(now);
         self.burst(now);
     }
 
-    /// The relay has carried probes and no data: for a minute it is a last resort, and each time for twice as long.
+    /// Penalizes a relay that forwarded probes but no data. It becomes a last resort for a minute, and the duration
+    /// doubles each time.
     pub(super) fn penalize(&mut self, now: MonotonicTime) {
         let duration =
             SELECTIVE_DROP_PENALTY_MIN.saturating_mul(1 << self.penalties.min(16)).min(SELECTIVE_DROP_PENALTY_MAX);
@@ -159,12 +162,12 @@ impl Channel {
         self.betrayed_until = now.saturating_add(duration);
     }
 
-    /// Whether that happened lately.
+    /// Whether a penalty is in effect.
     pub(super) fn is_penalized(&self, now: MonotonicTime) -> bool {
         self.betrayed_until > now
     }
 
-    /// How much longer than usual the last probe took that came back.
+    /// Returns how much longer than usual the last successful probe took.
     pub(super) fn last_delay(&self) -> Duration {
         self.median_round_trip.map_or(Duration::ZERO, |usual| self.last_round_trip.saturating_sub(usual))
     }
@@ -173,7 +176,7 @@ impl Channel {
         !self.candidate() && self.proven.is_some_and(|proven| now.duration_since(proven) <= PROBE_GRACE_WITHIN)
     }
 
-    /// Starts quick probes, unless some are under way.
+    /// Starts a burst of probes, unless one is already in progress.
     pub(super) fn burst(&mut self, now: MonotonicTime) {
         if self.burst_left == 0 && self.connected {
             self.burst_left = PATH_PROBE_BURST;
@@ -181,12 +184,12 @@ impl Channel {
         }
     }
 
-    /// When the answer to a probe that is sent now is due: unanswered until then, it counts as lost.
+    /// Returns how long to wait for the reply to a probe sent now before treating it as lost.
     pub(super) fn answers_within(&self) -> Duration {
         self.round_trip.map_or(PATH_PROBE_TIMEOUT_MIN, |round_trip| round_trip + (self.variation * 4).max(CIRCUIT_TICK))
     }
 
-    /// How many probes must be lost in a row to rule out the usual loss of this channel.
+    /// Returns how many consecutive probes must be lost to rule out this channel's normal packet loss.
     pub(super) fn lost_probes_needed(&self) -> u8 {
         let mut random = 1_000_000_000_u64;
         let mut checks = 0;
@@ -205,7 +208,7 @@ impl Channel {
             (self.lost_of_million * (PATH_PROBE_LOSS_SAMPLES - 1) + sample) / PATH_PROBE_LOSS_SAMPLES;
     }
 
-    /// The session is lost: nothing proven counts any longer.
+    /// Handles the loss of the session, which invalidates all earlier probe results.
     pub(super) fn disconnect(&mut self, now: MonotonicTime) {
         self.connected = false;
         self.distrusted = Some(now);
@@ -232,7 +235,7 @@ impl Channel {
         bytes
     }
 
-    /// Counts one quick probe if it is due.
+    /// Returns whether a burst probe is due, and counts it if so.
     pub(super) fn burst_due(&mut self, now: MonotonicTime) -> bool {
         if self.burst_left == 0 || !self.connected || self.burst_at > now {
             return false;
@@ -242,7 +245,7 @@ impl Channel {
         true
     }
 
-    /// A probe came back. False if it is unknown (forged, repeated or far too late).
+    /// Records a probe reply. Returns `false` if the probe is unknown (forged, duplicated or far too late).
     pub(super) fn probe_answered(&mut self, now: MonotonicTime, sequence: u64, packet_bytes: u32) -> bool {
         let Some(sent) = self.outstanding.remove(&sequence) else { return false };
         let took = now.duration_since(sent.at);
@@ -282,7 +285,7 @@ impl Channel {
         true
     }
 
-    /// Gives up overdue probes. Returns whether one was lost.
+    /// Marks overdue probes as lost. Returns whether any probe was lost.
     pub(super) fn expire(&mut self, now: MonotonicTime, packet_bytes: u32, data_round_trip: Duration) -> bool {
         let patience = self.patience(data_round_trip);
         let mut lost = false;
@@ -303,7 +306,7 @@ impl Channel {
             lost = true;
             gone += 1;
             self.missing = self.missing.max(Some(sent.at));
-            // Losses from before a probe that came back no longer count.
+            // Ignore losses that precede a successful probe.
             if self.proven.is_none_or(|proven| proven <= sent.at) {
                 self.missed_in_row += 1;
             }
@@ -311,7 +314,7 @@ impl Channel {
         for _ in 0..gone {
             self.count(true);
         }
-        // A late echo still measures the path, for a while.
+        // Keep overdue probes for a while, because a late reply is still a valid measurement.
         self.outstanding.retain(|_, sent| now.duration_since(sent.at) <= PATH_PROBE_TIMEOUT_MAX + self.grace);
         if lost && self.missed_in_row == 1 {
             self.burst(now);
@@ -319,8 +322,8 @@ impl Channel {
         lost
     }
 
-    /// The size of the next probe, which is that of the circuit's packets. While those get lost, every second probe is
-    /// small.
+    /// Returns the size of the next probe, which is normally the circuit's packet size. While full-size probes are
+    /// being lost, every second probe is small.
     fn probe_bytes(&self, packet_bytes: u32) -> u32 {
         let stuck = self.missed_in_row > u32::from(PATH_PROBE_BURST) || self.small_since.is_some();
         if stuck && self.last_probe_bytes == packet_bytes {
@@ -330,8 +333,8 @@ impl Channel {
         }
     }
 
-    /// When a probe counts as lost. A queue that fills raises the round trip faster than its smoothed value follows, and
-    /// data that waits in the same queue shows that before any probe.
+    /// Returns the probe timeout. A filling queue raises the round-trip time faster than the smoothed value can follow,
+    /// and data in the same queue shows the increase before any probe does.
     fn patience(&self, data_round_trip: Duration) -> Duration {
         let round_trip = self.round_trip.map(|smooth| smooth.max(self.last_round_trip).max(data_round_trip));
         // A probe must be overdue before it is forgotten.
@@ -339,17 +342,18 @@ impl Channel {
         round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, bounded) + self.grace
     }
 
-    /// When the next quick probe is due or an outstanding one overdue.
+    /// Returns when the next burst probe is due or an outstanding probe times out.
     pub(super) fn next_due(&self, data_round_trip: Duration) -> MonotonicTime {
         let burst = if self.burst_left > 0 && self.connected { self.burst_at } else { MonotonicTime::NEVER };
         let patience = self.patience(data_round_trip);
         let overdue =
             self.outstanding.values().filter(|sent| !sent.overdue).map(|sent| sent.at.saturating_add(patience)).min();
-        // One nanosecond more, since a probe is overdue only past its timeout.
+        // Add one nanosecond, because a probe is overdue only strictly after its timeout.
         burst.min(overdue.map_or(MonotonicTime::NEVER, |moment| moment.saturating_add(Duration::from_nanos(1))))
     }
 
-    /// The median of the newest rounds that came back, once there are enough. A missing sample is not a bad sample.
+    /// Returns the median of the most recent successful rounds, once there are enough. Lost probes do not count as slow
+    /// samples.
     fn median(&self) -> Option<Duration> {
         let mut sorted: Vec<Duration> = self.samples.values().copied().collect();
         sorted.stable_sort();

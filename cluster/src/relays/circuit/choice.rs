@@ -1,4 +1,4 @@
-//! Which relay a circuit takes when it must leave its own. Moves by choice are the pair's, in `assignment`.
+//! Ranks the relays that a circuit can fail over to. Voluntary moves are decided for the whole pair, in `assignment`.
 
 use core::time::Duration;
 
@@ -7,24 +7,24 @@ use postroad_core::{collect::StableSort, time::MonotonicTime};
 use super::{Circuit, Effect, MoveReason, channel::Channel};
 use crate::{id::NodeId, limits::REORDER_DELAY_MAX};
 
-/// How a relay compares in a choice; the lowest rank is chosen. The fields are in the order of their importance.
+/// A relay's rank as a failover target. The lowest rank wins, and the fields are in order of importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RelayRank {
-    /// Nothing has come back over it since the silence began.
+    /// No probe through the relay has succeeded since acknowledgements stopped.
     pub silent: bool,
-    /// It drains, or is too small for the circuit's packets.
+    /// The relay is draining, or drops packets of the circuit's size.
     pub last_resort: bool,
-    /// It shares a failure domain with the present relay.
+    /// The relay shares a failure domain with the current relay.
     pub shares_domain: bool,
     /// The round trip of its probes.
     pub round_trip: Option<Duration>,
     pub relay: NodeId,
-    /// Whether it may carry the circuit at all, which is checked first.
+    /// Whether the relay can carry the circuit at all. This is checked before ranking.
     pub candidate: bool,
 }
 
 impl Circuit {
-    /// The choice, for people: `n7: 4.1 ms, next n9 9.8 ms`.
+    /// Describes the current and next relay, for example `n7: 4.1 ms, next n9 9.8 ms`.
     #[must_use]
     pub fn describe_choice(&self, now: MonotonicTime) -> String {
         let describe = |duration: Option<Duration>| {
@@ -41,7 +41,8 @@ impl Circuit {
         }
     }
 
-    /// How long the first packets of a faster path wait so that they do not overtake those of the slower one.
+    /// Returns how long to delay the first packets on a faster path, so that they do not overtake packets on the slower
+    /// path.
     pub(super) fn reorder_delay(&self, from: Option<NodeId>, to: Option<NodeId>) -> Duration {
         let round_trip = |relay: Option<NodeId>| {
             relay.and_then(|relay| self.channels.get(&relay)).and_then(|channel| channel.round_trip)
@@ -57,20 +58,21 @@ impl Circuit {
         self.candidates(now, from).first().map(|rank| rank.relay)
     }
 
-    /// The relay that would take over from `from` and is no last resort.
+    /// The relay that would take over from `from`, excluding last resorts.
     pub(super) fn best_regular(&self, now: MonotonicTime, from: NodeId) -> Option<NodeId> {
         self.candidates(now, Some(from)).into_iter().find(|rank| !rank.last_resort).map(|rank| rank.relay)
     }
 
-    /// The relays that could take over from `from`, the best first. What counts is, in this order: proven since the
-    /// silence began, able to carry the circuit's packets, in another failure domain, near.
+    /// Returns the relays that could take over from `from`, best first. In order of importance, a relay should have
+    /// responded since acknowledgements stopped, carry the circuit's packet size, be in another failure domain, and be
+    /// close.
     pub(super) fn candidates(&self, now: MonotonicTime, from: Option<NodeId>) -> Vec<RelayRank> {
         let any = !self.connected && !self.channels.values().any(Channel::candidate);
         let mut ranks: Vec<RelayRank> = self
             .channels
             .iter()
             .filter(|(relay, channel)| {
-                // During the handshake there was hardly time to prove anything: any open channel is worth a try.
+                // During the handshake there has been little time to probe, so any open channel is worth trying.
                 Some(**relay) != from && (channel.candidate() || (any && channel.connected))
             })
             .map(|(relay, channel)| self.rank(now, from, *relay, channel))
@@ -92,7 +94,7 @@ impl Circuit {
         }
     }
 
-    /// The rank of every relay in the next choice, in order of relays.
+    /// Returns every relay's rank for the next failover, ordered by relay.
     #[must_use]
     pub fn ranks(&self, now: MonotonicTime) -> Vec<RelayRank> {
         let from = self.path.relay;
@@ -103,7 +105,7 @@ impl Circuit {
         channel.is_penalized(now) || channel.avoided || channel.too_small || channel.carried_bytes < self.packet_bytes
     }
 
-    /// Leaves a relay that drains, or is too small for the circuit's packets, as soon as a regular one is available.
+    /// Leaves a relay that is draining or drops large packets, as soon as a healthy relay is available.
     pub(super) fn leave_last_resort(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(relay) = self.path.relay else { return };
         if !self.connected || self.has_no_relay {

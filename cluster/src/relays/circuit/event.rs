@@ -1,4 +1,4 @@
-//! The events, effects and status of a circuit.
+//! Defines the events, effects and status types of a circuit.
 
 use core::{fmt, time::Duration};
 use std::collections::BTreeSet;
@@ -10,11 +10,11 @@ use crate::id::{Generation, NodeId};
 /// The path of a circuit's packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Path {
-    /// The relay; none before the first channel is open or after the last was removed.
+    /// The relay, or `None` before the first channel opens and after the last one is removed.
     pub relay: Option<NodeId>,
-    /// How often the path was changed since the circuit has its key.
+    /// The number of path changes since the circuit got its key.
     pub generation: Generation,
-    /// Whether the move to this path ended a silence, so that both ends send again what may have been lost in it.
+    /// Whether this path was chosen in a failover, in which case both ends resend packets that may have been lost.
     pub after_silence: bool,
 }
 
@@ -26,7 +26,7 @@ pub enum MoveReason {
     First,
     /// Nothing was acknowledged for three round trips.
     AckTimeout,
-    /// Probes of the circuit's relay did not come back.
+    /// Probes through the circuit's relay timed out.
     Unanswered,
     /// The session to the relay ended.
     SessionLost,
@@ -34,9 +34,9 @@ pub enum MoveReason {
     Removed,
     /// A relay became available again after there was none.
     Recovered,
-    /// Another relay is nearer by 30 % and 5 ms.
+    /// Another relay is closer by both 30% and 5 ms.
     Nearer,
-    /// The relay drains.
+    /// The relay is draining.
     Draining,
     /// The relay does not carry packets of the circuit's size.
     TooSmall,
@@ -46,7 +46,7 @@ pub enum MoveReason {
     Followed,
     /// The relay's host refuses packets or connections.
     Down,
-    /// Probes come back over the circuit's relay, and nothing else does.
+    /// The circuit's relay forwards probes but drops everything else.
     SelectiveDrop,
 }
 
@@ -66,7 +66,7 @@ impl MoveReason {
         )
     }
 
-    /// The reason in one word, for metrics.
+    /// Returns the reason as a metric label.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -86,7 +86,7 @@ impl MoveReason {
         }
     }
 
-    /// The reason, for people.
+    /// Returns a human-readable reason.
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {
@@ -113,27 +113,27 @@ impl fmt::Display for MoveReason {
     }
 }
 
-/// What the transport counted since the circuit began.
+/// The transport's counters since the circuit started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransportCounters {
-    /// Whether something that must be acknowledged is under way.
+    /// Whether any data that needs an acknowledgement is in flight.
     pub in_flight: bool,
-    /// Packets acknowledged so far: only that it grows matters.
+    /// The number of packets acknowledged so far. Only whether it increases matters.
     pub acknowledged: u64,
-    /// Frames sent so far that must be acknowledged, those that were sent again too.
+    /// The number of ack-eliciting frames sent so far, including retransmissions.
     pub sent: u64,
-    /// Frames of flows, sent and received so far: only that it grows matters.
+    /// The number of flow frames sent and received so far. Only whether it increases matters.
     pub traffic: u64,
-    /// Whether packets were sent lately that a relay could lose for their size.
+    /// Whether recent packets were large enough that a relay might drop them because of their size.
     pub has_large_packets: bool,
-    /// The round trip that QUIC measures; none before the first.
+    /// The round-trip time that QUIC measures, or `None` before the first sample.
     pub round_trip: Option<Duration>,
 }
 
-/// What happens to a circuit.
+/// The inputs of a circuit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// A channel through `relay` is open at both ends, the first time or again.
+    /// A channel through `relay` was opened or reopened at both ends.
     ChannelAdded {
         relay: NodeId,
         /// Other relays that share a failure domain with it.
@@ -141,32 +141,33 @@ pub enum Event {
     },
     /// The channel through `relay` is closed.
     ChannelRemoved { relay: NodeId },
-    /// The session to `relay` ended, so that its channel is dead until it is opened again.
+    /// The session with `relay` ended, so its channel is unusable until it is reopened.
     SessionLost { relay: NodeId },
-    /// A lane through `relay`, or the session with it, has fallen silent: probes are to find out soon whether the relay has.
+    /// A lane through `relay`, or the session with it, stopped responding. Probes should check the relay soon.
     RelayInDoubt { relay: NodeId },
     /// The round trip of this node's session with some relay has changed, so another relay may be the nearest now.
     RoundTripChanged,
-    /// The host of `relay` refuses packets or connections: its process is gone, which probes would take longer to tell.
+    /// The host of `relay` refuses packets or connections, so its process is gone. Probes would take longer to detect
+    /// that.
     RelayDown { relay: NodeId },
-    /// Whether `relay` is to be left because it drains, and used only as a last resort.
+    /// `relay` started or stopped draining. A draining relay is used only as a last resort.
     DrainChanged {
         relay: NodeId,
-        /// Whether it is to be left.
+        /// Whether the relay is draining.
         avoided: bool,
     },
     /// The circuit has its key: from now on moves are authenticated, and both ends may choose.
     Connected,
     /// Time has passed.
     Tick(TransportCounters),
-    /// A probe came back.
+    /// A probe reply arrived.
     ProbeAnswered {
         /// The relay that carried it both ways.
         relay: NodeId,
-        /// Which probe.
+        /// The probe's sequence number.
         sequence: u64,
     },
-    /// The other end sends by this path, authenticated where its generation is not 0.
+    /// The other end is sending on this path. The path is authenticated unless its generation is 0.
     PeerPath { path: Path },
     /// Moves to `relay` if that is a candidate.
     MoveTo { relay: NodeId, reason: MoveReason },
@@ -174,46 +175,46 @@ pub enum Event {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathChange {
-    /// The relay before.
+    /// The previous relay.
     pub from: Option<NodeId>,
-    /// The new path. After a silence the content of the resend buffer is sent over it first.
+    /// The new path. After a failover, the resend buffer is sent on it first.
     pub path: Path,
     pub reason: MoveReason,
-    /// How long new packets wait, so that they do not overtake those of a slower path.
+    /// How long to delay new packets so that they do not overtake packets on a slower path.
     pub hold: Duration,
 }
 
-/// What the circuit's socket is to do.
+/// The actions that the circuit's socket performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Send a probe.
     Probe {
-        /// Over which relay.
+        /// The relay to send it through.
         relay: NodeId,
-        /// Which one; the echo repeats it.
+        /// The sequence number, which the reply echoes.
         sequence: u64,
         /// Its size in bytes, without our header.
         bytes: u32,
     },
-    /// Send by another path from now on.
+    /// Switch to another path.
     ChangePath(PathChange),
-    /// The circuit's own relay is back: send the content of the resend buffer again.
+    /// The circuit's current relay is back, so retransmit the resend buffer.
     Resend { relay: NodeId },
     /// A relay became a candidate.
     RelayUsable {
         relay: NodeId,
-        /// There and back, relay and peer included.
+        /// The round-trip time through the relay to the peer.
         round_trip: Duration,
     },
     /// A relay is no longer a candidate.
     RelaySuspected { relay: NodeId },
-    /// No relay carries the circuit; what is sent may get lost.
+    /// No relay carries the circuit, so packets may be lost.
     NoRelay,
-    /// What was in flight while the circuit left a silent relay, or had none, is acknowledged again.
+    /// A stall ended. Data that was in flight while the circuit failed over, or had no relay, has been acknowledged.
     Stalled {
-        /// Why it left, or lost, that relay.
+        /// Why the circuit left or lost its relay.
         reason: MoveReason,
-        /// Since the last acknowledgement before that.
+        /// The time since the last acknowledgement before the stall.
         duration: Duration,
     },
 }
@@ -226,17 +227,17 @@ pub struct ChannelStatus {
     pub candidate: bool,
     /// Whether the session to it is up.
     pub connected: bool,
-    /// Whether it is a last resort because it drains.
+    /// Whether it is a last resort because it is draining.
     pub avoided: bool,
     /// The usual round trip of probes.
     pub round_trip: Option<Duration>,
-    /// How long ago the newest probe that came back was sent.
+    /// How long ago the newest successful probe was sent.
     pub proven_age: Option<Duration>,
-    /// The largest packet carried there and back, in bytes without our header.
+    /// The size of the largest successful probe, in bytes, excluding our header.
     pub carried_bytes: u32,
     /// Whether it is a last resort because it does not carry packets of the circuit's size.
     pub too_small: bool,
-    /// Whether it is a last resort because it has lately carried probes and no data.
+    /// Whether it is a last resort because it recently forwarded probes but no data.
     #[serde(default)]
     pub is_penalized: bool,
 }

@@ -1,9 +1,8 @@
-//! Detects periods in which nothing is acknowledged: which relays to probe, and when to blame the circuit's current
-//! relay.
+//! Detects missing acknowledgements, and decides which relays to probe and when to fail over.
 //!
-//! A *silence* is a time in which data is in flight and nothing is acknowledged. After half of the timeout, `check`
-//! probes the circuit's relay and some others. If the circuit's relay answers, `contradicted` doubles the timeout. If
-//! it does not, `judge` fails over once the timeout has passed.
+//! A *silence* is a period in which data is in flight but nothing is acknowledged. Halfway through the timeout, `check`
+//! probes the circuit's relay and a few others. If the circuit's relay responds, `contradicted` doubles the timeout.
+//! Otherwise `judge` fails over once the timeout expires.
 
 use core::time::Duration;
 
@@ -19,34 +18,34 @@ use crate::{
     },
 };
 
-/// What is known of the current silence.
+/// The state of the current silence.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FailureDetector {
-    /// How long nothing came back, counting only time in which ticks were on time: an end that was suspended itself
-    /// blames no relay.
+    /// The length of the silence so far. Only time during which ticks ran on schedule counts, so an end that was itself
+    /// suspended does not blame the relay.
     pub(super) waited: Duration,
     pub(super) last_tick: MonotonicTime,
     pub(super) since: MonotonicTime,
     pub(super) acknowledged: u64,
     pub(super) in_flight: bool,
-    /// Probes sent over the circuit's relay since half the silence.
+    /// The number of probes sent through the circuit's relay since half the timeout passed.
     pub(super) checks: u8,
-    /// How long the silence must last until enough of them are overdue to rule out random loss; none before they are
-    /// sent.
+    /// How long the silence must last before enough of those probes are overdue to rule out random loss. `None` until
+    /// they are sent.
     pub(super) checked_after: Option<Duration>,
-    /// Frames sent so far that must be acknowledged, and how many of them before the silence.
+    /// The number of ack-eliciting frames sent so far, and the number sent before the silence.
     pub(super) sent: u64,
     pub(super) sent_before: u64,
-    /// When something was acknowledged last, or began to be in flight.
+    /// When the last acknowledgement arrived, or when data was first in flight.
     pub(super) progress: MonotonicTime,
-    /// The first reason for which the circuit has left or lost its relay since then.
+    /// The first reason why the circuit left or lost its relay since then.
     pub(super) stalled: Option<MoveReason>,
-    /// How often probes came back during the silence; each time the timeout was doubled, up to a bound.
+    /// How many times a probe succeeded during the silence. Each success doubles the timeout, up to a limit.
     pub(super) patience: u32,
 }
 
 impl Circuit {
-    /// The time between two ticks while data is in flight: a tenth of the shortest silence that counts.
+    /// The tick interval while data is in flight, which is a tenth of the minimum timeout.
     pub(super) fn tick_interval(&self) -> Duration {
         CIRCUIT_TICK + self.grace / 10
     }
@@ -78,8 +77,8 @@ impl Circuit {
             if self.duplicate.is_some() && self.moved < now {
                 self.duplicate = None;
             }
-            // The probes that were lost in the silence count against the relay until a later one comes back, so one is
-            // sent now. A late node puts its rounds off, and after the timeout probes are rare.
+            // Probes lost during the silence count against the relay until a later probe succeeds, so send one now. A
+            // lagging node postpones its rounds, and probes are infrequent after the timeout.
             let are_probes_rare = !self.grace.is_zero() || has_timed_out;
             if let Some(relay) = self.path.relay
                 && self.failure_detector.checks > 0
@@ -110,7 +109,7 @@ impl Circuit {
         waited >= limit && self.failure_detector.checked_after.is_some_and(|checked_after| waited >= checked_after)
     }
 
-    /// Reports how long what was in flight has waited, once some of it is acknowledged after a move.
+    /// Reports the duration of a stall once data is acknowledged again after a move.
     fn watch_stall(&mut self, now: MonotonicTime, counters: TransportCounters, effects: &mut Vec<Effect>) {
         let acknowledged = counters.acknowledged != self.failure_detector.acknowledged;
         if let Some(reason) = self.failure_detector.stalled.take_if(|_| acknowledged || !counters.in_flight)
@@ -123,7 +122,7 @@ impl Circuit {
         }
     }
 
-    /// The circuit leaves a relay that lost what is in flight, or has lost its relay and has no other.
+    /// Records a stall if data is in flight when the circuit leaves or loses its relay.
     pub(super) fn stalls(&mut self, reason: MoveReason) {
         if self.failure_detector.in_flight {
             self.failure_detector.stalled.get_or_insert(reason);
@@ -137,7 +136,7 @@ impl Circuit {
         self.failure_detector.since = now;
     }
 
-    /// How long a silence must last to count.
+    /// Returns how long a silence must last to trigger a failover.
     pub(super) fn ack_timeout(&self, measured: Option<Duration>) -> Duration {
         let probed = self.path.relay.and_then(|relay| self.channels.get(&relay)).and_then(|channel| channel.round_trip);
         let round_trip = probed.max(measured).unwrap_or(CIRCUIT_ROUND_TRIP_UNKNOWN);
@@ -146,8 +145,8 @@ impl Circuit {
             + self.grace
     }
 
-    /// Half of the timeout has passed: probes the relay itself, often enough to rule out random loss, and spread over
-    /// the rest of the timeout; and probes others that could take over.
+    /// Runs once half of the timeout has passed. Probes the current relay often enough to rule out random loss,
+    /// spreading the probes over the rest of the timeout. Also probes relays that could take over.
     fn check(&mut self, now: MonotonicTime, limit: Duration, effects: &mut Vec<Effect>) {
         let Some((relay, channel)) = self.path.relay.and_then(|relay| Some((relay, self.channels.get(&relay)?))) else {
             self.failure_detector.checked_after = Some(limit);
@@ -178,7 +177,7 @@ impl Circuit {
         }
     }
 
-    /// Probes the best of the relays that have not answered in this silence.
+    /// Probes the best of the other relays that have not responded during this silence.
     fn ask_others(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.failure_detector.checks >= FAILOVER_PROBES_MAX {
             return;
@@ -190,22 +189,23 @@ impl Circuit {
         }
     }
 
-    /// Handles a timeout in which the relay has not answered. The circuit fails over if another relay has answered, or
-    /// if there is no other. If all others are silent too, this end has lost its own network, and keeps probing.
+    /// Handles a timeout during which the relay did not respond. The circuit fails over if another relay responded, or
+    /// if there is no other relay. If all the others are unresponsive too, this end has lost its own network, and keeps
+    /// probing.
     fn judge(&mut self, now: MonotonicTime, asks_again: bool, effects: &mut Vec<Effect>) {
         let others = self.candidates(now, self.path.relay);
         if !self.connected || others.is_empty() || others.iter().any(|other| !other.silent) {
             return self.fail_over(now, MoveReason::AckTimeout, effects);
         }
-        // Answers and the timeouts of probes end this: each other relay answers, or is no longer a candidate.
-        // All may be silent because they are overloaded, and probes at every tick would keep them so.
+        // This state is temporary: each other relay either responds or times out and stops being a candidate. The
+        // relays may all be unresponsive because they are overloaded, and probing on every tick would keep them so.
         if asks_again && let Some(relay) = self.path.relay {
             self.ask(now, relay, effects);
             self.ask_others(now, relay, effects);
         }
     }
 
-    /// The circuit's relay is silent: ignores all that it has proven, and leaves it if another can take over.
+    /// Discards the probe results of the circuit's unresponsive relay, and moves to another relay if one is available.
     pub(super) fn fail_over(&mut self, now: MonotonicTime, reason: MoveReason, effects: &mut Vec<Effect>) {
         let Some(relay) = self.path.relay else { return };
         let to = self.best(now, Some(relay));
@@ -218,15 +218,16 @@ impl Circuit {
         }
     }
 
-    /// A probe came back over the circuit's relay although nothing is acknowledged. The relay works, so what is
-    /// missing was lost or its acknowledgement is late; the timeout is doubled. A relay that does this repeatedly
-    /// carries probes and no data, and is left.
+    /// Handles a successful probe through the circuit's relay while nothing is being acknowledged.
+    ///
+    /// The relay works, so either the data was lost or its acknowledgement is late, and the timeout is doubled. If this
+    /// happens repeatedly, the relay is forwarding probes but no data, and the circuit leaves it.
     pub(super) fn contradicted(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.failure_detector.patience == 0 {
             self.failure_detector.sent_before = self.failure_detector.sent;
         } else if self.failure_detector.sent == self.failure_detector.sent_before {
-            // QUIC resends whatever is really in flight. It has resent nothing, so nothing has stalled, whatever the
-            // counters say.
+            // QUIC retransmits anything that is really in flight. It has retransmitted nothing, so there is no stall,
+            // despite the counters.
             self.failure_detector.progress = now;
             self.failure_detector.stalled = None;
         }

@@ -1,7 +1,7 @@
-//! The grace that a circuit takes by itself when one relay has fallen silent, and probes wait in queues at the others.
+//! Extends a circuit's timeouts when one relay has stopped responding and probes are queuing up at the others.
 //!
-//! A node's pings need two seconds to show that. By then the probes of its circuits may have filled those queues so far that
-//! no ping gets through.
+//! A node's pings take two seconds to detect this overload. By then the probes of its circuits may have filled the
+//! queues so much that no ping gets through.
 
 use core::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{
     limits::{LATENESS_MIN, PROBE_GRACE_FACTOR, PROBE_GRACE_MAX},
 };
 
-/// The two graces of a circuit. The larger one counts.
+/// The two sources of a circuit's grace: the node's lateness and delayed probes. The larger value applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Graces {
     pub(super) of_node: Duration,
@@ -22,13 +22,13 @@ pub(super) struct Graces {
 }
 
 impl Circuit {
-    /// Takes the answer that has just come through `relay`.
+    /// Updates the grace from the probe reply that just arrived through `relay`.
     pub(super) fn note_queues(&mut self, now: MonotonicTime, relay: NodeId) {
         if crate::mutation::ignores_lateness() {
             return;
         }
         let delay = self.channels.get(&relay).map(Channel::last_delay).unwrap_or_default();
-        // The failover from the silent relay itself is not put off.
+        // Do not delay the failover away from the unresponsive relay itself.
         let mut others = self.channels.iter().filter(|(other, _)| self.path.relay != Some(**other));
         if !others.any(|(_, channel)| channel.has_just_fallen_silent(now)) {
             self.graces.by_probes = Duration::ZERO;

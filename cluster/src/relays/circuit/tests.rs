@@ -1,4 +1,4 @@
-//! Two ends of a circuit over relays that die, return, drain and slow down, as tables and as properties.
+//! Table and property tests of both ends of a circuit, through relays that crash, recover, drain and slow down.
 
 mod grace;
 
@@ -48,14 +48,15 @@ struct Relay {
     probes_only: bool,
 }
 
-/// What happens at random to every packet on its path through a relay.
+/// The random faults applied to every packet that passes through a relay.
 #[derive(Clone, Copy, Debug, Default)]
 struct Rough {
     lost_per_thousand: u64,
     jitter: Duration,
 }
 
-/// How an end sends: a message so long after the last one was acknowledged, sent again as QUIC does.
+/// An end's traffic pattern: it sends each message a fixed time after the last acknowledgement, and retransmits like
+/// QUIC.
 #[derive(Clone, Copy, Debug)]
 struct Talk {
     pause: Duration,
@@ -67,7 +68,7 @@ struct Talk {
 struct End {
     circuit: Circuit,
     sends: bool,
-    /// Its counters say that something is in flight although nothing is, as after a packet with acknowledgements alone.
+    /// Makes the counters wrongly report data in flight, as happens after an ACK-only packet.
     miscounts: bool,
     talk: Option<Talk>,
     stamp: u64,
@@ -77,7 +78,7 @@ struct End {
     resends: usize,
     stranded: usize,
     stalls: Vec<(MoveReason, Duration)>,
-    /// When each relay was last left in silence, and when the newest probe that came back was sent.
+    /// When the circuit last failed over from each relay, and when the newest successful probe was sent.
     left: BTreeMap<NodeId, MonotonicTime>,
     sent: BTreeMap<u64, MonotonicTime>,
     came_back: BTreeMap<NodeId, MonotonicTime>,
@@ -191,11 +192,11 @@ impl World {
         let to = take.path.relay.unwrap();
         if !matches!(take.reason, MoveReason::First | MoveReason::Followed) {
             assert!(candidates.contains(&to) || echoed == Some(to), "{to} was no candidate: {take:?}");
-            // A relay that was left in silence has come back since.
+            // If the circuit failed over from this relay earlier, a probe must have succeeded since.
             let (left, came_back) = (it.left.get(&to), it.came_back.get(&to));
             assert!(left.is_none_or(|left| came_back.is_some_and(|sent| sent >= left)), "{to} is not proven: {take:?}");
         }
-        // A relay that was left without a replacement was left at that time.
+        // Losing a relay without a replacement also counts as leaving it at that time.
         if take.path.after_silence
             && take.reason != MoveReason::Recovered
             && let Some(from) = take.from.filter(|from| *from != to)
@@ -252,7 +253,7 @@ impl World {
         } else {
             return;
         }
-        // Two round trips and a late acknowledgement, twice as long each time.
+        // Two round trips plus a delayed acknowledgement, doubling on each try.
         talk.again = now.saturating_add(ms(57) * (1 << talk.tries.min(6)));
         it.stamp += 1;
         let stamp = it.stamp;
@@ -270,7 +271,7 @@ impl World {
 
     fn deliver(&mut self, packet: Packet) {
         let Packet { to, relay, path, what } = packet;
-        // The relay may have died while the packet was under way to it.
+        // The relay may have died while the packet was in flight to it.
         if self.relays.get(&relay).is_none_or(|it| it.dead[1 - to]) {
             return;
         }
@@ -340,7 +341,7 @@ impl World {
         }
     }
 
-    /// The longest gap in what `end` received since `since`, and since the last that came before.
+    /// Returns the longest gap between packets that `end` received, starting at the last packet before `since`.
     fn stall(&self, end: usize, since: MonotonicTime) -> Duration {
         let times = &self.ends[end].received;
         let first = times.partition_point(|at| *at < since).saturating_sub(1);
@@ -373,7 +374,7 @@ fn a_killed_relay_stalls_for_50_ms_and_both_ends_follow() {
 fn a_spare_relay_that_refuses_connections_is_taken_only_if_it_answers_again() {
     for (is_dead, next) in [(true, 9), (false, 8)] {
         let mut world = World::new(&[(7, 1), (8, 2), (9, 3)]);
-        // Both deaths lie between two rounds of probes.
+        // Both relays die between two rounds of probes.
         world.run(ms(2_200));
         world.relay(8).dead = [is_dead; 2];
         world.event(A, Event::RelayDown { relay: NodeId(8) });
@@ -384,8 +385,8 @@ fn a_spare_relay_that_refuses_connections_is_taken_only_if_it_answers_again() {
     }
 }
 
-// Lost and late packets move no circuit, idle or busy: an hour of 1 % on each of two hops there and two back,
-// with a round trip between 8 and 24 ms.
+// Packet loss and jitter must not move a circuit, idle or busy. The test runs for an hour with 1% loss on each of the
+// two hops in each direction, and a round-trip time between 8 and 24 ms.
 #[test]
 fn loss_and_jitter_move_nothing() {
     for (seed, pauses) in
@@ -409,7 +410,8 @@ fn loss_and_jitter_move_nothing() {
     }
 }
 
-// An end that cannot tell a relay's silence from its own moves nothing: the network of one end is away for a while.
+// One end loses its network for a while. It cannot tell that apart from a relay failure, so it must not move the
+// circuit.
 #[test]
 fn an_end_without_network_blames_no_relay() {
     let mut world = World::new(&[(7, 1), (8, 1), (9, 1)]);
@@ -490,7 +492,7 @@ fn a_silence_of_one_direction_is_noticed_whichever_end_sends() {
 
 #[test]
 fn an_idle_circuit_leaves_a_dead_relay_before_it_is_needed() {
-    // A path that swallows packets without a reset is left within 5 s.
+    // The circuit leaves a path that silently drops packets within 5 s.
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.run(ms(5_000));
     world.kill(7);
@@ -502,7 +504,7 @@ fn an_idle_circuit_leaves_a_dead_relay_before_it_is_needed() {
     assert_eq!(world.ends[A].stalls, [], "nothing was in flight");
 }
 
-// An end that had nothing to send has not stalled until its next keep-alive.
+// An end that had nothing to send must not report a stall that lasts until its next keepalive.
 #[test]
 fn an_end_that_only_seems_to_wait_reports_no_stall() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
@@ -518,7 +520,7 @@ fn an_end_that_only_seems_to_wait_reports_no_stall() {
 
 #[test]
 fn a_relay_that_died_is_no_candidate_until_a_probe_came_back_after_it() {
-    // One relay after the other is killed, and the first must not be chosen again unproven.
+    // The relays are killed in turn. The first must not be chosen again without a successful probe.
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
@@ -600,7 +602,7 @@ fn a_faster_path_waits_out_the_difference_of_the_paths() {
     world.run(ms(3_000));
     world.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
     let (_, take) = *world.ends[A].takes.last().unwrap();
-    // 40 ms against 10 ms there and back: 15 ms one way, less or more a tick.
+    // Round trips of 40 ms and 10 ms differ by 15 ms one way, give or take a tick.
     assert!(take.hold >= ms(10) && take.hold <= ms(20), "{:?}", take.hold);
     world.run(ms(100));
     assert_eq!(world.on(B), 8);
@@ -623,7 +625,7 @@ fn lost_probes_do_not_change_the_usual_round_trip() {
     }
 }
 
-/// Two ends that have had no traffic for a minute, with their probes so far forgotten.
+/// Returns two ends that have been idle for a minute, with their recorded probes cleared.
 fn at_rest(relays: &[(u64, u64)]) -> World {
     let mut world = World::new(relays);
     world.run(Duration::from_mins(1));
@@ -702,7 +704,7 @@ fn an_old_acknowledgement_does_not_revive_a_lost_relay() {
     assert!(world.ends[A].circuit.has_no_relay());
 }
 
-// With an even number of relays, the probes of each have only even numbers, or only odd ones.
+// With an even number of relays, each relay's probes have either only even or only odd sequence numbers.
 #[test]
 fn either_of_two_relays_is_found_too_small() {
     for (place, relay) in [(0, 7), (1, 8)] {
@@ -750,7 +752,7 @@ fn an_end_that_was_suspended_blames_no_relay() {
 
 #[test]
 fn probes_that_come_back_contradict_a_silence() {
-    // What is in flight was lost, or its acknowledgement is late: the relay works.
+    // The data was lost or its acknowledgement is late, but the relay works.
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.run(ms(2_000));
     world.ends[A].stamp += 1;
@@ -768,14 +770,14 @@ fn a_relay_that_carries_probes_alone_is_left_and_avoided_for_a_while() {
     let reasons = |world: &World| world.ends[A].takes.iter().map(|(_, take)| take.reason).collect::<Vec<_>>();
     assert_eq!((world.on(A), world.on(B)), (8, 8));
     assert_eq!(reasons(&world).last(), Some(&MoveReason::SelectiveDrop));
-    // Its probes come back: for a minute that is not enough.
+    // Its probes succeed, but the penalty still lasts for a minute.
     world.relay(7).probes_only = false;
     let is_penalized = |world: &World| world.ends[A].circuit.channels(world.now)[0].is_penalized;
     world.run(ms(50_000));
     assert!(is_penalized(&world));
     world.run(ms(30_000));
     assert!(!is_penalized(&world), "it may have been repaired");
-    // With no other relay it is better than none.
+    // If there is no other relay, the circuit stays on the faulty one.
     let mut world = World::new(&[(7, 1)]);
     world.run(ms(2_000));
     world.ends[A].sends = true;
@@ -801,7 +803,7 @@ fn during_a_silence_both_relays_get_the_packets_until_an_answer_comes() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
-    // Only the path back is silent, so that copies over the old relay still arrive.
+    // Only the return path is down, so duplicates sent through the old relay still arrive.
     world.relay(7).dead[B] = true;
     world.run(ms(60));
     assert_eq!(world.on(A), 8);
@@ -904,8 +906,8 @@ fn fault() -> impl Strategy<Value = Fault> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    // The world itself asserts the invariants of every step: generations only grow, and a relay that is chosen was a
-    // candidate by a probe that came back since it was left.
+    // `World` asserts the invariants at every step: generations only increase, and a relay is chosen only if a probe
+    // has succeeded since the circuit last left it.
     #[test]
     fn both_ends_find_one_relay_after_any_faults(faults in proptest::collection::vec(fault(), 1..40)) {
         let mut world = World::new(&[(7, 1), (8, 3), (9, 10)]);

@@ -1,4 +1,4 @@
-//! How windows follow their readers, alone and beside crowds that stall.
+//! Tests how windows adapt to their readers, both alone and alongside many stalled flows.
 
 use super::*;
 
@@ -38,14 +38,14 @@ impl Pair {
         window.ask(self.now).unwrap()
     }
 
-    /// Sends a window, which the reader has taken after this time.
+    /// Sends a full window, which the reader consumes after `duration`.
     fn exchange(&mut self, window: &mut Window, duration: Duration) {
         let offset = self.fill(window);
         self.now = self.now.saturating_add(duration);
         window.note_taken(offset, &self.conditions(window));
     }
 
-    /// A new flow whose reader has promptly taken at least so much.
+    /// Returns the window of a new flow whose reader has promptly consumed at least `bytes`.
     fn read(&mut self, bytes: u64) -> Window {
         let mut window = Window::default();
         while window.taken < bytes {

@@ -1,21 +1,22 @@
-//! How a lane makes room for the small messages between the same two nodes.
+//! Shrinks a lane's window so that it does not delay small messages between the same two nodes.
 //!
-//! TCP keeps a queue at the narrowest link of a path, and messages wait in it too. So while they do, the lane's window
-//! shrinks, down to the smallest one. Where no messages travel, or the path is short, nothing changes.
+//! TCP keeps a standing queue at the bottleneck of a path, and small messages wait in that queue too. While they are
+//! being delayed, the lane's window shrinks toward the minimum. This has no effect if there are no messages or the path
+//! is short.
 
 use crate::limits::{LANE_ACK_BYTES, LANE_RECORD_BYTES_MIN, LANE_WINDOW_BYTES_MAX};
 
-/// The small packets that circuits to a peer have had acknowledged so far. Only that they grow matters.
+/// Counts the acknowledged small packets on the circuits to a peer. Only whether the counts increase matters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Messages {
     pub all: u64,
-    /// Those that were acknowledged while a queue stood.
+    /// The packets that were acknowledged while there was a standing queue.
     pub delayed: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Courtesy {
-    /// The last count that was judged, and the newest.
+    /// The counts at the last evaluation, and the latest counts.
     counts: Option<(Messages, Messages)>,
     bytes_max: usize,
 }
@@ -29,7 +30,7 @@ impl Courtesy {
         self.counts.get_or_insert((messages, messages)).1 = messages;
     }
 
-    /// How much the lane gets beyond the smallest window, for the next two round trips.
+    /// Returns how many bytes the lane may use above the minimum window for the next two round trips.
     pub(super) fn allow(&mut self, wanted: usize) -> usize {
         let Some((judged, newest)) = &mut self.counts else { return wanted };
         self.bytes_max = if newest.delayed > judged.delayed {

@@ -1,4 +1,4 @@
-//! How a relay joins the two connections of a lane: by a token for each, which works once.
+//! Pairs up the two TCP connections of a lane on a relay. Each connection presents its own single-use token.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-/// Who has asked for a lane. It counts against that node alone, and ends with that channel.
+/// The node that requested a lane. The lane counts only against that node's limit, and ends when the channel closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     /// The sender.
     pub node: NodeId,
     pub session: u64,
-    /// Its channel to the receiver.
+    /// The sender's channel to the receiver.
     pub channel: ChannelToken,
 }
 
@@ -32,11 +32,11 @@ struct Waiting<C> {
 /// The lanes of a relay, whose connections are of type `C`.
 #[derive(Debug)]
 pub struct Pairing<C> {
-    /// By the sender's token.
+    /// The lanes that are waiting for a connection, by the sender's token.
     waiting: BTreeMap<LaneToken, Waiting<C>>,
-    /// Tokens that were not used, each with that of its sender.
+    /// Maps each unused token to the sender's token of the same lane.
     unused: BTreeMap<LaneToken, LaneToken>,
-    /// Waiting and joined lanes of each node.
+    /// The number of waiting and joined lanes for each node.
     by_node: BTreeMap<NodeId, usize>,
     joined: usize,
 }
@@ -54,7 +54,7 @@ impl<C> Pairing<C> {
         self.joined
     }
 
-    /// Admits a lane with these random tokens: the sender's, and the receiver's.
+    /// Admits a lane with two random tokens: the sender's, then the receiver's.
     pub fn admit(&mut self, now: MonotonicTime, admission: Admission, tokens: [LaneToken; 2]) -> Result<(), Refusal> {
         let own = self.by_node.get(&admission.node).copied().unwrap_or(0);
         let all = self.waiting.len() + self.joined;
@@ -69,7 +69,8 @@ impl<C> Pairing<C> {
         Ok(())
     }
 
-    /// A connection has shown a token. Returns the sender's and the receiver's once both are there.
+    /// Handles a connection that presented a token. Returns the sender's and receiver's connections once both have
+    /// arrived.
     pub fn arrive(&mut self, token: LaneToken, connection: C) -> Option<(Admission, [C; 2])> {
         let key = self.unused.remove(&token)?;
         let mut lane = self.waiting.remove(&key)?;
@@ -82,13 +83,13 @@ impl<C> Pairing<C> {
         None
     }
 
-    /// A lane that was joined has ended.
+    /// Records that a joined lane ended.
     pub fn ended(&mut self, admission: Admission) {
         self.joined -= 1;
         self.release(admission);
     }
 
-    /// Drops the lanes whose ends have not both come in time.
+    /// Drops the lanes whose ends did not both connect in time.
     pub fn expire(&mut self, now: MonotonicTime) {
         let expired: Vec<_> = self.waiting.extract_if(.., |_, lane| lane.until <= now).collect();
         for (_, lane) in expired {

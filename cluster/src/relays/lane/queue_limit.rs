@@ -1,4 +1,6 @@
-//! How much a lane may have under way, so that it fills no queue for seconds. One record at a time is timed.
+//! Limits a lane's bytes in flight so that it cannot build up seconds of queuing delay.
+//!
+//! The delay is measured on one record at a time.
 
 use core::time::Duration;
 
@@ -6,13 +8,13 @@ use postroad_core::time::MonotonicTime;
 
 use crate::limits::{LANE_IN_FLIGHT_BYTES_MIN, LANE_QUEUE_DELAY_MAX};
 
-/// A record whose acknowledgement is awaited.
+/// The record being timed, which is awaiting acknowledgement.
 #[derive(Clone, Copy, Debug)]
 struct Timed {
     sealed_at: MonotonicTime,
-    /// The offset of its end.
+    /// The record's end offset.
     end: u64,
-    /// What was acknowledged when it was sealed.
+    /// The acknowledged offset when the record was sealed.
     acknowledged: u64,
 }
 
@@ -30,34 +32,35 @@ impl QueueLimit {
         Self { delay_max: round_trip + LANE_QUEUE_DELAY_MAX, in_flight_max: LANE_IN_FLIGHT_BYTES_MIN, timed: None }
     }
 
-    /// The receiver reads the lane from now on.
+    /// Lifts the initial limit once the receiver starts reading the lane.
     pub(super) const fn start(&mut self) {
         self.in_flight_max = u64::MAX;
         self.timed = None;
     }
 
-    /// Whether another record may follow so many bytes.
+    /// Whether another record may be sent with `in_flight` bytes outstanding.
     pub(super) const fn allows(&self, in_flight: u64) -> bool {
         in_flight < self.in_flight_max
     }
 
-    /// A record that ends at `end` was sealed.
+    /// Notes that a record ending at `end` was sealed.
     pub(super) fn sealed(&mut self, now: MonotonicTime, end: u64, acknowledged: u64) {
         self.timed.get_or_insert(Timed { sealed_at: now, end, acknowledged });
     }
 
-    /// What is under way has waited for the receiver's application, and says nothing about the path.
+    /// Discards the current measurement. The data was waiting for the receiving application, so its delay says nothing
+    /// about the path.
     pub(super) const fn forget_timed(&mut self) {
         self.timed = None;
     }
 
-    /// Everything before this offset has arrived.
+    /// Updates the limit after everything before `offset` was acknowledged.
     pub(super) fn acknowledged(&mut self, now: MonotonicTime, offset: u64) {
         let Some(timed) = self.timed.take_if(|timed| timed.end <= offset) else { return };
         let delay = now.duration_since(timed.sealed_at);
         let arrived = offset - timed.acknowledged;
         let fitting = (arrived as f64 * self.delay_max.div_duration_f64(delay)) as u64;
-        // A record in time lowers nothing: the application may have had little to send.
+        // A record that arrives on time never lowers the limit, because the application may have had little to send.
         let least = if delay > self.delay_max { LANE_IN_FLIGHT_BYTES_MIN } else { self.in_flight_max };
         self.in_flight_max = fitting.max(least);
     }

@@ -1,33 +1,33 @@
-//! The receiving end of a lane: where the next record comes from, and what is acknowledged when.
+//! The state machine for the receiving end of a lane. It decides where to read the next record and when to acknowledge.
 
 use postroad_core::time::MonotonicTime;
 
 use super::{Message, Violation};
 use crate::limits::{LANE_ACK_BYTES, LANE_ACK_DELAY, LANE_IDLE_TICK};
 
-/// What happens to the receiving end.
+/// The inputs of the receiving end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A record with so many bytes has arrived, and is authentic.
+    /// A record with this many bytes arrived and was authenticated.
     Opened(usize),
-    /// The application has taken all of it.
+    /// The application has consumed the whole record.
     Delivered,
     /// A message on the control stream.
     Message(Message),
-    /// The source has ended, has failed, or has something that the sender has not sealed.
+    /// The source ended, failed, or delivered data that the sender did not seal.
     Broken,
-    /// The time of [`Receiver::next_due`] has come.
+    /// The time from [`Receiver::next_due`] was reached.
     Tick,
 }
 
-/// What it does.
+/// The actions of the receiving end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Writes to the control stream.
     Send(Message),
-    /// Says on the connection that the application has everything before this offset.
+    /// Acknowledges on the TCP connection that the application has consumed everything before this offset.
     Acknowledge(u64),
-    /// Resets the connection, and forgets what has come of further records.
+    /// Resets the connection and discards any data buffered for later records.
     Disconnect,
 }
 
@@ -36,9 +36,9 @@ pub enum Effect {
 pub enum Source {
     /// The connection through the relay.
     Connection,
-    /// Nowhere: the sender has yet to learn that the connection is gone.
+    /// There is no source, because the sender does not know yet that the connection is gone.
     None,
-    /// The control stream, which has no more messages.
+    /// The control stream, which now carries only records.
     ControlStream,
 }
 
@@ -54,7 +54,8 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// A lane that begins at `offset`, up to which the application has everything.
+    /// Creates a receiver for a lane that starts at `offset`. The application has consumed everything before that
+    /// offset.
     pub fn new(offset: u64, effects: &mut Vec<Effect>) -> Self {
         effects.push(Effect::Send(Message::Started));
         let source = Source::Connection;
@@ -68,7 +69,7 @@ impl Receiver {
         self.opened
     }
 
-    /// Where it comes from.
+    /// The source of the next record.
     #[must_use]
     pub const fn source(&self) -> Source {
         self.source
@@ -86,7 +87,7 @@ impl Receiver {
         if self.source == Source::Connection { self.due } else { MonotonicTime::NEVER }
     }
 
-    /// Handles one event and appends what is to be done to `effects`.
+    /// Handles one event and appends the resulting actions to `effects`.
     pub fn on(&mut self, now: MonotonicTime, event: Event, effects: &mut Vec<Effect>) -> Result<(), Violation> {
         match event {
             Event::Opened(bytes) => {
@@ -126,7 +127,7 @@ impl Receiver {
         };
     }
 
-    /// Acknowledges what the application has taken, if that is at least so much.
+    /// Acknowledges the bytes that the application has consumed, if at least `bytes_min` are unacknowledged.
     fn acknowledge(&mut self, bytes_min: u64, effects: &mut Vec<Effect>) {
         if self.source == Source::Connection && self.delivered - self.acknowledged >= bytes_min {
             self.acknowledged = self.delivered;
@@ -153,7 +154,7 @@ mod tests {
     const END: Event = Event::Message(Message::End(130));
     const ABORT: Event = Event::Message(Message::Abort);
 
-    /// The effects of these events on a lane that begins at 100, and whether it is complete then.
+    /// Runs the events on a lane that starts at offset 100. Returns the effects and whether the lane is complete.
     fn run(events: &[Event]) -> Result<(Vec<Effect>, bool), Violation> {
         let (mut receiver, mut effects) = (Receiver::new(100, &mut Vec::new()), Vec::new());
         events.iter().try_for_each(|event| receiver.on(MonotonicTime::ZERO, *event, &mut effects))?;

@@ -1,4 +1,5 @@
-//! The sending end of a lane: how much may be under way, when the lane ends, and what is sent again.
+//! The state machine for the sending end of a lane. It limits the bytes in flight, decides when the lane ends, and
+//! resends lost records.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ use crate::limits::{
     PATH_PROBE_TIMEOUT_MIN,
 };
 
-/// How much a flow without a lane has sent lately.
+/// Measures the recent throughput of a flow that has no lane.
 #[derive(Debug, Default)]
 pub struct Burst {
     bytes: u64,
@@ -28,7 +29,8 @@ pub struct Burst {
 }
 
 impl Burst {
-    /// No lane was to be had: counts nothing for a while, and for longer each time, since some flows never get one.
+    /// Pauses counting after a lane could not be opened. The pause grows each time, because some flows can never get a
+    /// lane.
     pub fn pause(&mut self, now: MonotonicTime) {
         let pause = (LANE_PAUSE * (1 << self.pauses)).min(LANE_AVOID_USELESS);
         let pauses = self.pauses + u8::from(pause < LANE_AVOID_USELESS);
@@ -39,7 +41,7 @@ impl Burst {
         now < self.since
     }
 
-    /// Counts some more, and returns how much that is within [`LANE_RATE_INTERVAL`].
+    /// Adds `bytes` and returns the total for the current [`LANE_RATE_INTERVAL`].
     pub fn add(&mut self, now: MonotonicTime, bytes: usize) -> u64 {
         if self.is_paused(now) {
             return 0;
@@ -53,53 +55,53 @@ impl Burst {
     }
 }
 
-/// What the flow's circuit knows of the lane's relay.
+/// The state of the lane's relay, as seen by the flow's circuit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RelayState {
-    /// Whether probes come back through it.
+    /// Whether probes through the relay succeed.
     pub answers: bool,
     pub drains: bool,
-    /// Whether it carries the circuit too, though another one could take the lane.
+    /// Whether the relay also carries the circuit, although another relay could take the lane.
     pub is_shared: bool,
 }
 
-/// What happens to the sending end.
+/// The inputs of the sending end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A record with so many bytes of the application was sealed.
+    /// A record with this many bytes of application data was sealed.
     Sealed(usize),
-    /// The application sends no more.
+    /// The application has finished sending.
     ApplicationEnded,
-    /// The other application has taken everything before this offset.
+    /// The receiving application has consumed everything before this offset.
     Acknowledged(u64),
     /// A message on the control stream.
     Message(Message),
-    /// The connection takes no more records.
+    /// The connection no longer accepts records.
     Broken,
-    /// The time of [`Sender::next_due`] has come.
+    /// The time from [`Sender::next_due`] was reached.
     Tick(RelayState),
 }
 
-/// What it does.
+/// The actions of the sending end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Writes to the control stream.
     Send(Message),
-    /// Forgets the records before this offset.
+    /// Frees the records before this offset.
     Release(u64),
-    /// Asks for a window of so many bytes.
+    /// Requests a window of this many bytes.
     Resize(usize),
-    /// Has the circuit probe the relay.
+    /// Asks the circuit to probe the relay.
     Probe,
     /// Resets the connection.
     Disconnect,
-    /// Counts that the flow has stood still for so long, since the lane was lost.
+    /// Records that the flow stalled for this long because the lane was lost.
     Stalled(LaneEnd, Duration),
-    /// Writes the records from this offset on to the control stream, if there are any. That is the last effect.
+    /// Writes any records from this offset onward to the control stream. This is always the last effect.
     Resend(u64),
 }
 
-/// An offset, and when it was noted.
+/// An offset and the time at which it was recorded.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     offset: u64,
@@ -111,39 +113,41 @@ struct Mark {
 pub struct Sender {
     round_trip: Duration,
     grace: Duration,
-    /// With fewer bytes in [`LANE_RATE_INTERVAL`] the lane ends.
+    /// The lane ends if it carries fewer bytes than this per [`LANE_RATE_INTERVAL`].
     rate_min: u64,
     sealed: u64,
     acknowledged: u64,
     record_bytes: usize,
     queue_limit: QueueLimit,
     courtesy: Courtesy,
-    /// Until then the receiver takes what is under way on the flow's stream, however long that lasts.
+    /// Whether the receiver has started on the lane. Until then it is still reading the flow's stream, which may take
+    /// any amount of time.
     has_started: bool,
-    /// When the receiver said last that its application takes nothing.
+    /// When the receiver last reported that its application is not reading.
     busy: Option<MonotonicTime>,
-    /// Since when an acknowledgement is awaited, or else since when nothing is under way.
+    /// When the wait for an acknowledgement started, or when the lane became empty.
     silent_since: MonotonicTime,
-    /// When the relay was first probed in this silence.
+    /// When the relay was first probed during this wait.
     probed: Option<MonotonicTime>,
-    /// What has to be acknowledged next, or the lane has stalled.
+    /// The next offset that must be acknowledged for the lane not to count as stalled.
     milestone: Mark,
-    /// What was acknowledged when the window was last sized.
+    /// The acknowledged offset when the window was last resized.
     sized: Mark,
-    /// What was acknowledged when this [`LANE_RATE_INTERVAL`] began.
+    /// The acknowledged offset at the start of the current [`LANE_RATE_INTERVAL`].
     interval: Mark,
-    /// What was sealed then.
+    /// The sealed offset at the start of that interval.
     sealed_before: u64,
     ticked: MonotonicTime,
     end: Option<LaneEnd>,
     is_aborted: bool,
-    /// Whether the receiver has said what it has.
+    /// Whether the receiver has reported its final offset.
     is_settled: bool,
     has_credit: bool,
 }
 
 impl Sender {
-    /// A lane that begins at `offset`, for a flow that has earned it by `after_bytes` in [`LANE_RATE_INTERVAL`].
+    /// Creates a sender for a lane that starts at `offset`. The flow qualified for the lane by sending `after_bytes`
+    /// within [`LANE_RATE_INTERVAL`].
     pub fn new(
         now: MonotonicTime,
         offset: u64,
@@ -178,13 +182,14 @@ impl Sender {
         }
     }
 
-    /// Says that credit bounds the flow on its stream too, so that a slow reader need not keep the lane.
+    /// Declares that credit also limits the flow on its stream, so a flow with a slow reader does not need to keep the
+    /// lane.
     #[doc(hidden)]
     pub const fn rely_on_credit(&mut self) {
         self.has_credit = true;
     }
 
-    /// More bytes are only held up, so the time until now does not count as idle.
+    /// Notes that more bytes are coming but were held up, so the time until now does not count as idle.
     #[doc(hidden)]
     pub const fn expect_more(&mut self, now: MonotonicTime) {
         if self.acknowledged == self.sealed {
@@ -194,14 +199,16 @@ impl Sender {
         }
     }
 
-    /// Extends the wait for acknowledgements by `grace`, because the node runs late.
+    /// Extends the acknowledgement timeout by `grace` because the node is lagging.
     #[doc(hidden)]
     pub const fn set_grace(&mut self, grace: Duration) {
         self.grace = grace;
     }
 
-    /// Takes what the circuit measures through the relay now. A lane that has opened in an overload must not keep the long
-    /// waits of that time. Less than a halving is jitter, and a rise may be the lane's own queue.
+    /// Updates the round-trip time from the circuit's current measurement through the relay.
+    ///
+    /// A lane that opened during an overload must not keep the long timeouts from that period. Only a drop of more than
+    /// half is applied: a smaller drop is jitter, and an increase may come from the lane's own queue.
     #[doc(hidden)]
     pub fn measured(&mut self, round_trip: Duration) {
         if round_trip < self.round_trip / 2 {
@@ -209,21 +216,23 @@ impl Sender {
         }
     }
 
-    /// Takes how the small messages between its two nodes have fared.
+    /// Updates the counts of small messages between the lane's two nodes.
     #[doc(hidden)]
     pub fn count_messages(&mut self, messages: Messages) {
         self.courtesy.count(messages);
     }
 
-    /// How much the next record may hold; nothing while too much is under way, and once the lane takes no more.
+    /// Returns the maximum size of the next record, or `None` if too much is in flight or the lane is closed.
     #[must_use]
     pub fn record_bytes(&self) -> Option<usize> {
         (self.end.is_none() && self.queue_limit.allows(self.sealed - self.acknowledged)).then_some(self.record_bytes)
     }
 
-    /// Why the lane ends, or `None` until the flow may continue on its stream. That needs `Started` from the receiver,
-    /// which would otherwise mistake the next bytes for those before the lane. After an abort it needs `Received`,
-    /// because only that answer distinguishes a lost lane from a flow that the receiver has reset.
+    /// Returns why the lane ended, or `None` until the flow can continue on its stream.
+    ///
+    /// Continuing requires `Started` from the receiver, which would otherwise mistake the next bytes for bytes that
+    /// precede the lane. After an abort it requires `Received`, because only that reply distinguishes a lost lane from
+    /// a flow that the receiver reset.
     #[must_use]
     pub fn end(&self) -> Option<LaneEnd> {
         self.end.filter(|_| if self.is_aborted { self.is_settled } else { self.has_started })
@@ -238,7 +247,7 @@ impl Sender {
         self.ticked.saturating_add(if self.awaits_ack() { LANE_TICK } else { LANE_IDLE_TICK })
     }
 
-    /// Handles one event and appends what is to be done to `effects`.
+    /// Handles one event and appends the resulting actions to `effects`.
     pub fn on(&mut self, now: MonotonicTime, event: Event, effects: &mut Vec<Effect>) -> Result<(), Violation> {
         match event {
             Event::Sealed(bytes) => {
@@ -292,7 +301,7 @@ impl Sender {
         }
     }
 
-    /// Whether something is under way, and the receiver has not said since that it is busy.
+    /// Whether data is in flight and the receiver has not since reported that it is busy.
     fn awaits_ack(&self) -> bool {
         self.acknowledged < self.sealed && self.busy.is_none_or(|busy| busy < self.silent_since)
     }
@@ -304,7 +313,7 @@ impl Sender {
     }
 
     fn acknowledge(&mut self, now: MonotonicTime, offset: u64, effects: &mut Vec<Effect>) {
-        // A relay may repeat an old one.
+        // A relay could replay an old acknowledgement.
         if offset <= self.acknowledged {
             return;
         }
@@ -320,7 +329,8 @@ impl Sender {
         self.size(now, effects);
     }
 
-    /// Sizes records and window by the rate. The window is for two round trips, so one that limits the rate doubles.
+    /// Sizes the records and the window from the measured rate. The window covers two round trips, so it doubles when
+    /// it is the bottleneck.
     fn size(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let elapsed = now.duration_since(self.sized.at);
         if elapsed < (self.round_trip * 2).max(LANE_RECORD_DURATION) {
@@ -338,7 +348,7 @@ impl Sender {
         self.ticked = now;
         let round_trips = self.round_trip * ACK_TIMEOUT_ROUND_TRIPS + self.grace;
         if self.awaits_ack() && now.duration_since(self.silent_since) >= round_trips.max(ACK_TIMEOUT_MIN) {
-            // TCP falls silent for a lost packet too, so the circuit's probes decide.
+            // A single lost packet also stalls TCP, so let the circuit's probes decide whether the relay is down.
             let probed = *self.probed.get_or_insert(now);
             if !relay.answers && now.duration_since(probed) >= PATH_PROBE_TIMEOUT_MIN {
                 return self.abort(LaneEnd::Unreachable, effects);
@@ -359,20 +369,21 @@ impl Sender {
         self.check_rate(now, effects);
     }
 
-    /// An empty lane waits for no answer, so it gets neither the grace nor the round trips of [`Self::check_rate`].
+    /// An empty lane is not waiting for a reply, so this timeout includes neither the grace nor the round trips that
+    /// [`Self::check_rate`] adds.
     fn has_long_been_empty(&self, now: MonotonicTime) -> bool {
         self.acknowledged == self.sealed && now.duration_since(self.silent_since) >= LANE_EMPTY_MAX
     }
 
-    /// Ends a lane that carries little: small messages cost less on the circuit.
+    /// Ends a lane with low throughput, because small messages are cheaper on the circuit.
     fn check_rate(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        // On a long path TCP needs some round trips to gain speed.
+        // On a high-latency path, TCP needs a few round trips to ramp up.
         if now.duration_since(self.interval.at)
             < LANE_RATE_INTERVAL + self.round_trip * ACK_TIMEOUT_ROUND_TRIPS + self.grace
         {
             return;
         }
-        // Without credit, the stream would hold a second window for an application that reads nothing.
+        // Without credit, the stream would buffer a second window for an application that is not reading.
         let was_busy = self.busy.is_some_and(|busy| busy >= self.interval.at);
         if self.acknowledged - self.interval.offset < self.rate_min && (!was_busy || self.has_credit) {
             if self.acknowledged < self.sealed_before && !was_busy {
@@ -385,7 +396,7 @@ impl Sender {
         self.interval = Mark { offset: self.acknowledged, at: now };
     }
 
-    /// Takes no more. What is under way still arrives over the lane.
+    /// Stops accepting data. Records in flight still arrive over the lane.
     fn close(&mut self, reason: LaneEnd, effects: &mut Vec<Effect>) {
         if self.end.is_none() {
             self.end = Some(reason);

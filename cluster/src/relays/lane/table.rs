@@ -1,4 +1,4 @@
-//! The lanes of a node: how they share its memory, and which relay gets the next one.
+//! Tracks a node's lanes, divides the lane memory budget among them, and chooses the relay for each new lane.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use crate::{
     limits::{LANE_FARTHER_MAX, LANE_RECEIVE_BYTES, LANE_WINDOW_BYTES_MIN, LANES_BYTES_MAX, LANES_BYTES_PER_PEER_MAX},
 };
 
-/// Where a lane leads.
+/// The peer and relay of a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LanePath {
     /// The node at its other end.
@@ -19,25 +19,25 @@ pub struct LanePath {
     pub relay: NodeId,
 }
 
-/// The flow of a lane, among those with one peer.
+/// Identifies a lane's flow among the flows to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LaneFlow {
     pub circuit: CircuitId,
-    /// The number of its stream there.
+    /// The flow's stream number on that circuit.
     pub stream: u64,
 }
 
 /// One lane of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lane {
-    /// Where it leads.
+    /// The lane's peer and relay.
     pub path: LanePath,
     pub flow: LaneFlow,
     /// Whether this node is its sender.
     pub sends: bool,
-    /// The memory that it may take.
+    /// The memory that the lane may use.
     pub memory_bytes: usize,
-    /// What it has carried.
+    /// The bytes that the lane has carried.
     pub bytes: u64,
 }
 
@@ -46,28 +46,28 @@ pub struct Lane {
 pub struct LaneTable {
     lanes: BTreeMap<u64, Lane>,
     last: u64,
-    /// Until when, and why.
+    /// The paths to avoid, each with an expiry time and a reason.
     avoided: BTreeMap<LanePath, (MonotonicTime, String)>,
-    /// Lanes of this sender that have ended.
+    /// The number of lanes that this node has ended as the sender, by reason.
     pub ended: BTreeMap<LaneEnd, u64>,
-    /// What all lanes have sent.
+    /// The total bytes sent on all lanes.
     pub sent_bytes: u64,
     pub received_bytes: u64,
 }
 
 impl LaneTable {
-    /// All lanes, also those that are being opened.
+    /// All lanes, including those that are being opened.
     pub fn lanes(&self) -> impl Iterator<Item = &Lane> {
         self.lanes.values()
     }
 
-    /// The flows that lanes carry, each once for a path.
+    /// The flows that have data on a lane, listed once per path.
     #[must_use]
     pub fn flows(&self) -> BTreeSet<(LanePath, LaneFlow)> {
         self.lanes().filter(|lane| lane.bytes > 0).map(|lane| (lane.path, lane.flow)).collect_set()
     }
 
-    /// Lists a lane with the least memory that it needs, and returns its number; nothing if there is no room.
+    /// Adds a lane with its minimum memory and returns its ID, or `None` if the memory budget is exhausted.
     pub fn add(&mut self, path: LanePath, flow: LaneFlow, sends: bool) -> Option<u64> {
         let memory_bytes = if sends { LANE_WINDOW_BYTES_MIN } else { LANE_RECEIVE_BYTES };
         if self.free_bytes(path.peer) < memory_bytes {
@@ -78,7 +78,7 @@ impl LaneTable {
         Some(self.last)
     }
 
-    /// Gives a lane as much of the memory that it wants as there is, and returns that.
+    /// Gives a lane up to `wanted` bytes of memory, and returns the amount granted.
     pub fn resize(&mut self, number: u64, wanted: usize) -> usize {
         let Some(mut lane) = self.lanes.remove(&number) else { return 0 };
         lane.memory_bytes = wanted.min(self.free_bytes(lane.path.peer));
@@ -86,7 +86,7 @@ impl LaneTable {
         lane.memory_bytes
     }
 
-    /// Counts what a lane has carried.
+    /// Adds to the bytes that a lane has carried.
     pub fn count(&mut self, number: u64, bytes: u64) {
         if let Some(lane) = self.lanes.get_mut(&number) {
             lane.bytes += bytes;
@@ -94,7 +94,7 @@ impl LaneTable {
         }
     }
 
-    /// Removes a lane; with a reason if this node has ended it.
+    /// Removes a lane. `end` is the reason if this node ended it.
     pub fn remove(&mut self, number: u64, end: Option<LaneEnd>) {
         self.lanes.remove(&number);
         if let Some(end) = end {
@@ -108,7 +108,7 @@ impl LaneTable {
         (LANES_BYTES_MAX - all).min(LANES_BYTES_PER_PEER_MAX - of_peer)
     }
 
-    /// Opens no lane on a path for a while. False if it was avoided already.
+    /// Avoids a path for new lanes for `duration`. Returns `false` if the path was already being avoided.
     pub fn avoid(&mut self, now: MonotonicTime, path: LanePath, duration: Duration, reason: String) -> bool {
         self.avoided.retain(|_, (until, _)| *until > now);
         let before = self.avoided.remove(&path);
@@ -118,14 +118,16 @@ impl LaneTable {
         is_first
     }
 
-    /// The paths that get no lanes now, and why.
+    /// The paths that are currently avoided, with the reasons.
     pub fn avoided(&self, now: MonotonicTime) -> impl Iterator<Item = (LanePath, &str)> {
         self.avoided.iter().filter(move |(_, (until, _))| *until > now).map(|(path, (_, why))| (*path, why.as_str()))
     }
 
-    /// The relay for a new lane from `me` to `peer`, among those about as near as the nearest: a detour is worse than the
-    /// circuit. One of the two ends comes first, since it costs no third host any traffic. The circuit's own relay comes
-    /// last, since what a lane loses is sent again over the circuit.
+    /// Chooses the relay for a new lane from `me` to `peer`.
+    ///
+    /// Only relays that are about as close as the closest one qualify, because a detour is worse than staying on the
+    /// circuit. A relay on either end node is preferred, because it adds no traffic to a third host. The circuit's own
+    /// relay comes last, because data lost on a lane is resent over the circuit.
     #[must_use]
     pub fn choose(
         &self,

@@ -1,41 +1,41 @@
-//! Trunks: one lane that carries the large answers of all flows of a circuit, in one direction.
+//! Trunks, which are lanes that carry the large responses of all flows of a circuit in one direction.
 //!
-//! A lane of its own pays off only for a flow of several MB, and a circuit costs three times as much for a byte. So while
-//! several flows are busy, their large reads travel as *pieces* on a lane that they share. To that lane the pieces are just
-//! the bytes of an application, so it is repaired and ended like any other. Its flow is the *trunk's stream*:
+//! A dedicated lane pays off only for a flow of several MB, but each byte costs three times as much on a circuit. While
+//! several flows are busy, their large reads therefore travel as *pieces* on a shared lane. The lane treats the pieces
+//! as ordinary application data, so it recovers and ends like any other lane. Its flow is the *trunk's stream*:
 //!
 //! ```text
 //! sender                        receiver
 //! TrunkFrame           ──▶
-//!                      ◀──      Arrived(0)     it takes a lane for this stream
+//!                      ◀──      Arrived(0)     the receiver accepts a lane for this stream
 //! pieces, on the lane  ──▶
-//!                      ◀──      Arrived(n)     the flows have the first n bytes of all pieces
-//!                      ◀──      Taken(f, n)    the application of flow f has taken pieces that weigh n
+//!                      ◀──      Arrived(n)     the first n bytes of all pieces have reached their flows
+//!                      ◀──      Taken(f, n)    the application of flow f has consumed pieces of total weight n
 //! the last pieces      ──▶                     on the stream, once the lane has ended
 //! ```
 //!
-//! A piece names its offset in its flow, and the flow's own stream carries all bytes between its pieces. A flow writes to
-//! its stream only when all its pieces have arrived. So whoever has read from the stream knows every piece that comes before
-//! those bytes. The receiver never waits for an application: a flow that has a full window of pieces uses its stream.
+//! Each piece carries its offset in its flow, and the flow's own stream carries all bytes between the pieces. A flow
+//! writes to its stream only after all of its pieces have arrived, so a reader of the stream already has every earlier
+//! piece. The receiver never blocks on an application, because a flow with a full window of pieces uses its stream.
 
 use postroad_core::time::MonotonicTime;
 
 use super::{Violation, sender::Burst};
 use crate::limits::{LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR, TRUNK_PIECE_WEIGHT_BYTES};
 
-/// What stands before the bytes of a piece.
+/// The header that precedes the bytes of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The number of its flow's stream.
+    /// The stream number of the piece's flow.
     pub flow: u64,
-    /// How many bytes of the flow come before it.
+    /// The piece's offset in the flow.
     pub offset: u64,
-    /// Its length. A piece without bytes says that the application sends no more, sooner than the stream's end could.
+    /// The piece's length. An empty piece signals EOF, and arrives sooner than the end of the stream could.
     pub bytes: u32,
 }
 
 impl Piece {
-    /// The length of its encoding.
+    /// The encoded length of the header.
     pub const BYTES: usize = 20;
 
     #[must_use]
@@ -52,24 +52,24 @@ impl Piece {
         Self { flow: number(&encoded[..8]), offset: number(&encoded[8..16]), bytes: number(&encoded[16..]) as u32 }
     }
 
-    /// How much of its flow's window a piece of so many bytes takes.
+    /// Returns how much of its flow's window a piece of this size uses.
     #[must_use]
     pub const fn weight(bytes: usize) -> u64 {
         bytes as u64 + TRUNK_PIECE_WEIGHT_BYTES
     }
 }
 
-/// What the receiver says on the trunk's stream.
+/// A message from the receiver on the trunk's stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// So many bytes of the trunk have reached their flows.
+    /// This many bytes of the trunk have reached their flows.
     Arrived(u64),
-    /// The application of a flow has taken pieces of this weight in all.
+    /// The flow's application has consumed pieces with this total weight.
     Taken { flow: u64, weight: u64 },
 }
 
 impl Notice {
-    /// The length of each.
+    /// The encoded length of a notice.
     pub const BYTES: usize = 17;
 
     #[must_use]
@@ -97,7 +97,7 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Whether the flows of a circuit have earned a trunk. A single flow has not: it gets a lane of its own.
+/// Decides whether the flows of a circuit qualify for a trunk. A single flow does not, because it gets its own lane.
 #[derive(Debug, Default)]
 pub struct Demand {
     burst: Burst,
@@ -106,7 +106,8 @@ pub struct Demand {
 }
 
 impl Demand {
-    /// Counts a large read. True once several flows together have sent as much as earns one flow a lane.
+    /// Counts a large read. Returns `true` once several flows together have sent as much as would qualify one flow for
+    /// a lane.
     pub fn add(&mut self, now: MonotonicTime, flow: u64, bytes: usize, after_bytes: u64) -> bool {
         let sum = self.burst.add(now, bytes);
         if sum <= bytes as u64 {
@@ -117,42 +118,45 @@ impl Demand {
         self.has_several && sum >= after_bytes
     }
 
-    /// No trunk was to be had.
+    /// Pauses counting after a trunk could not be opened.
     pub fn pause(&mut self, now: MonotonicTime) {
         self.burst.pause(now);
     }
 
-    /// Whether the flows have earned a trunk, and wait for the next attempt. A new circuit may lack a relay for it at first.
+    /// Whether the flows qualify for a trunk and are waiting for the next attempt. A new circuit may not have a relay
+    /// for the trunk at first.
     #[must_use]
     pub fn is_paused(&self, now: MonotonicTime) -> bool {
         self.burst.is_paused(now)
     }
 }
 
-/// Decides whether one flow has earned a lane of its own. While there is a trunk, only one long transfer earns it, and
-/// a series of answers to requests does not.
+/// Decides whether a flow qualifies for its own lane. While a trunk exists, only a single long transfer qualifies, and
+/// a series of responses does not.
 #[derive(Debug, Default)]
 pub struct OwnDemand {
     burst: Burst,
-    /// What the flow has sent since it last received something, and what it had received then.
+    /// The bytes sent since the flow last received data, and the total received at that time.
     unanswered: u64,
     received: u64,
 }
 
 impl OwnDemand {
-    /// Counts bytes that the flow has sent, when it has received so many in all. Returns whether it has earned a lane.
+    /// Counts `bytes` sent by the flow, which has `received` bytes in total. Returns whether the flow qualifies for a
+    /// lane.
     pub fn add(&mut self, now: MonotonicTime, bytes: usize, received: u64, after_bytes: u64, shares: bool) -> bool {
         let is_answered = core::mem::replace(&mut self.received, received) != received;
         self.unanswered = if is_answered { 0 } else { self.unanswered + bytes as u64 };
         if shares && self.unanswered < after_bytes.saturating_mul(LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR) {
-            // When this trunk ends, the flows together must earn the next one before each earns a lane.
+            // When this trunk ends, the flows must qualify for the next trunk before each one qualifies for its own
+            // lane.
             self.burst = Burst::default();
             return false;
         }
         self.burst.add(now, bytes) >= after_bytes
     }
 
-    /// No lane was to be had.
+    /// Pauses counting after a lane could not be opened.
     pub fn pause(&mut self, now: MonotonicTime) {
         self.burst.pause(now);
     }

@@ -1,4 +1,5 @@
-//! One circuit of a pair: its channels over the relays that both nodes reach, and its state.
+//! Tracks the state of one circuit between a pair of nodes, and opens its channels through the relays that both can
+//! reach.
 
 use std::collections::BTreeMap;
 
@@ -14,40 +15,40 @@ use crate::{
 /// One circuit of the pair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PairCircuit {
-    /// The relay that it was opened for; none for the first one, which may use any.
+    /// The relay that the circuit was opened for. `None` for the first circuit, which may use any relay.
     pub assigned_relay: Option<NodeId>,
-    /// Whether it waits for its channel at the assigned relay. That one must open first, so that the circuit begins
-    /// there.
+    /// Whether the circuit is waiting for its channel through the assigned relay. That channel must open first so that
+    /// the circuit starts on it.
     pub waits: bool,
     /// Channels by relay.
     pub channels: BTreeMap<NodeId, Channel>,
-    /// A dial is under way.
+    /// Whether a dial is in progress.
     pub dialling: bool,
-    /// Failed dials in a row.
+    /// The number of consecutive failed dials.
     pub failures: u32,
     /// Its connection, once it is established.
     pub connection: Option<u64>,
     /// No relay carries it.
     pub stranded: bool,
-    /// No relay needs it and it is empty: it is closed unless that changes.
+    /// The circuit is idle and not needed on any relay. It will be closed unless that changes.
     pub surplus: bool,
-    /// It is being closed: nothing opens on it any more.
+    /// The circuit is closing and accepts no new flows.
     pub closing: bool,
 }
 
-/// The channel of a circuit over one relay.
+/// A circuit's channel through one relay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Channel {
     pub phase: ChannelPhase,
-    /// The socket has it.
+    /// Whether the channel has been added to the socket.
     pub added: bool,
-    /// Refusals in a row.
+    /// The number of consecutive rejections.
     pub refusals: u32,
-    /// The last refusal, for people.
+    /// A human-readable description of the last rejection.
     pub refusal: Option<String>,
 }
 
-/// The phase of a channel, on the dialling side.
+/// The phase of a channel on the dialing side.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChannelPhase {
     /// Not requested.
@@ -56,7 +57,7 @@ pub enum ChannelPhase {
     /// Requested from the relay.
     Asked,
     Open,
-    /// Refused; requested again after the retry timer.
+    /// Rejected. The channel is requested again when the retry timer fires.
     Waiting,
 }
 
@@ -80,7 +81,7 @@ impl PairCircuit {
 }
 
 impl Peer {
-    /// Requests a channel of a circuit from a relay, if the circuit is to have one there.
+    /// Requests a channel from a relay, if the circuit should have one there.
     pub(super) fn ask(&mut self, relay: NodeId, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let Some(known) = self.circuits.get_mut(&circuit) else { return };
         if self.relays.contains(&relay) && known.wants(relay, self.selection.order.is_empty()) {
@@ -136,9 +137,9 @@ impl Peer {
 
     /// Removes a channel from the socket, but keeps its entry so that it is requested again.
     ///
-    /// A dial is given up with the last channel: the peer may have a new worker, which can leave the rest of the
-    /// handshake unanswered until its timeout. At the accepting end, a circuit that is not established and has no
-    /// channel left is given up after a timeout.
+    /// Losing the last channel cancels a pending dial, because the peer may have a new worker that never completes the
+    /// handshake, leaving the dial to time out. At the accepting end, a circuit that is not established and has no
+    /// channels left is removed after a timeout.
     pub(super) fn channel_remove(&mut self, relay: NodeId, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let dials = self.is_dialer();
         let Some(known) = self.circuits.get_mut(&circuit) else { return };

@@ -1,4 +1,4 @@
-//! What happens to a pair of nodes, and what its actor is to do.
+//! Defines the events, effects and timers of the behavior that manages a pair of nodes.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use crate::id::{ChannelToken, CircuitId, NodeId};
 /// The two tokens of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelTokens {
-    /// Written into packets that leave.
+    /// The token written into outgoing packets.
     pub outgoing: ChannelToken,
-    /// Found in packets that arrive.
+    /// The token expected in incoming packets.
     pub incoming: ChannelToken,
 }
 
@@ -21,18 +21,18 @@ pub struct ChannelTokens {
 pub struct CircuitSummary {
     /// The relay that carries it.
     pub relay: Option<NodeId>,
-    /// Whether something is open on it.
+    /// Whether the circuit has any open streams.
     pub busy: bool,
 }
 
-/// What happens to a pair.
+/// The inputs of a pair's behavior.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The session with a relay is established.
     RelayUp {
         relay: NodeId,
     },
-    /// It ended, and every channel through it.
+    /// The session with a relay ended, along with every channel through it.
     RelayDown {
         relay: NodeId,
     },
@@ -42,13 +42,13 @@ pub enum Event {
         circuit: CircuitId,
         tokens: ChannelTokens,
     },
-    /// A relay refused it, or did not answer.
+    /// A relay rejected the channel request or did not respond.
     ChannelRefused {
         relay: NodeId,
         circuit: CircuitId,
         reason: String,
     },
-    /// The peer opened a channel; a relay offers it.
+    /// A relay offers a channel that the peer opened.
     ChannelOffered {
         relay: NodeId,
         circuit: CircuitId,
@@ -78,37 +78,37 @@ pub enum Event {
     /// No relay carries a circuit.
     NoRelay {
         circuit: CircuitId,
-        /// How long its flows wait for one, in milliseconds.
+        /// How long the circuit's flows wait for a relay, in milliseconds.
         wait_ms: u64,
     },
-    /// A relay carries it again.
+    /// A relay carries the circuit again.
     Rerouted {
         circuit: CircuitId,
     },
-    /// Which relays take the pair's new connections and where its circuits are; sent when that has changed.
+    /// The pair's assigned relays or the placement of its circuits changed.
     Assigned {
         relays: Vec<NodeId>,
         /// The established circuits.
         circuits: BTreeMap<CircuitId, CircuitSummary>,
     },
-    /// Nothing is open on a circuit that was to be closed, and nothing is opened there any more.
+    /// A circuit proposed for closing has no open streams, and neither end will open more.
     CloseAgreed {
         circuit: CircuitId,
     },
-    /// Something was opened on it meanwhile: it stays.
+    /// A stream was opened on the circuit in the meantime, so it stays open.
     CloseRejected {
         circuit: CircuitId,
     },
-    /// A timer has run out.
+    /// A timer fired.
     Timer(Timer),
     /// The order in which relays get the pair's channels has changed.
     Ranked {
-        /// The best relay first; empty in a small pool.
+        /// The relays, best first. Empty in a small pool.
         order: Vec<NodeId>,
-        /// How many channels each circuit is to have.
+        /// How many channels each circuit should have.
         channels: usize,
     },
-    /// An operator moves a circuit to a relay, where it may have no channel yet.
+    /// An operator is moving a circuit to a relay where it may not have a channel yet.
     ChannelWanted {
         relay: NodeId,
         circuit: CircuitId,
@@ -122,17 +122,17 @@ pub enum Timer {
     Channel(NodeId, CircuitId),
     /// Dial again.
     Dial(CircuitId),
-    /// The flows of a circuit without a relay have waited long enough.
+    /// The flows of a circuit without a relay timed out.
     Stranded(CircuitId),
-    /// A circuit that no relay needs was empty for long enough; at the other end, one that was not established had no
-    /// channel for as long.
+    /// An unneeded circuit has been idle long enough to close. At the accepting end, an unestablished circuit has had
+    /// no channel for that long.
     Surplus(CircuitId),
-    /// Check again which relays lack a circuit.
+    /// Check again for relays that have no circuit.
     Spread,
 }
 
 impl Timer {
-    /// The circuit that it is about; it ends with it.
+    /// The circuit that the timer belongs to. The timer is canceled when that circuit ends.
     #[must_use]
     pub const fn circuit(self) -> Option<CircuitId> {
         match self {
@@ -144,20 +144,20 @@ impl Timer {
     }
 }
 
-/// What the pair's actor is to do.
+/// The actions that the pair's actor performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Make room for a circuit in the socket.
+    /// Add a circuit to the socket.
     CircuitAdd { circuit: CircuitId },
-    /// Close its connection and forget it, with its timers.
+    /// Close the circuit's connection, and discard its state and timers.
     CircuitRemove { circuit: CircuitId, reason: String },
     /// Request a channel from a relay.
     ChannelOpen { relay: NodeId, circuit: CircuitId },
-    /// Tell a relay that a channel is not needed any more.
+    /// Tell a relay that a channel is no longer needed.
     ChannelClose { relay: NodeId, circuit: CircuitId },
-    /// Give the socket a channel.
+    /// Add a channel to the socket.
     ChannelAdd { relay: NodeId, circuit: CircuitId, tokens: ChannelTokens },
-    /// Remove it from the socket.
+    /// Remove a channel from the socket.
     ChannelRemove { relay: NodeId, circuit: CircuitId },
     /// Dial the peer through the circuit.
     Dial { circuit: CircuitId },
@@ -165,18 +165,18 @@ pub enum Effect {
     Up { circuit: CircuitId, connection: u64 },
     /// The circuit is gone.
     Down { circuit: CircuitId, reason: String },
-    /// Move an empty circuit as a whole to a relay that takes new connections and has none.
+    /// Move an idle circuit to a relay that takes new connections and has no circuit.
     Move { circuit: CircuitId, relay: NodeId },
-    /// Agree with the other end to close a circuit that is surplus; answered by [`Event::CloseAgreed`] or
+    /// Ask the other end to agree to closing a surplus circuit. The result is [`Event::CloseAgreed`] or
     /// [`Event::CloseRejected`].
     ProposeClose { circuit: CircuitId },
-    /// Start a timer, in place of an earlier one of the same name.
+    /// Start a timer, replacing any earlier timer with the same name.
     StartTimer {
         timer: Timer,
-        /// When it runs out.
+        /// The delay until it fires.
         after_ms: u64,
     },
-    /// Give up the dial that is under way. It is still answered by [`Event::DialFailed`] or [`Event::Connected`].
+    /// Cancel the pending dial. It still results in [`Event::DialFailed`] or [`Event::Connected`].
     DialCancel { circuit: CircuitId },
 }
 
@@ -205,8 +205,8 @@ impl postroad_core::behavior::Event for Event {
 
     fn class(&self) -> DeliveryClass {
         match self {
-            // Relays and the peer can send any number of these. As requests, they make the relays wait while too many
-            // are queued.
+            // Relays and the peer can send any number of these. Treating them as requests applies backpressure to the
+            // relays when too many are queued.
             Self::ChannelOffered { .. } | Self::ChannelClosed { .. } => DeliveryClass::Request,
             _ => DeliveryClass::Internal,
         }

@@ -1,4 +1,5 @@
-//! In a large pool a circuit has channels through a few relays: the best ones that both nodes reach.
+//! Selects a circuit's channels in a large relay pool, where a circuit uses only the few best relays that both nodes
+//! can reach.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,18 +13,18 @@ use crate::{
     limits::{CHANNEL_REFUSALS_TO_SKIP, CHANNEL_RETRY_MAX, CHANNELS_ADDED_WHEN_STRANDED, SKIPPED_CHANNEL_RETRY_MAX},
 };
 
-/// What the dialling end selects channels by.
+/// The state that the dialing end uses to select channels.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
     /// The relays, best first. It is empty in a small pool, where a circuit has a channel through each relay.
     pub order: Vec<NodeId>,
-    /// How many channels a circuit is to have.
+    /// How many channels a circuit should have.
     pub channels: usize,
-    /// The relay to which an operator has moved a circuit last.
+    /// The relay that an operator last moved each circuit to.
     pub requested: BTreeMap<CircuitId, NodeId>,
-    /// Circuits that no relay has carried at some time. They keep more channels.
+    /// Circuits that have at some point been left without a relay. They keep extra channels.
     pub widened: BTreeSet<CircuitId>,
-    /// The relays that have reached the peer last, and so will reach it again after its restart.
+    /// The relays that most recently reached the peer, and so are likely to reach it again after it restarts.
     pub worked: BTreeSet<NodeId>,
 }
 
@@ -39,7 +40,8 @@ impl Peer {
         }
     }
 
-    /// The longest wait before a refused channel is requested again. Only the few relays that matter are asked often.
+    /// Returns the maximum backoff before a rejected channel is requested again. Only the few relevant relays are
+    /// retried often.
     pub(super) fn channel_retry_max(&self, relay: NodeId, circuit: CircuitId) -> Duration {
         let Selection { order, channels, worked, .. } = &self.selection;
         let lacks_channels = self.circuits.get(&circuit).is_some_and(|known| known.added().count() < *channels);
@@ -54,7 +56,7 @@ impl Peer {
         if self.selection.order.is_empty() || !self.is_dialer() {
             return;
         }
-        // An empty circuit may be moved to any assigned relay, so each circuit needs a channel there.
+        // An idle circuit may be moved to any assigned relay, so each circuit needs a channel there.
         let others = self.selection.order.iter().filter(|relay| !self.assigned_relays.contains(relay));
         let order = self.assigned_relays.iter().chain(others).filter(|relay| self.relays.contains(relay));
         let order: Vec<NodeId> = order.copied().collect();
@@ -98,7 +100,7 @@ impl Peer {
     }
 }
 
-/// The beginning of the order, as far as it takes to find so many relays that do not keep refusing the channel.
+/// Returns the shortest prefix of `order` that contains `count` relays that are not repeatedly rejecting the channel.
 fn first_unrefused<'a>(order: &'a [NodeId], channels: &BTreeMap<NodeId, Channel>, count: usize) -> &'a [NodeId] {
     let is_skipped =
         |relay: &NodeId| channels.get(relay).is_some_and(|channel| channel.refusals >= CHANNEL_REFUSALS_TO_SKIP);
@@ -118,14 +120,14 @@ mod tests {
         relays::peer::{ChannelTokens, CircuitSummary, Event, Timer},
     };
 
-    /// The dialling end of a pair, among the relays 1 to 12 in that order.
+    /// The dialing end of a pair, with relays 1 to 12 ranked in that order.
     struct Bench {
         peer: Peer,
-        /// The relays that the other end does not reach.
+        /// The relays that the other end cannot reach.
         absent: Vec<u64>,
         /// The channels that are open at the relays.
         open: BTreeSet<u64>,
-        /// The last wait before each relay is asked again.
+        /// The most recent retry delay for each relay.
         waits_ms: BTreeMap<u64, u64>,
     }
 
@@ -170,7 +172,7 @@ mod tests {
             }
         }
 
-        /// Lets every wait run out many times, and returns the open channels.
+        /// Fires every retry timer many times, and returns the open channels.
         fn settled(&mut self) -> Vec<u64> {
             for relay in (1..=12).cycle().take(12 * 20) {
                 self.on(Event::Timer(Timer::Channel(NodeId(relay), self.circuit())));

@@ -1,4 +1,4 @@
-//! Events and effects of a pair, as tables.
+//! Table tests of a pair's events and effects.
 
 use postroad_core::{
     codec,
@@ -91,7 +91,7 @@ fn a_dial_is_given_up_with_its_last_channel() {
     let connected = Event::Connected { circuit, connection: 5 };
     let failed = Event::DialFailed { circuit, reason: "refused".into() };
     let asked_again = Event::Timer(Timer::Channel(RELAY, circuit));
-    // The number is that of the event that cancels the dial.
+    // The number is the index of the event that cancels the dial.
     let cases = [
         (vec![closed(RELAY), closed(OTHER), closed(OTHER)], Some(1)),
         (vec![closed(OTHER), Event::RelayDown { relay: RELAY }], Some(1)),
@@ -130,8 +130,8 @@ fn a_closed_circuit_is_opened_again_under_another_number() {
     assert_eq!(on(&mut peer, opened(RELAY, circuit)), [Effect::ChannelClose { relay: RELAY, circuit }]);
 }
 
-// A pair has a circuit for each relay that takes its new connections; those of a restarted dialler replace all
-// others.
+// A pair has a circuit for each relay that takes its new connections. Circuits from a restarted dialer replace all
+// earlier ones.
 #[test]
 fn the_higher_node_accepts_circuits_of_one_incarnation_of_the_dialler() {
     let mut peer = Peer::new(NodeId(2), NodeId(1));
@@ -170,7 +170,7 @@ fn offers_beyond_what_a_pair_may_have_are_closed_again() {
     assert_eq!(effects, [Effect::ChannelClose { relay: RELAY, circuit }]);
 }
 
-// While no relay can be reached, flows wait, then they end.
+// While no relay is reachable, flows wait until a timeout and then end.
 #[test]
 fn a_circuit_without_a_relay_ends_after_the_wait_and_not_if_one_came_back() {
     let (mut peer, circuit) = connected();
@@ -184,7 +184,7 @@ fn a_circuit_without_a_relay_ends_after_the_wait_and_not_if_one_came_back() {
     assert!(effects.iter().any(|effect| matches!(effect, Effect::CircuitRemove { .. })), "{effects:?}");
 }
 
-// A dial that was given up at its beginning leaves a connection here that is reset later.
+// A dial that was abandoned early leaves a connection at this end, which is reset later.
 #[test]
 fn the_higher_node_notifies_relays_of_a_circuit_that_ended_only_here() {
     let mut peer = Peer::new(NodeId(2), NodeId(1));
@@ -248,11 +248,11 @@ fn a_channel_is_requested_again_whether_its_answer_or_its_closing_arrives_first(
     }
 }
 
-// Each relay that takes new connections has a circuit, which begins there.
+// Each relay that takes new connections gets a circuit that starts on that relay.
 #[test]
 fn each_assigned_relay_gets_a_circuit_of_its_own() {
     let (mut peer, first, second) = two();
-    // A circuit with flows stays where it is; one that is empty and not needed moves as a whole.
+    // A circuit with flows stays where it is, while an idle, unneeded circuit is moved.
     let third = NodeId(7);
     on(&mut peer, Event::RelayUp { relay: third });
     let circuits = [(first, RELAY, true), (second, RELAY, false)];
@@ -264,7 +264,7 @@ fn each_assigned_relay_gets_a_circuit_of_its_own() {
     assert_eq!(on(&mut peer, spread(&[RELAY, third], &busy)), [], "it is under way");
 }
 
-// A relay that was away for a moment gets its circuit again, though nothing else has changed.
+// A relay that was briefly down gets its circuit back, even though nothing else changed.
 #[test]
 fn an_assigned_relay_that_returns_gets_a_circuit_again() {
     let (mut peer, first, second) = two();
@@ -292,7 +292,7 @@ fn a_relay_that_opens_no_channel_is_tried_again_later_and_nothing_ends() {
     assert!(peer.circuits[&first].serves());
 }
 
-// A surplus circuit closes after 60 s without a flow; the last one never does.
+// A surplus circuit closes after 60 s without a flow, but the last circuit never does.
 #[test]
 fn an_empty_surplus_circuit_closes_after_a_minute() {
     let (mut peer, first, second) = two();
@@ -319,7 +319,7 @@ fn an_empty_surplus_circuit_closes_after_a_minute() {
     }
 }
 
-// With 8 circuits of 8 channels a pair has the 64 that it may have.
+// 8 circuits with 8 channels each reach the pair's limit of 64 channels.
 #[test]
 fn circuits_and_channels_of_a_pair_are_bounded() {
     let (mut peer, first) = connected();
@@ -349,7 +349,7 @@ fn circuits_and_channels_of_a_pair_are_bounded() {
     assert_eq!(peer.circuits[&first].channels.len(), CHANNELS_OF_A_CIRCUIT_MAX, "another takes its place");
 }
 
-// Recordings are given to any member, and passed on.
+// Any member can fetch a recording, and recordings get shared.
 #[test]
 fn a_recording_holds_no_tokens_and_plays_as_before() {
     let (mut peer, circuit) = connected();

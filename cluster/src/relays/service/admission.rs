@@ -1,5 +1,7 @@
-//! Tunnel admission: whether a consumer may open a tunnel here, by policy, grant and registration. Then the target
-//! node is notified, and its response is the answer.
+//! Decides whether a consumer may open a tunnel through this relay.
+//!
+//! The request is checked against the policy, the grant and the registration. The relay then notifies the target node,
+//! whose response determines the result.
 
 use postroad_core::behavior::Turn;
 
@@ -25,14 +27,14 @@ pub(super) struct TunnelRequest {
 
 /// The requested tunnels.
 pub(super) enum TunnelCount {
-    /// One, whose flow is waiting.
+    /// A single tunnel for a flow that is waiting.
     One(TunnelId),
-    /// Those of later flows.
+    /// A batch of tunnels for later flows.
     Ahead(Vec<TunnelId>),
 }
 
 impl TunnelRequest {
-    /// The notification of the target node.
+    /// Builds the notification for the target node.
     fn to_request(&self) -> RelayRequest {
         let Self { consumer, link, generation, .. } = *self;
         match &self.tunnels {
@@ -75,7 +77,7 @@ impl Relay {
         Step::Asked
     }
 
-    /// The target node, if policy, grant and registration allow the tunnel.
+    /// Returns the target node if the policy, grant and registration allow the tunnel.
     fn admissible(
         &mut self,
         turn: Turn,
@@ -141,7 +143,7 @@ impl Relay {
     }
 }
 
-/// The presented grant, or the next step of a request without a valid one.
+/// Returns the verified grant, or the next step for a request without a valid one.
 pub(super) fn read(presented: &GrantVerification) -> Result<&Grant, Step> {
     match presented {
         GrantVerification::Good(grant) => Ok(grant.get()),
@@ -154,9 +156,11 @@ pub(super) fn read(presented: &GrantVerification) -> Result<&Grant, Step> {
     }
 }
 
-/// The live route of a grant. A grant that is ahead of the policy waits for the next policy (RP-32). It is ahead if it
-/// is for a newer generation, or for an unknown link and was issued no earlier than the policy. Any other mismatch
-/// means that the route was revoked.
+/// Returns the live route for a grant.
+///
+/// A grant that is ahead of the policy waits for the next policy (RP-32). It is ahead if it is for a newer generation,
+/// or if it is for an unknown link and was issued no earlier than the policy. Any other mismatch means that the route
+/// was revoked.
 pub(super) fn route<'a>(held: &'a ActivePolicy, grant: &Grant) -> Result<&'a PolicyRoute, Step> {
     match held.policy.routes.get(&grant.link) {
         Some(route) if route.generation == grant.generation => Ok(route),
@@ -178,7 +182,7 @@ pub(super) fn route<'a>(held: &'a ActivePolicy, grant: &Grant) -> Result<&'a Pol
     }
 }
 
-/// The route was revoked, though the relay's policy may still have it.
+/// The error for a revoked route, which may still be in the relay's policy.
 pub(super) fn revoked(link: LinkId) -> Refusal {
     mismatch(&format!("this route of {link} was revoked"))
 }

@@ -1,4 +1,5 @@
-//! Channels: the paths of packets between two sessions, while a live route connects their nodes.
+//! Opens and closes channels on the relay. A channel forwards packets between two sessions for as long as a live route
+//! connects their nodes.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +51,7 @@ impl Relay {
         for node in [node, peer] {
             self.channels_of.entry(node).or_default().insert(key);
         }
-        // The switch first: the peer may send as soon as it knows its token.
+        // Open the switch first, because the peer may send as soon as it knows its token.
         effects.push(Effect::SwitchOpen { ends });
         let circuit = key.circuit;
         let offer = RelayRequest::ChannelOffer { circuit, peer: node, token_out: peer_out, token_in: peer_in };
@@ -59,7 +60,7 @@ impl Relay {
         self.owe(asker);
     }
 
-    /// The connection of the peer, if a channel to it may be opened.
+    /// Returns the peer's connection if a channel to it may be opened.
     fn channel_check(
         &self,
         turn: Turn,
@@ -101,7 +102,7 @@ impl Relay {
         let channel = channel.clone();
         if let Some(refusal) = refusal {
             self.channel_forget(key, effects);
-            // A peer that did not answer in time may still accept the offer, so it must learn that there is none.
+            // A peer that timed out may still accept the offer, so tell it that the channel is gone.
             let [one, other] = channel.ends;
             if refusal.code == code::PEER_ABSENT {
                 let reason = "the offer was not answered in time".to_owned();
@@ -117,7 +118,7 @@ impl Relay {
         }
     }
 
-    /// Closes a channel and notifies its ends, except `knows`, which knows already.
+    /// Closes a channel and notifies both ends, except the node `knows`, which already knows.
     pub(super) fn channel_close(
         &mut self,
         key: ChannelKey,
@@ -136,7 +137,7 @@ impl Relay {
         }
         let [one, other] = channel.ends;
         for (end, peer) in [(one, other.node), (other, one.node)] {
-            // If it was still being opened, its requester gets a refusal, which is enough.
+            // If the channel was still opening, the requester has just received an error and needs no other notice.
             let waits = channel.offer.is_some() && end.node == one.node;
             if knows != Some(end.node) && !waits && self.connections.contains_key(&end.connection) {
                 let request = RelayRequest::ChannelClosed { circuit: key.circuit, peer, reason: reason.to_owned() };

@@ -1,4 +1,5 @@
-//! The relay's own drain: it notifies every session, accepts no new tunnel, and in the end disconnects what is left.
+//! The relay's side of a drain. The relay notifies every session, rejects new tunnels, and disconnects the remaining
+//! channels at the deadline.
 
 use postroad_core::time::MonotonicTime;
 
@@ -15,19 +16,19 @@ impl Relay {
         self.policy.as_ref().is_some_and(|held| held.policy.drain.is_some())
     }
 
-    /// Whether its drain's time has run out: then it opens no more channels.
+    /// Whether the drain's deadline has passed, after which the relay opens no more channels.
     pub(super) fn is_drained(&self, now: MonotonicTime) -> bool {
         self.policy.as_ref().and_then(|held| held.disconnects).is_some_and(|until| until <= now)
     }
 
-    /// Notifies a session that begins during a drain.
+    /// Notifies a session that starts during a drain.
     pub(super) fn tell_drain(&self, connection: u64, effects: &mut Vec<Effect>) {
         if self.is_draining() {
             self.tell(connection, effects);
         }
     }
 
-    /// The relay begins to drain, or is back in service: notifies every session at once.
+    /// Notifies every session that the relay started draining or is back in service.
     pub(super) fn tell_everybody(&self, effects: &mut Vec<Effect>) {
         for connection in self.sessions.values() {
             self.tell(*connection, effects);
@@ -40,7 +41,7 @@ impl Relay {
         effects.push(Effect::Notify { connection, request });
     }
 
-    /// Closes every channel once the drain's time has run out (RP-40).
+    /// Closes every channel once the drain's deadline has passed (RP-40).
     pub(super) fn disconnect_drained(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         if self.channels.is_empty() || !self.is_drained(now) {
             return;

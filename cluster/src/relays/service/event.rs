@@ -1,4 +1,4 @@
-//! What happens to the relay service, and what its actor is to do.
+//! Defines the events, effects and timers of the relay service.
 
 use postroad_core::{
     behavior::{DeliveryClass, ReplyId},
@@ -23,7 +23,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelEnd {
     pub node: NodeId,
-    /// The connection of its session: packets come from its address, and go there.
+    /// The connection of the node's session. Packets are sent to and received from its address.
     pub connection: u64,
     /// The token that the node writes and the switch looks up.
     pub token_out: ChannelToken,
@@ -34,9 +34,9 @@ pub struct ChannelEnd {
 /// The result of the actor's check of a request's grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GrantVerification {
-    /// The request has none.
+    /// The request has no grant.
     Absent,
-    /// An issuer of the accepted snapshot has signed it.
+    /// The grant is signed by an issuer in the accepted snapshot.
     Good(Verified<Grant>),
     /// Its signer is not in the accepted snapshot, but may be in the next.
     Unknown,
@@ -44,25 +44,25 @@ pub enum GrantVerification {
     Bad,
 }
 
-/// What happens to the relay service.
+/// The inputs of the relay service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// A snapshot was accepted; built from it by [`Event::policy`].
+    /// A snapshot was accepted. [`Event::policy`] builds this event from it.
     Policy {
         cluster: Name,
         version: Version,
         issued: WallTime,
-        /// When its lease ends.
+        /// When the policy's lease expires.
         ends: WallTime,
-        /// The policy in it.
+        /// The snapshot's relay policy.
         policy: Box<RelayPolicy>,
     },
-    /// Other revocations count from now on.
+    /// The set of effective revocations changed.
     Revoked {
-        /// All of them; nothing if there are none any more.
+        /// The complete set, or `None` if there are no revocations left.
         revocations: Option<Verified<Revocations>>,
     },
-    /// A node has connected; its certificate is valid and has the role node.
+    /// A node connected with a valid certificate that has the node role.
     Connected {
         connection: u64,
         node: NodeId,
@@ -72,26 +72,26 @@ pub enum Event {
     /// A connection has ended.
     Disconnected {
         connection: u64,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// Something arrived from a node: the answer to a ping, or anything that its transport acknowledged.
+    /// The node showed activity: a ping reply, or any transport-level acknowledgement.
     Activity { connection: u64 },
     /// A node's request.
     Request {
         connection: u64,
-        /// Identifies the answer.
+        /// Identifies the reply.
         reply: ReplyId,
         request: NodeRequest,
-        /// The result for the grant in it.
+        /// The result of verifying the request's grant.
         grant: GrantVerification,
         /// Fresh, unpredictable numbers for the tokens of a channel.
         draws: [ChannelToken; 4],
     },
-    /// A node has answered, or did not in time.
+    /// A node responded to a request, or timed out.
     Answered {
         ask: u64,
-        /// The answer, or why there is none.
+        /// The response or the error.
         response: Result<RelayResponse, String>,
     },
     /// A waiting request's grant was checked against the newest snapshot.
@@ -101,7 +101,7 @@ pub enum Event {
         /// The result.
         grant: GrantVerification,
     },
-    /// A timer has run out.
+    /// A timer fired.
     Timer(Timer),
     /// The relay's resources were measured.
     Resources {
@@ -109,7 +109,7 @@ pub enum Event {
         /// Whether the pool has no other relay in service.
         is_alone: bool,
     },
-    /// From now on, silent nodes get this much extra time, because the relay runs late.
+    /// Sets the extra time that inactive nodes get while the relay is lagging.
     #[doc(hidden)]
     Grace { ms: u64 },
 }
@@ -117,37 +117,37 @@ pub enum Event {
 /// The timers of the relay service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Timer {
-    /// Check every session and what waits.
+    /// Check the timeouts of all sessions and waiting requests.
     Sweep,
 }
 
-/// What the relay's actor is to do.
+/// The actions that the relay's actor performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Answer a request.
+    /// Reply to a request.
     Reply {
         /// The request.
         reply: ReplyId,
-        /// The answer.
+        /// The response.
         response: NodeResponse,
     },
-    /// Send a node a request and report its answer, or that none came in time.
+    /// Send a request to a node, and report its response or a timeout.
     Ask {
         connection: u64,
-        /// The number of the request.
+        /// The request ID.
         ask: u64,
         request: RelayRequest,
     },
-    /// Notify a node; its answer does not matter.
+    /// Notify a node, ignoring its response.
     Notify {
         connection: u64,
         /// The notification.
         request: RelayRequest,
     },
-    /// Ping a node; its answer is an `Activity`.
+    /// Ping a node. Its reply arrives as an `Activity`.
     Ping {
         connection: u64,
-        /// Counts up.
+        /// An increasing sequence number.
         sequence: u64,
     },
     /// Forward packets between two sessions, both ways.
@@ -163,7 +163,7 @@ pub enum Effect {
     /// Close a connection.
     CloseSession {
         connection: u64,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// Check the grant of a waiting request against the newest snapshot.
@@ -172,19 +172,20 @@ pub enum Effect {
         waiting: u64,
         grant: SignedGrant,
     },
-    /// Start a timer, in place of an earlier one of the same name.
+    /// Start a timer, replacing any earlier timer with the same name.
     StartTimer {
         timer: Timer,
-        /// When it runs out.
+        /// The delay until it fires.
         after_ms: u64,
     },
-    /// Make the switch admit a lane, if the channel is the session's and there is room, and answer with the outcome.
+    /// Ask the switch to admit a lane, and reply with the outcome. The channel must belong to the session, and the
+    /// relay must have capacity.
     SwitchLane {
         /// The request.
         reply: ReplyId,
-        /// Who asks.
+        /// The requester.
         admission: Admission,
-        /// The sender's token, and the receiver's.
+        /// The sender's and the receiver's tokens.
         tokens: [LaneToken; 2],
     },
 }

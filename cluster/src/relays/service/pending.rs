@@ -1,4 +1,5 @@
-//! Requests that wait: for the policy that covers them (RP-32), or for the endpoint that is about to be registered.
+//! Holds requests that cannot be decided yet, because they are waiting for the policy that covers them (RP-32) or for
+//! an endpoint that is about to be registered.
 
 use postroad_core::behavior::Turn;
 
@@ -15,7 +16,7 @@ use crate::{
 };
 
 impl Relay {
-    /// Handles a request that just came.
+    /// Handles a newly arrived request.
     pub(super) fn attempt(
         &mut self,
         turn: Turn,
@@ -73,7 +74,7 @@ impl Relay {
         }
     }
 
-    /// Refuses a request at once. A node that may have no session here is disconnected.
+    /// Rejects a request immediately. A node that is not allowed a session here is also disconnected.
     fn refuse(&mut self, asker: Asker, request: &NodeRequest, refusal: Refusal, effects: &mut Vec<Effect>) {
         let reason = refusal.message.clone();
         self.reply(asker.reply, NodeResponse::Refused(refusal), effects);
@@ -88,7 +89,7 @@ impl Relay {
         }
     }
 
-    /// Retries those waiting requests for which something has changed.
+    /// Retries the waiting requests that match `concerned`.
     fn again(&mut self, turn: Turn, concerned: impl Fn(&NodeRequest) -> bool, effects: &mut Vec<Effect>) {
         let numbers = self.waiting.iter().filter(|(_, waiting)| concerned(&waiting.request)).map(|(number, _)| *number);
         for number in numbers.collect::<Vec<_>>() {
@@ -119,10 +120,10 @@ impl Relay {
         }
     }
 
-    /// A snapshot was accepted.
+    /// Applies the policy from a newly accepted snapshot.
     pub(super) fn policy_came(&mut self, turn: Turn, held: ActivePolicy, effects: &mut Vec<Effect>) {
-        // An older policy is ignored, unless the active one is far ahead. Then the active one came from a control node
-        // that has since been removed.
+        // Ignore an older policy, unless the active one is far ahead. In that case the active policy came from a
+        // control node that has since been removed.
         let outdated = |active: &ActivePolicy| active.version.0.saturating_sub(held.version.0);
         if self.policy.as_ref().is_some_and(|active| (1..=VERSION_AHEAD_MAX).contains(&outdated(active))) {
             return;
@@ -179,7 +180,7 @@ impl Relay {
         self.waiting_drop(|waiting| waiting.asker.connection == connection, &ended("the session has ended"), effects);
     }
 
-    /// A node withdraws a registration that still waits.
+    /// Drops a waiting registration request that the node has withdrawn.
     pub(super) fn waiting_unregistered(
         &mut self,
         connection: u64,

@@ -1,5 +1,5 @@
-//! What the relay service keeps of connections, registrations, channels and requests. What is done with each is in the
-//! file of its name.
+//! The relay service's records of connections, registrations, channels and requests. The logic for each is in its own
+//! sibling module.
 
 use core::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
     relays::wire::session::{NodeRequest, NodeResponse},
 };
 
-/// A connection of a node.
+/// A connection from a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Connection {
     pub node: NodeId,
@@ -22,38 +22,39 @@ pub struct Connection {
     pub public: PublicKeyBytes,
     /// The generation of its session, once it is established.
     pub session: Option<Generation>,
-    /// When something last arrived from it.
+    /// When data last arrived from the node.
     pub last_activity: MonotonicTime,
-    /// When it was pinged last.
+    /// When the node was last pinged.
     pub pinged: MonotonicTime,
     /// Pings so far.
     pub pings: u64,
-    /// Its requests that were not answered yet.
+    /// The number of the node's requests that are waiting for a reply.
     pub owed: u32,
-    /// The seconds between the node's pings, if it has announced that they are rare.
+    /// The node's ping interval in seconds, if it has announced a longer interval than the default.
     #[serde(default, with = "Since::<2>")]
     pub rare_ping_seconds: Option<u8>,
 }
 
 impl Connection {
-    /// The silence that shows that one of the node's pings is missing.
+    /// The period of inactivity after which one of the node's pings must be missing.
     fn silence_before_ping(&self) -> Duration {
         RELAY_PINGS_AFTER * self.rare_ping_seconds.map_or(1, u32::from)
     }
 
-    /// The silence that ends the connection.
+    /// The period of inactivity after which the connection is closed.
     pub(super) fn silence_max(&self) -> Duration {
         self.silence_before_ping() + SESSION_SILENCE_MAX.saturating_sub(RELAY_PINGS_AFTER)
     }
 
-    /// When the relay pings the node unless it hears from it: once in each silence, because QUIC repeats a lost ping.
+    /// Returns when the relay should ping an inactive node. It pings only once per period of inactivity, because QUIC
+    /// retransmits a lost ping.
     pub(super) fn ping_due(&self) -> Option<MonotonicTime> {
         let is_unasked = self.session.is_some() && self.pinged <= self.last_activity;
         is_unasked.then(|| self.last_activity.saturating_add(self.silence_before_ping()))
     }
 
-    /// When the silent connection is dropped. The relay always pings first: if it was stalled itself, the node's pings
-    /// may be waiting in its socket.
+    /// Returns when an inactive connection should be dropped. The relay always pings first, because if the relay itself
+    /// was stalled, the node's pings may be waiting in its socket.
     pub(super) fn drop_due(&self, grace: Duration) -> MonotonicTime {
         if self.ping_due().is_some() {
             return MonotonicTime::NEVER;
@@ -68,23 +69,24 @@ impl Connection {
 pub struct Registration {
     /// The node that serves it.
     pub node: NodeId,
-    /// The generation of its route.
+    /// The generation of the link's route.
     pub generation: Generation,
-    /// How long it is kept for a node that announced its restart (RP-34).
+    /// Until when the registration is kept for a node that announced a restart (RP-34).
     pub held_until: Option<MonotonicTime>,
 }
 
-/// Which channel: the pair of nodes and their circuit.
+/// Identifies a channel by its pair of nodes and their circuit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChannelKey {
-    /// The node with the lower number.
+    /// The node with the lower ID.
     pub low: NodeId,
-    /// The node with the higher number.
+    /// The node with the higher ID.
     pub high: NodeId,
     pub circuit: CircuitId,
 }
 
-/// Text in readable formats: JSON allows only text as keys, and the console shows the relay's channels by them.
+/// Serializes as a string in human-readable formats, because JSON keys must be strings and the console lists the
+/// relay's channels by key.
 impl Serialize for ChannelKey {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { low, high, circuit } = self;
@@ -118,7 +120,7 @@ pub struct Channel {
     pub ends: [ChannelEnd; 2],
     /// The pending offer to the peer.
     pub(super) offer: Option<u64>,
-    /// The requests that wait for its answer.
+    /// The requests that are waiting for the peer's response.
     pub(super) waiters: Vec<(NodeId, Asker)>,
 }
 
@@ -140,21 +142,21 @@ impl Channel {
 }
 
 impl ChannelKey {
-    /// The key of a pair's circuit, whichever of the two is given first.
+    /// Creates the key for a pair's circuit. The order of the two nodes does not matter.
     #[must_use]
     pub fn new(one: NodeId, other: NodeId, circuit: CircuitId) -> Self {
         Self { low: one.min(other), high: one.max(other), circuit }
     }
 }
 
-/// Where an answer goes.
+/// The destination of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Asker {
     pub(super) connection: u64,
     pub(super) reply: ReplyId,
 }
 
-/// A request to a node that was not answered yet.
+/// A request to a node that is waiting for a response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Asked {
     /// The connection that was asked.
@@ -169,17 +171,17 @@ pub(super) enum AskedFor {
     Admission { connection: u64, reply: ReplyId, target: NodeId, tunnels: u64 },
 }
 
-/// A request that waits.
+/// A request that is waiting for a policy or a registration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct PendingRequest {
     pub(super) asker: Asker,
     pub(super) request: NodeRequest,
     pub(super) grant: GrantVerification,
-    /// When it came.
+    /// When the request arrived.
     pub(super) since: MonotonicTime,
-    /// When it is refused.
+    /// When the request times out.
     pub(super) until: MonotonicTime,
-    /// The refusal that it gets then.
+    /// The error to return on timeout.
     pub(super) refusal: Refusal,
 }
 

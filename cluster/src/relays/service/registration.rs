@@ -1,4 +1,5 @@
-//! Registrations: which node serves which link here. Each is guarded by the generation of its route.
+//! Tracks which node has registered the endpoint of each link on this relay. The route's generation guards each
+//! registration against stale updates.
 
 use postroad_core::{behavior::Turn, time::MonotonicTime};
 
@@ -61,7 +62,7 @@ impl Relay {
             return refused(too_many(&format!("{node} has {REGISTRATIONS_PER_SESSION_MAX} endpoints here")));
         }
         links.insert(link);
-        // The previous generation has served until now (RP-31).
+        // The previous generation stayed in service until this point (RP-31).
         self.registrations.insert(link, Registration { node, generation, held_until: None });
         self.counters.registered += 1;
         Step::Answer(NodeResponse::Done)
@@ -102,13 +103,13 @@ impl Relay {
         }
     }
 
-    /// The node announced its restart: its registrations stay a while, so that consumers learn of it.
+    /// Keeps the registrations of a node that announced a restart, so that consumers are told that it is restarting.
     pub(super) fn hold_registrations(&mut self, node: NodeId, until: MonotonicTime) {
         self.unrouted.remove(&node);
         self.mark(node, Some(until));
     }
 
-    /// The node is back.
+    /// Reactivates the registrations of a node that has reconnected.
     pub(super) fn resume_registrations(&mut self, node: NodeId) {
         self.mark(node, None);
     }
@@ -129,9 +130,11 @@ impl Relay {
         }
     }
 
-    /// Removes registrations that the policy no longer allows: of a deleted route, or of one that another node serves
-    /// now (RP-35). If a route has a newer generation the old registration stays until the new one comes (RP-31);
-    /// tunnels are admitted by the policy's generation alone.
+    /// Removes registrations that the policy no longer allows, because the route was deleted or another node now serves
+    /// it (RP-35).
+    ///
+    /// If a route has a newer generation, the old registration stays until the new one arrives (RP-31). Tunnels are
+    /// admitted only for the policy's generation.
     pub(super) fn close_unrouted(&mut self, held: &ActivePolicy) {
         let live = |link: &LinkId, known: &Registration| {
             held.policy.routes.get(link).is_some_and(|route| route.target == known.node)
@@ -149,8 +152,8 @@ impl Relay {
         }
     }
 
-    /// Puts back the registrations whose routes have returned unchanged, as those of workloads do. A node that has skipped the
-    /// snapshots between would never register them again.
+    /// Restores registrations whose routes have returned unchanged, as workload routes do. A node that skipped the
+    /// snapshots in between would never register them again.
     pub(super) fn restore_routed(&mut self, held: &ActivePolicy) {
         let all = self
             .unrouted

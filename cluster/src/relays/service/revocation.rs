@@ -1,5 +1,5 @@
-//! Revoked routes at the relay: it removes their registrations, accepts nothing new for them, and notifies every
-//! session of what it has applied.
+//! Applies revocations on the relay. The relay removes the registrations of revoked routes, rejects new requests for
+//! them, and tells every session which version it has applied.
 
 use super::{Effect, Relay};
 use crate::{
@@ -25,14 +25,14 @@ impl Relay {
         }
     }
 
-    /// Whether this link has a newer, live route: then the registration of the old one stays until the new one comes,
-    /// so that consumers wait for it instead of being refused (RP-31). The old one admits nothing.
+    /// Whether the link has a newer, live route. If so, the old registration stays until the new one arrives, so that
+    /// consumers wait instead of being rejected (RP-31). The old registration admits no tunnels.
     fn replaces(&self, link: crate::id::LinkId) -> bool {
         let route = self.policy.as_ref().and_then(|held| held.policy.routes.get(&link));
         route.is_some_and(|route| !self.revocations.is_revoked(link, route.generation))
     }
 
-    /// Notifies a session of what this relay has applied; does nothing while there are no revocations.
+    /// Tells a session which version this relay has applied. Does nothing if there are no revocations.
     pub(super) fn tell_applied(&self, connection: u64, effects: &mut Vec<Effect>) {
         if self.revocations.version == Version(0) {
             return;

@@ -1,4 +1,4 @@
-//! Connections and sessions: which nodes are connected, which have reconnected, and which have fallen silent.
+//! Tracks the connections and sessions on a relay, including reconnects and inactivity timeouts.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ impl Relay {
         self.connections.insert(connection, known);
     }
 
-    /// A node's ping says when the next one follows. Only an established session may ping rarely.
+    /// Handles a ping, which announces when the next one will follow. Only an established session may use a longer
+    /// interval.
     pub(super) fn pinged(&mut self, asker: Asker, seconds: u8, effects: &mut Vec<Effect>) {
         if let Some(known) = self.connections.get_mut(&asker.connection).filter(|known| known.session.is_some()) {
             known.rare_ping_seconds = (seconds > 1).then_some(seconds.min(SESSION_PING_SECONDS_MAX));
@@ -58,7 +59,7 @@ impl Relay {
         }
     }
 
-    /// A newer session replaces the older; one that is not newer is refused.
+    /// Handles a hello. A newer session replaces the node's older one, and any other session is rejected.
     pub(super) fn hello(&mut self, asker: Asker, session: Generation, effects: &mut Vec<Effect>) -> Step {
         let Some(known) = self.connections.get(&asker.connection) else {
             return Step::Answer(NodeResponse::Refused(ended("the session has ended")));
@@ -98,7 +99,7 @@ impl Relay {
         Step::Answer(NodeResponse::Welcome { policy: version })
     }
 
-    /// The registrations stay for the newer session; the channels are closed.
+    /// Replaces a session. Its registrations carry over to the newer session, and its channels are closed.
     fn replace(&mut self, old: u64, by: Generation, effects: &mut Vec<Effect>) {
         let reason = format!("the node has the newer session {by}");
         self.counters.replaced += 1;
@@ -114,7 +115,7 @@ impl Relay {
         effects.push(Effect::CloseSession { connection: old, reason });
     }
 
-    /// A node ends its session on purpose; a goodbye of an older session ends nothing.
+    /// Handles a graceful end of a session. A goodbye from an older session is ignored.
     pub(super) fn goodbye(&mut self, turn: Turn, asker: Asker, session: Generation, effects: &mut Vec<Effect>) {
         self.reply(asker.reply, NodeResponse::Done, effects);
         let Some(known) = self.connections.get(&asker.connection) else { return };
@@ -127,7 +128,7 @@ impl Relay {
         effects.push(Effect::CloseSession { connection: asker.connection, reason: "goodbye".to_owned() });
     }
 
-    /// A connection is gone, and with it everything of its node here.
+    /// Handles a closed connection. If it was the node's session, all of the node's state on this relay is removed.
     pub(super) fn end(&mut self, connection: u64, reason: &str, effects: &mut Vec<Effect>) {
         let Some(known) = self.connections.get(&connection) else { return };
         let node = known.node;
@@ -146,7 +147,8 @@ impl Relay {
         }
     }
 
-    /// How many milliseconds ago each node has lost its session, for as long as its last report may still count.
+    /// Returns how many milliseconds ago each node lost its session. A node is listed for as long as its last report
+    /// could still count as fresh.
     #[doc(hidden)]
     #[must_use]
     pub fn lost_sessions(&self, now: MonotonicTime) -> BTreeMap<NodeId, u64> {
@@ -178,7 +180,7 @@ impl Relay {
         self.waiting_end(connection, effects);
     }
 
-    /// Closes the sessions of nodes that the policy no longer has, or has with another key.
+    /// Closes the sessions of nodes that are no longer in the policy, or are listed with a different key.
     pub(super) fn close_unauthorized(&mut self, held: &ActivePolicy, effects: &mut Vec<Effect>) {
         let unwelcome =
             |known: &Connection| known.session.is_some() && held.policy.nodes.get(&known.node) != Some(&known.public);
@@ -190,7 +192,8 @@ impl Relay {
         }
     }
 
-    /// Pings sessions that have fallen silent, closes those that stay so (RP-33), and refuses what has waited long enough.
+    /// Pings inactive sessions, closes those that stay inactive (RP-33), and rejects waiting requests that have timed
+    /// out.
     pub(super) fn sweep(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         self.sweeping = false;
         let dropped = self.connections.iter().filter(|(_, known)| known.drop_due(self.grace) <= turn.now);
@@ -213,8 +216,9 @@ impl Relay {
         self.waiting_sweep(turn, effects);
     }
 
-    /// Sets the timer of the next sweep, as long as there is something to sweep: for the first deadline, or sooner once a
-    /// request waits. No session gets a new deadline that is nearer than [`RELAY_PINGS_AFTER`], so the timer is never late.
+    /// Schedules the next sweep while there is anything to sweep. It runs at the earliest deadline, or sooner if a
+    /// request is waiting. A session never gets a new deadline less than [`RELAY_PINGS_AFTER`] away, so the timer is
+    /// never late.
     pub(super) fn sweep_in_time(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let soonest = now.saturating_add(RELAY_SWEEP_INTERVAL);
         let is_in_time = self.sweeping && (self.waiting.is_empty() || self.next_sweep <= soonest);

@@ -1,4 +1,4 @@
-//! Tables of events and effects, and properties over any order of events.
+//! Table tests of the relay service, and property tests over arbitrary event orders.
 
 mod grace;
 mod returning;
@@ -48,7 +48,7 @@ fn signed() -> SignedGrant {
     SignedGrant { grant: Vec::new(), signer: NodeId(1), key: [1; 32], signature: Vec::new(), key_signature: Vec::new() }
 }
 
-/// Nodes 2 to 5 with their number as key; link 1 from 2 to 3, and more as given.
+/// Builds a policy with the given routes, for nodes 2 to 5. Each node's key is derived from its ID.
 fn policy(version: u64, routes: &[(u64, u64, u64, u64)]) -> Event {
     let route = |&(link, generation, consumer, target): &(u64, u64, u64, u64)| {
         let consumers = BTreeSet::from([NodeId(consumer)]);
@@ -65,7 +65,7 @@ fn policy(version: u64, routes: &[(u64, u64, u64, u64)]) -> Event {
     }
 }
 
-/// The same for a relay that drains, and disconnects what is left so many milliseconds after the start.
+/// Builds the policy for a draining relay, whose deadline is `ends_ms` after the start.
 fn draining(version: u64, ends_ms: u64) -> Event {
     let Event::Policy { cluster, version, issued, ends, mut policy } = policy(version, &[(1, 1, 2, 3)]) else {
         unreachable!("it makes a policy")
@@ -78,7 +78,7 @@ struct Bench {
     relay: Relay,
     now: MonotonicTime,
     next: u64,
-    /// Requests that were not answered yet.
+    /// Requests that have not received a reply yet.
     asked: BTreeSet<ReplyId>,
 }
 
@@ -87,7 +87,8 @@ impl Bench {
         Self { relay: Relay::default(), now: MonotonicTime(1), next: 0, asked: BTreeSet::new() }
     }
 
-    /// A relay with the policy v7; the target on connection 11 and the consumer on 12, link 1 registered.
+    /// Creates a relay with policy v7, the target on connection 11, the consumer on connection 12, and link 1
+    /// registered.
     fn new() -> Self {
         let mut bench = Self::bare();
         bench.on(policy(7, &[(1, 1, 2, 3)]));
@@ -260,7 +261,7 @@ fn a_request_before_the_hello_is_refused() {
     bench.connect(13, NodeId(4));
     assert_eq!(codes(bench.ask(13, open(1, TARGET), GrantVerification::Absent)), [code::SESSION_NOT_GREETED]);
     assert_eq!(codes(bench.ask(99, hello(1), GrantVerification::Absent)), [code::SESSION_REPLACED]);
-    // A node that is not in the policy, or has another key, waits for the policy and is refused then.
+    // A node that is not in the policy, or has a different key, waits for a new policy and is then rejected.
     bench.on(Event::Connected { connection: 14, node: NodeId(5), public: [99; 32] });
     assert_eq!(bench.ask(14, hello(1), GrantVerification::Absent), []);
     for _ in 0..10 {
@@ -274,8 +275,8 @@ fn a_request_before_the_hello_is_refused() {
     assert!(!bench.relay.connections.contains_key(&14));
 }
 
-// A draining relay notifies every session, accepts no new tunnel, keeps its channels until its time has
-// run out and then closes them; back in service it admits again.
+// A draining relay notifies every session, rejects new tunnels, and keeps its channels until the deadline. Once it is
+// back in service, it admits tunnels again.
 #[test]
 fn a_draining_relay_takes_nothing_new_and_disconnects_in_the_end() {
     let mut bench = Bench::new();
@@ -316,7 +317,7 @@ fn revoked(version: u64, routes: &[(u64, u64)]) -> Event {
     Event::Revoked { revocations: Some(Verified::new_unchecked(revocations)) }
 }
 
-// Revocations count whatever the policy says; they are cumulative, and every session is notified of them.
+// Revocations override the policy. They are cumulative, and every session is notified of them.
 #[test]
 fn a_revoked_route_is_not_admitted_though_the_policy_has_it() {
     let mut bench = Bench::new();
@@ -339,8 +340,8 @@ fn a_revoked_route_is_not_admitted_though_the_policy_has_it() {
     assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH], "an older policy restores no route");
 }
 
-// A compromised control node has revoked a live route, as of an entry that no later one reaches. Once it is removed,
-// that counts no more, and true revocations do.
+// A compromised control node revoked a live route, using a version so high that no later entry reaches it. Once that
+// node is removed, its revocation is discarded and legitimate revocations apply.
 #[test]
 fn revocations_that_do_not_count_any_more_are_forgotten() {
     let mut bench = Bench::new();
@@ -354,7 +355,7 @@ fn revocations_that_do_not_count_any_more_are_forgotten() {
     assert_eq!(bench.relay.revocations, Revocations::default());
 }
 
-// The registration of a retargeted link stays until the new one comes; meanwhile it admits nothing.
+// The registration of a retargeted link stays until the new one arrives, but admits no tunnels.
 #[test]
 fn the_old_registration_stays_until_the_new_one_comes() {
     let mut bench = Bench::new();
@@ -370,7 +371,7 @@ fn the_old_registration_stays_until_the_new_one_comes() {
     assert_eq!(bench.relay.registrations[&LINK].generation, Generation(2));
 }
 
-// Force-disconnect ends the wait at once.
+// A forced disconnect ends the wait immediately.
 #[test]
 fn a_forced_drain_disconnects_at_once() {
     let mut bench = Bench::new();
@@ -384,7 +385,8 @@ fn a_forced_drain_disconnects_at_once() {
     assert_eq!(bench.relay.gauges().channels, 0);
 }
 
-// Generation 7 registers, freezes, 8 registers, then the goodbye of 7 arrives, soon or late.
+// Generation 7 registers and freezes, and generation 8 registers. Then the goodbye from 7 arrives, after a short or
+// long delay.
 #[test]
 fn a_late_goodbye_ends_nothing_newer() {
     let mut bench = Bench::bare();
@@ -395,7 +397,7 @@ fn a_late_goodbye_ends_nothing_newer() {
     bench.connect(21, TARGET);
     let effects = bench.ask(21, hello(8), GrantVerification::Absent);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::CloseSession { connection: 11, .. })));
-    // The registration serves all along, before it was made again and after.
+    // The registration stays usable throughout, both before and after it is renewed.
     assert!(matches!(bench.admit(1)[..], [Effect::Ask { connection: 21, .. }]));
     bench.register(21, 1);
     for connection in [11, 21] {
@@ -414,7 +416,7 @@ fn a_late_goodbye_ends_nothing_newer() {
     assert_eq!(bench.relay.sessions[&TARGET], 21);
 }
 
-// A node that is killed and started again and again has one slot, and is admitted each time.
+// A node that is repeatedly killed and restarted uses one slot, and is admitted each time.
 #[test]
 fn a_restarted_node_has_one_slot() {
     let mut bench = Bench::new();
@@ -522,13 +524,13 @@ fn a_channel_joins_two_sessions() {
     let circuit = CircuitId(5);
     let (token_out, token_in) = (other.token_out, other.token_in);
     assert_eq!(*request, RelayRequest::ChannelOffer { circuit, peer: CONSUMER, token_out, token_in });
-    // The peer asks for the same one meanwhile.
+    // Meanwhile, the peer requests the same channel.
     assert_eq!(bench.ask(11, open(5, CONSUMER), GrantVerification::Absent), []);
     let opened = |end: &ChannelEnd| NodeResponse::ChannelOpened { token_out: end.token_out, token_in: end.token_in };
     let responses = Bench::responses(bench.answer_last(Ok(RelayResponse::Done)));
     assert_eq!(responses, [opened(one), opened(other)]);
     assert_eq!(Bench::responses(bench.ask(12, open(5, TARGET), GrantVerification::Absent)), [opened(one)]);
-    // Closed at one end, it is closed at both.
+    // Closing the channel at one end closes it at both.
     let close = NodeRequest::ChannelClose { circuit, peer: CONSUMER };
     let effects = bench.ask(11, close.clone(), GrantVerification::Absent);
     assert!(effects.contains(&Effect::SwitchClose { tokens: [one.token_out, other.token_out] }));
@@ -549,7 +551,7 @@ fn a_channel_is_refused_without_route_or_peer() {
     let effects = bench.answer_last(Ok(RelayResponse::Refused(refusal)));
     assert!(matches!(effects[0], Effect::SwitchClose { .. }));
     assert_eq!(codes(effects), [code::PEER_REFUSED]);
-    // A peer that did not answer in time is notified that there is no channel.
+    // A peer that timed out is told that the channel is gone.
     bench.ask(12, open(6, TARGET), GrantVerification::Absent);
     let effects = bench.answer_last(Err("too late".to_owned()));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Notify { connection: 11, .. })));
@@ -586,26 +588,26 @@ fn a_revoked_route_ends_what_it_allowed() {
     let mut bench = Bench::new();
     bench.ask(12, open(5, TARGET), GrantVerification::Absent);
     bench.answer_last(Ok(RelayResponse::Done));
-    // The same content again, as a renewed lease has it, touches nothing.
+    // A renewed lease with the same content has no effect.
     assert_eq!(bench.on(policy(8, &[(1, 1, 2, 3)])), []);
     let effects = bench.on(policy(9, &[]));
     assert!(matches!(effects[0], Effect::SwitchClose { .. }));
     let told = effects.iter().filter(|effect| matches!(effect, Effect::Notify { .. })).count();
     assert_eq!((told, bench.relay.registrations.len(), bench.relay.channels.len()), (2, 0, 0));
-    // Granted before this policy was issued and not in it: revoked, refused at once.
+    // The grant predates this policy and its route is not in it, so it was revoked and is rejected immediately.
     assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
     // An older policy changes nothing.
     bench.on(policy(7, &[(1, 1, 2, 3)]));
     assert_eq!(bench.relay.policy.as_ref().unwrap().version, Version(9));
 }
 
-// The previous generation serves until the new one is registered.
-// RP-31, with `a_new_generation_ends_the_flows_of_the_old`, `a_connection_waits_for_its_new_route` and
+// The previous generation stays in service until the new one is registered. RP-31, with
+// `a_new_generation_ends_the_flows_of_the_old`, `a_connection_waits_for_its_new_route` and
 // `a_relay_says_when_its_certificate_is_not_renewed_and_renews_it_by_itself_under_an_open_flow`.
 #[test]
 fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
     let mut bench = Bench::new();
-    // Registered ahead of the policy, it waits, and the old one goes on.
+    // A registration that is ahead of the policy waits, while the old one stays in service.
     assert_eq!(bench.register(11, 2), []);
     assert!(matches!(bench.admit(1)[..], [Effect::Ask { .. }]));
     let effects = bench.on(policy(8, &[(1, 2, 2, 3)]));
@@ -614,7 +616,7 @@ fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
     // The old generation is revoked now, for tunnels and registrations.
     assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
     assert!(matches!(bench.register(11, 1)[..], [NodeResponse::Refused(_)]));
-    // A late end of the old one changes nothing.
+    // A late `Unregister` for the old generation has no effect.
     let old = NodeRequest::Unregister { link: LINK, generation: Generation(1) };
     assert_eq!(Bench::responses(bench.ask(11, old, GrantVerification::Absent)), [done()]);
     assert!(matches!(bench.admit(2)[..], [Effect::Ask { .. }]));
@@ -635,7 +637,7 @@ fn a_tunnel_waits_for_its_policy_and_its_endpoint() {
     let good = GrantVerification::Good(Verified::new_unchecked(grant(LINK, 2, TARGET, Right::Register)));
     let effects = bench.ask(11, register(2), good);
     assert!(matches!(effects[..], [Effect::Reply { .. }, Effect::Ask { connection: 11, .. }]));
-    // One whose policy never comes is refused after 10 s, one without endpoint after 1 s.
+    // A tunnel is rejected after 10 s if its policy never arrives, and after 1 s if there is no endpoint.
     assert_eq!(bench.admit(3), []);
     let mut refused = Vec::new();
     for _ in 0..11 {
@@ -670,14 +672,14 @@ fn a_grant_of_another_node_is_refused() {
     assert_eq!(codes(bench.ask(12, admit(1), other)), [code::POLICY_MISMATCH]);
     let right = good(grant(LINK, 1, CONSUMER, Right::Register));
     assert_eq!(codes(bench.ask(12, admit(1), right)), [code::POLICY_MISMATCH]);
-    // A consumer's grant, but the policy has another consumer by now.
+    // The consumer has a grant, but the policy now lists a different consumer.
     bench.on(policy(8, &[(1, 1, 4, 3)]));
     assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
     let ended = Grant { expires: WallTime(WALL), ..grant(LINK, 1, CONSUMER, Right::Open) };
     assert_eq!(codes(bench.ask(12, admit(1), good(ended))), [code::GRANT_EXPIRED]);
 }
 
-// Without policy everybody waits 10 s for it and is refused with this text; with one they get a session.
+// Without a policy, every node waits 10 s and is then rejected with this text. With a policy, it gets a session.
 #[test]
 fn without_policy_a_snapshot_is_required() {
     let mut bench = Bench::bare();
@@ -701,7 +703,7 @@ fn without_policy_a_snapshot_is_required() {
     assert!(refusal.message.contains("policy snapshot is required"));
 }
 
-// New flows until the lease ends, to the millisecond; open flows go on.
+// New flows are admitted until exactly the end of the lease, and open flows continue afterward.
 #[test]
 fn the_lease_ends_admission_and_nothing_else() {
     let mut bench = Bench::new();
@@ -817,7 +819,7 @@ fn any_act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// The grant that fits a request, if it needs one and has a valid one.
+/// Returns the matching grant for a request, if the request needs one and has a valid one.
 fn presented(relay: &Relay, connection: u64, request: &NodeRequest, found: u8) -> GrantVerification {
     let holder = relay.connections.get(&connection).map_or(NodeId(0), |known| known.node);
     let fitting = |link: LinkId, generation: Generation, right, target| {
@@ -864,8 +866,8 @@ impl Bench {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-    // Whatever comes in whatever order: `Bench::on` checks the relay's invariants after each event, that no
-    // registration goes back, and that every request is answered exactly once.
+    // After each event, in any order, `Bench::on` checks the relay's invariants: no registration returns to an older
+    // generation, and every request gets exactly one reply.
     #[test]
     fn any_order_of_events_keeps_the_relay_sound(acts in prop::collection::vec(any_act(), 1..120)) {
         let mut bench = Bench::bare();
@@ -873,7 +875,7 @@ proptest! {
         for (number, act) in acts.into_iter().enumerate() {
             bench.act(act, 2 + number as u64);
         }
-        // In the end everybody is silent and nothing is left.
+        // Finally every node times out, and no state remains.
         bench.wait(30_000);
         prop_assert_eq!(bench.relay.gauges(), RelayGauges { sessions: 0, registrations: 0, channels: 0, waiting: 0 });
         prop_assert!(bench.relay.unanswered().is_empty() && bench.relay.tokens.is_empty() && bench.relay.asks.is_empty());

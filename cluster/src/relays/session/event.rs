@@ -1,4 +1,4 @@
-//! What happens to a session with a relay, and what its actor is to do.
+//! Defines the events, effects and timers of a node's session with a relay.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,17 @@ use crate::{
     relays::grant::SignedGrant,
 };
 
-/// What happens to a session.
+/// The inputs of a session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// Start, or continue at another address.
+    /// Start the session, or switch it to a new address.
     Target {
         /// `host:port`.
         address: String,
     },
-    /// These endpoints are to be registered, no others.
+    /// Sets the complete list of endpoints to register.
     Endpoints {
-        /// By link.
+        /// The endpoints, by link.
         wanted: BTreeMap<LinkId, (Generation, SignedGrant)>,
     },
     /// The dial succeeded.
@@ -31,7 +31,7 @@ pub enum Event {
     DialFailed {
         reason: String,
     },
-    /// The relay answered the hello.
+    /// The relay accepted the hello.
     Welcomed {
         connection: u64,
         policy: Version,
@@ -41,46 +41,46 @@ pub enum Event {
         connection: u64,
         reason: String,
     },
-    /// A registration was answered.
+    /// The relay responded to a registration.
     Registered {
         connection: u64,
         link: LinkId,
         generation: Generation,
-        /// The refusal, if it was refused.
+        /// The error, if the registration was rejected.
         refusal: Option<Refusal>,
     },
-    /// A ping came back.
+    /// A ping reply arrived.
     Pong {
         connection: u64,
         /// The round-trip time in microseconds.
         round_trip_us: u64,
     },
-    /// A ping was not answered in time: one direction is dead, whatever still arrives by the other.
+    /// A ping timed out. At least one direction is down, even if packets still arrive in the other.
     Silent {
         connection: u64,
     },
     /// The version of this node's revocations has changed.
     Revocations {
-        /// The newest of them.
+        /// The version of the newest revocation.
         version: Version,
     },
-    /// The relay reports what it has applied.
+    /// The relay reports the version that it has applied.
     Applied {
-        /// Everything up to this version.
+        /// The relay has applied everything up to this version.
         version: Version,
-        /// The newest of its revocations.
+        /// The version of the relay's newest revocation.
         revocations: Version,
     },
-    /// This node is stopping: send goodbye, and dial no more (RP-34).
+    /// This node is shutting down, so send a goodbye and stop dialing (RP-34).
     Leave,
-    /// A timer has run out.
+    /// A timer fired.
     Timer(Timer),
-    /// The size of the pool has changed how often the relay is to be pinged.
+    /// The ping interval changed because the pool's size changed.
     Pace {
         /// The time between two pings.
         seconds: u8,
     },
-    /// The relay may be unreachable, or may not know this node's new address: a rare ping should not wait for its turn.
+    /// The relay may be unreachable, or may not know this node's new address. Send the next infrequent ping early.
     Doubt,
 }
 
@@ -89,15 +89,15 @@ pub enum Event {
 pub enum Timer {
     /// Dial again.
     Retry,
-    /// Send the next ping, at the moment that [`super::pace::next_ping`] gives.
+    /// Send the next ping, at the time from [`super::pace::next_ping`].
     Ping,
-    /// Register again what was refused.
+    /// Retry the rejected registrations.
     Register,
     /// Forward revocations that the relay has not applied.
     ForwardRevocations,
 }
 
-/// What the session's actor is to do.
+/// The actions that the session's actor performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Dial the relay.
@@ -111,7 +111,7 @@ pub enum Effect {
     Register {
         connection: u64,
         link: LinkId,
-        /// The generation of its route.
+        /// The generation of the link's route.
         generation: Generation,
         grant: SignedGrant,
     },
@@ -120,26 +120,26 @@ pub enum Effect {
     /// Ping the relay.
     Ping {
         connection: u64,
-        /// Counts up.
+        /// An increasing sequence number.
         sequence: u64,
     },
-    /// Say goodbye, so that the relay answers "restarting" instead of "gone" for a while.
+    /// Send a goodbye, so that the relay reports this node as "restarting" rather than "gone" for a while.
     Goodbye { connection: u64, session: Generation },
     /// Close a connection.
     Close { connection: u64, reason: String },
-    /// Start a timer, in place of an earlier one of the same name.
+    /// Start a timer, replacing any earlier timer with the same name.
     StartTimer {
         timer: Timer,
-        /// When it runs out.
+        /// The delay until it fires.
         after_ms: u64,
     },
-    /// Forward this node's revocations to the relay; answered by [`Event::Applied`].
+    /// Forward this node's revocations to the relay. The result is [`Event::Applied`].
     ForwardRevocations { connection: u64 },
     /// Get the relay's revocations, which are newer than this node's.
     FetchRevocations { connection: u64 },
-    /// Notify the node of what the relay has applied.
+    /// Notify the node of the version that the relay has applied.
     Applied {
-        /// Everything up to this version.
+        /// The relay has applied everything up to this version.
         version: Version,
     },
     /// Notify the node of the round-trip time to the relay.
@@ -149,9 +149,9 @@ pub enum Effect {
     },
     /// Notify the node that the session with the relay is established.
     Up { connection: u64 },
-    /// Notify the node that it has ended.
+    /// Notify the node that the session has ended.
     Down { reason: String },
-    /// A ping has had no answer until the next one: have the socket find out whether UDP still gets to the relay.
+    /// A ping got no reply before the next one was due. Ask the socket to check whether UDP still reaches the relay.
     PingOverdue { connection: u64 },
     /// Ping the relay, and tell it in how many seconds the next ping follows.
     RarePing { connection: u64, seconds: u8 },

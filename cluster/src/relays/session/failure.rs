@@ -1,7 +1,8 @@
-//! Why a session with a relay has failed.
+//! Formats and classifies the reasons why a session with a relay failed.
 //!
-//! Nodes of every release report that as one sentence, which holds the code of a refusal or names a wrong key. So those
-//! words are part of the format, and only this file writes the words about keys and recognises either.
+//! Nodes of every release report the reason as a sentence that contains an error code or mentions a wrong key. That
+//! wording is therefore part of the wire format. This is the only module that writes the wording about keys, and the
+//! only one that parses either kind.
 
 use core::fmt;
 
@@ -9,20 +10,21 @@ use crate::{id::NodeId, refusal::code};
 
 const ANOTHER_KEY: &str = "another key";
 
-/// What follows a node's id when this node refuses its certificate as revoked. That refusal has no code in its sentence.
+/// The text that follows a node's ID when this node rejects its certificate as revoked. That message contains no error
+/// code.
 #[doc(hidden)]
 pub const WAS_REVOKED: &str = " was revoked";
 
-/// A peer has another key than the cluster knows.
+/// A peer's key differs from the key that the cluster has on record.
 #[derive(Clone, Copy, Debug)]
 pub enum WrongKey {
-    /// The peer has shown it in a handshake.
+    /// The peer presented the key in a handshake.
     Shown(NodeId),
     /// The peer was re-enrolled while it was connected.
     Reenrolled,
     /// A relay closes a session that its new policy does not allow.
     SessionClosed,
-    /// A relay refuses a session that its policy does not allow.
+    /// A relay rejects a session that its policy does not allow.
     SessionRefused(NodeId),
 }
 
@@ -47,20 +49,20 @@ impl fmt::Display for WrongKey {
 pub struct SessionFailure<'a>(pub &'a str);
 
 impl SessionFailure<'_> {
-    /// Whether one end has refused the other's key or certificate.
+    /// Whether one end rejected the other's key or certificate.
     #[must_use]
     pub fn is_of_identity(self) -> bool {
         self.0.contains(ANOTHER_KEY) || self.0.contains("CERTIFICATE_")
     }
 
-    /// Whether the relay has refused this node's certificate as revoked.
+    /// Whether the relay rejected this node's certificate as revoked.
     #[doc(hidden)]
     #[must_use]
     pub fn is_refused_as_revoked(self) -> bool {
         self.0.contains(&format!("({})", code::CERTIFICATE_REVOKED.as_str()))
     }
 
-    /// Whether either end has refused the other's certificate as revoked.
+    /// Whether either end rejected the other's certificate as revoked.
     #[doc(hidden)]
     #[must_use]
     pub fn is_about_revocation(self) -> bool {
@@ -73,7 +75,7 @@ impl SessionFailure<'_> {
         self.0.contains("POLICY_") || self.0.contains(code::SESSION_NOT_ALLOWED.as_str())
     }
 
-    /// Whether either end has refused the other, which proves that the relay runs.
+    /// Whether either end rejected the other, which proves that the relay is running.
     #[must_use]
     pub fn is_refusal(self) -> bool {
         self.is_of_identity() || self.is_of_authorization() || self.0.contains("_ALLOWED")

@@ -1,4 +1,4 @@
-//! When a node pings its relays: a few pings a second in all, however many relays there are.
+//! Schedules a node's pings, keeping the total to a few per second regardless of the number of relays.
 
 use core::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::{
     limits::{LARGE_POOL_PINGS_PER_SECOND, SESSION_PING_INTERVAL, SESSION_PING_SECONDS_MAX, SMALL_POOL_MAX},
 };
 
-/// The seconds between two pings of one session, in a pool of so many relays.
+/// Returns each session's ping interval in seconds, for a pool of this size.
 #[must_use]
 pub fn ping_seconds(relays: usize) -> u8 {
     if relays <= SMALL_POOL_MAX {
@@ -18,8 +18,10 @@ pub fn ping_seconds(relays: usize) -> u8 {
     u8::try_from(relays.div_ceil(LARGE_POOL_PINGS_PER_SECOND)).unwrap_or(u8::MAX).min(SESSION_PING_SECONDS_MAX)
 }
 
-/// The moment of a ping that is due after about `wait`. A node pings at one point of each second, so that it wakes up once
-/// for all its sessions. That point differs between nodes, and rarely pinged sessions take turns.
+/// Returns the send time for a ping that is due after about `wait`.
+///
+/// A node sends its pings at a fixed offset within each second, so it wakes up once for all sessions. The offset
+/// differs between nodes, and sessions with long intervals are staggered.
 #[must_use]
 pub fn next_ping(now: MonotonicTime, wait: Duration, me: NodeId, relay: NodeId) -> MonotonicTime {
     let second = SESSION_PING_INTERVAL.as_nanos() as u64;
@@ -27,7 +29,7 @@ pub fn next_ping(now: MonotonicTime, wait: Duration, me: NodeId, relay: NodeId) 
     let period = seconds * second;
     let point = Turn::default().random_below(me.0, second);
     let phase = relay.0.wrapping_add(me.0) % seconds * second + point;
-    // After a late timer the next point may be so close that no answer could arrive before it.
+    // After a late timer, the next slot may be so close that no reply could arrive before it.
     let earliest = now.saturating_add(wait / 4).0;
     MonotonicTime(earliest + period - (earliest + period - phase) % period)
 }

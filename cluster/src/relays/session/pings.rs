@@ -1,4 +1,4 @@
-//! The pings of one session: when they leave, how long they may take, and what their round trips show.
+//! Tracks the pings of one session: their send times, their timeout, and changes in their round-trip time.
 
 use core::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::{
 #[derive(Debug)]
 pub struct Pings {
     watch: RoundTripWatch,
-    /// Whether the watch has found a change that nobody was told of.
+    /// Whether `watch` has detected a change that has not been reported yet.
     has_changed: bool,
     base: BaseRoundTrip,
     last_round_trip: Duration,
-    /// When the next one is to leave, and whether the node's grace has put that off.
+    /// When the next ping is due, and whether the node's grace postponed it.
     due: MonotonicTime,
     is_put_off: bool,
-    /// How late the last one has left, until an answer has come.
+    /// How late the last ping was sent. Cleared when a reply arrives.
     left_late: Option<Duration>,
 }
 
@@ -41,14 +41,16 @@ impl Pings {
         }
     }
 
-    /// Another session begins. The path is the same, and its handshake may have been late too.
+    /// Resets the state for a new session. The base round-trip time is kept, because the path is the same and the
+    /// handshake may also have been delayed.
     pub fn begin(&mut self, now: MonotonicTime, round_trip: Duration) {
         let mut base = self.base;
         base.excess(now, round_trip);
         *self = Self { base, ..Self::new(now, round_trip) };
     }
 
-    /// When the ping leaves that is due after about `wait`. A late node does not hurry after an answer that is missing.
+    /// Schedules the ping that is due after about `wait`. If a reply is outstanding, a lagging node postpones the ping
+    /// by its grace.
     pub fn plan(
         &mut self,
         now: MonotonicTime,
@@ -68,18 +70,18 @@ impl Pings {
         self.is_put_off
     }
 
-    /// A ping leaves. Returns how late that is.
+    /// Records that a ping is being sent, and returns how late it is.
     pub fn send(&mut self, now: MonotonicTime) -> Duration {
         *self.left_late.insert(now.duration_since(self.due))
     }
 
-    /// How long a ping may take. A relay that was slow with the last one is alive, and gets longer.
+    /// Returns the ping timeout. A relay that was slow to reply to the last ping is alive, so it gets more time.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         (self.last_round_trip * GRACE_FACTOR).clamp(CALL_TIMEOUT, GRACE_MAX)
     }
 
-    /// An answer has come. Returns how late it is. The answers that come together after an outage count as one.
+    /// Records a reply and returns how late it is. Replies that arrive together after an outage count as one.
     pub fn answered(&mut self, now: MonotonicTime, round_trip: Duration) -> Option<Duration> {
         self.last_round_trip = round_trip;
         self.has_changed |= self.watch.note(round_trip);
@@ -87,8 +89,8 @@ impl Pings {
         self.left_late.take().map(|left_late| left_late + excess)
     }
 
-    /// Whether the relay has become much nearer or farther. An overloaded node is told later, since it would only add to its
-    /// load by choosing other relays now.
+    /// Whether the latency to the relay has changed significantly. The change is withheld while the node is overloaded,
+    /// because switching relays would only add load.
     pub fn take_change(&mut self, grace: Duration) -> bool {
         grace < OVERLOADED_GRACE && core::mem::take(&mut self.has_changed)
     }

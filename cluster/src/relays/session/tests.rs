@@ -1,4 +1,4 @@
-//! How a session is dialled, established, kept and closed.
+//! Tests how a session is dialed, established, maintained and closed.
 
 use super::*;
 use crate::refusal::code;
@@ -125,7 +125,7 @@ fn what_belongs_to_an_old_connection_changes_nothing() {
     assert!(matches!(&on(&mut session, Event::Connected { connection: 8 })[..], [Effect::Close { .. }]));
 }
 
-// A path that is dead in one direction is noticed by the pings, which need both.
+// Pings need both directions, so they detect a path that is down in only one.
 #[test]
 fn a_silent_relay_is_left() {
     let mut session = up();
@@ -137,7 +137,7 @@ fn a_silent_relay_is_left() {
     assert_eq!(on(&mut session, Event::Silent { connection: 1 }), []);
 }
 
-// Revocations go both ways, to the side that has older ones; the relay first gets a while to learn by itself.
+// Revocations are sent to whichever side has older ones. The relay first gets some time to receive them directly.
 #[test]
 fn revocations_are_forwarded_to_a_relay_that_has_not_applied_them() {
     let mut session = up();
@@ -160,7 +160,7 @@ fn revocations_are_forwarded_to_a_relay_that_has_not_applied_them() {
     assert_eq!(session.applied, Version(0), "the next session reports it again");
 }
 
-// Goodbye is sent once, and nothing is dialled afterwards.
+// The goodbye is sent once, and nothing is dialed afterward.
 #[test]
 fn a_node_that_stops_says_goodbye() {
     let mut session = up();
@@ -183,7 +183,7 @@ fn a_node_that_stops_says_goodbye() {
     assert!(matches!(on(&mut waiting, Event::Connected { connection: 2 })[..], [Effect::Close { .. }]));
 }
 
-// A refused registration is tried again, after waits that grow up to 15 s.
+// A rejected registration is retried with a backoff of up to 15 s.
 #[test]
 fn a_refused_registration_is_tried_again_until_it_is_accepted_or_gone() {
     let mut session = up();

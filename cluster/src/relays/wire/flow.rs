@@ -1,4 +1,5 @@
-//! Messages of a circuit (`postroad-flow/1`): the first frame of a stream, and the codes that end one early.
+//! Messages of the circuit protocol (`postroad-flow/1`): the first frame of each kind of stream, and the stream reset
+//! codes.
 
 use postroad_core::codec::Message;
 use serde::{Deserialize, Serialize};
@@ -9,13 +10,13 @@ use crate::{
     relays::grant::SignedGrant,
 };
 
-/// The first frame of every stream; the target node verifies it before it reads on.
+/// The first frame of a flow's stream. The target node verifies it before reading further.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenFrame {
-    /// The tunnel, numbered at random by the consumer.
+    /// The tunnel ID, which the consumer chooses at random.
     pub tunnel: TunnelId,
     pub link: LinkId,
-    /// The generation of its route.
+    /// The generation of the link's route.
     pub generation: Generation,
     /// The consumer's grant.
     pub grant: SignedGrant,
@@ -26,8 +27,8 @@ impl Message for OpenFrame {
     const TAG: Option<u8> = Some(1);
 }
 
-/// The first frame of a stream on which an ingress sends several requests to a replica. The target node refuses each
-/// later request that the replica may not get. It is sent only on circuits above format level 1.
+/// The first frame of a stream on which an ingress sends several requests to a replica. The target node rejects any
+/// later request that the replica is not allowed to receive. Sent only on circuits above format level 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestsFrame {
     pub open: OpenFrame,
@@ -38,8 +39,8 @@ impl Message for RequestsFrame {
     const TAG: Option<u8> = Some(7);
 }
 
-/// The same for requests to another service or port than the workload's own. Only a cluster of format level 4 has
-/// addresses that name one.
+/// Like [`RequestsFrame`], for requests to a service or port other than the workload's default. Addresses can name one
+/// only in a cluster at format level 4.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendFrame {
@@ -52,8 +53,8 @@ impl Message for BackendFrame {
     const TAG: Option<u8> = Some(11);
 }
 
-/// A first frame that holds a grant, with the grant's [`SignedGrant::key_signature`]. Frames have no levels, and so
-/// leave that field out. It is sent only on circuits above format level 1.
+/// Wraps a first frame that contains a grant, and adds the grant's [`SignedGrant::key_signature`]. Frames are not
+/// versioned by format level, so they omit that field. Sent only on circuits above format level 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertifiedFrame {
     #[serde(with = "serde_bytes")]
@@ -68,11 +69,11 @@ impl Message for CertifiedFrame {
     const TAG: Option<u8> = Some(8);
 }
 
-/// The first frame of a link test's stream, which the target node answers itself. Its version tells it from an open
-/// frame; a node that does not know it refuses the stream.
+/// The first frame of a link test's stream, which the target node serves itself. Its version byte distinguishes it from
+/// an open frame. A node that does not recognize it rejects the stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkTestFrame {
-    /// As for any tunnel: a link test needs the same grant and the same admission.
+    /// A link test needs the same grant and admission as any other tunnel.
     pub open: OpenFrame,
     /// What the target node does.
     pub kind: LinkTestKind,
@@ -86,14 +87,14 @@ impl Message for LinkTestFrame {
 /// What the target node does with a link test's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkTestKind {
-    /// Sends them back as they come.
+    /// Echoes them as they arrive.
     Echo,
-    /// Counts them, and reports the count at their end.
+    /// Counts them, and reports the count at the end of the stream.
     Sink,
 }
 
-/// The first frame of a lane's control stream, by which one end of a flow has the other connect to the same relay. A node that does
-/// not know it refuses the stream, and the flow stays on its circuit.
+/// The first frame of a lane's control stream. It asks the other end of the flow to connect to the same relay. A node
+/// that does not recognize it rejects the stream, and the flow stays on its circuit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaneFrame {
     /// The number of the flow's stream.
@@ -118,8 +119,7 @@ impl Message for TrunkFrame {
     const TAG: Option<u8> = Some(9);
 }
 
-/// The first frame of the stream on which one end sends its notices of credit. It is sent only on circuits above format
-/// level 3.
+/// The first frame of the stream that carries one end's credit notices. Sent only on circuits above format level 3.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreditFrame;
@@ -129,8 +129,8 @@ impl Message for CreditFrame {
     const TAG: Option<u8> = Some(10);
 }
 
-/// The first frame of the stream by which the dialling end closes a surplus circuit, after which it opens nothing
-/// there. The other end ends that stream once nothing is open on its side either, and then opens nothing more.
+/// The first frame of the stream that the dialing end uses to close a surplus circuit. After sending it, that end opens
+/// no more streams. The other end finishes this stream once it has nothing open either, and then also opens no more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitCloseFrame;
 
@@ -145,7 +145,7 @@ impl Message for CircuitCloseFrame {
 pub enum ResetCode {
     /// The socket at the other end was reset.
     PeerReset = 1,
-    /// The open frame was refused: grant, route, peer or time.
+    /// The open frame was rejected because of its grant, route, peer or validity period.
     NotGranted = 2,
     /// No relay announced the tunnel in time.
     NotAdmitted = 3,
@@ -155,20 +155,20 @@ pub enum ResetCode {
     Revoked = 5,
     /// The node is stopping.
     Stopping = 6,
-    /// Too many streams wait for admission.
+    /// Too many streams are waiting for admission.
     TooMany = 7,
     /// The consumer withdraws its tunnel, and asks whether anything was connected for it.
     Withdrawn = 8,
-    /// The answer to that: nothing was connected for this tunnel, and nothing will be.
+    /// The reply to `Withdrawn`: nothing was connected for this tunnel, and nothing will be.
     NotConnected = 9,
     /// This circuit is closing: nothing was connected for this tunnel, and nothing will be.
     Closing = 10,
-    /// The flow takes no lanes.
+    /// The flow does not accept lanes.
     NoLane = 11,
 }
 
 impl ResetCode {
-    /// The code of a number, unknown ones as [`ResetCode::PeerReset`].
+    /// Converts a number to a code. Unknown numbers become [`ResetCode::PeerReset`].
     #[must_use]
     pub const fn from_number(number: u64) -> Self {
         match number {
@@ -186,7 +186,7 @@ impl ResetCode {
         }
     }
 
-    /// The stable code of the refusal, for metrics.
+    /// Returns the stable error code, for metrics.
     #[must_use]
     pub const fn code(self) -> Code {
         match self {
@@ -203,7 +203,7 @@ impl ResetCode {
         }
     }
 
-    /// The reason, for people.
+    /// Returns a human-readable reason.
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {
@@ -221,8 +221,8 @@ impl ResetCode {
         }
     }
 
-    /// Whether the target confirms by it that nothing is and will be connected for the tunnel: only then may the same
-    /// connection of an application be opened on another circuit.
+    /// Whether this code confirms that the target has not connected the tunnel and never will. Only then can the
+    /// application's connection be retried on another circuit.
     #[must_use]
     pub const fn allows_retry(self) -> bool {
         matches!(self, Self::NotConnected | Self::Closing)

@@ -1,4 +1,4 @@
-//! Messages of a session (`postroad-relay/1`): between a node and a relay, each a request with its response.
+//! Messages of the session protocol (`postroad-relay/1`) between a node and a relay. Every request has a response.
 
 use postroad_core::{carries_traces, codec::Message, trace::TraceId};
 use serde::{Deserialize, Serialize};
@@ -9,25 +9,26 @@ use crate::{
     relays::{grant::SignedGrant, revocation::SignedRevocations},
 };
 
-/// A request of a node to a relay.
+/// A request from a node to a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeRequest {
     /// The first request of a session.
     Hello {
-        /// The generation of this session: boots of the node in the upper half, sessions since in the lower.
+        /// The session's generation. The upper half is the node's boot count, and the lower half counts sessions since
+        /// that boot.
         session: Generation,
     },
-    /// Proof of life; the next one follows in a second.
+    /// A heartbeat. The next one follows in a second.
     Ping {
-        /// Counts up.
+        /// An increasing sequence number.
         sequence: u64,
     },
-    /// Registers an endpoint; replaces an older generation of it.
+    /// Registers an endpoint, replacing any older generation.
     Register {
         link: LinkId,
-        /// The generation of its route.
+        /// The generation of the link's route.
         generation: Generation,
-        /// The grant to register.
+        /// The grant that permits the registration.
         grant: SignedGrant,
     },
     /// Ends a registration of this generation or an older one.
@@ -38,7 +39,7 @@ pub enum NodeRequest {
         /// The node at the other end.
         peer: NodeId,
     },
-    /// Closes it at both ends.
+    /// Closes a channel at both ends.
     ChannelClose {
         circuit: CircuitId,
         /// The node at the other end.
@@ -48,45 +49,45 @@ pub enum NodeRequest {
     Admit {
         tunnel: TunnelId,
         link: LinkId,
-        /// The generation of its route that the consumer knows.
+        /// The generation of the route, as known to the consumer.
         generation: Generation,
         /// The grant to open tunnels.
         grant: SignedGrant,
     },
-    /// The node ends this session on purpose.
+    /// Closes this session gracefully.
     Goodbye {
-        /// The session's generation: a late goodbye ends nothing newer.
+        /// The session's generation, so that a late goodbye cannot close a newer session.
         session: Generation,
     },
-    /// The node repeats a challenge that it received at a new address: from now on its packets come from there.
+    /// Echoes a challenge that the node received at a new address, which proves that its packets now come from there.
     AddressProof { challenge: Challenge },
     /// Revocations that the relay has not applied (RP-35).
     Revocations { signed: Box<SignedRevocations> },
     /// Requests the relay's revocations, which are newer than the node's.
     RevocationsGet,
-    /// Any other request, as part of a trace, which the receiver continues.
+    /// Wraps another request with a trace ID, so that the receiver continues the trace.
     Traced {
         trace: TraceId,
-        /// The request, encoded like one.
+        /// The encoded inner request.
         request: Vec<u8>,
     },
-    /// Requests tunnels that flows will open within a second, as [`NodeRequest::Admit`] does for one. An older relay
-    /// cannot decode it; then each flow requests its own.
+    /// Like [`NodeRequest::Admit`], for a batch of tunnels that flows will open within a second. Older relays cannot
+    /// decode it, in which case each flow requests its own tunnel.
     AdmitBatch {
         /// The tunnels, at least one and at most [`crate::limits::ADMISSION_BATCH_MAX`].
         tunnels: Vec<TunnelId>,
         link: LinkId,
-        /// The generation of its route that the consumer knows.
+        /// The generation of the route, as known to the consumer.
         generation: Generation,
         /// The grant to open tunnels.
         grant: SignedGrant,
     },
-    /// A request about the lease of a workload. An older relay cannot decode it, and so votes on none.
+    /// A request about a workload's lease. Older relays cannot decode it, so they do not vote on leases.
     Lease {
-        /// The request, as workloads encode it.
+        /// The request, encoded by the workload module.
         request: Vec<u8>,
     },
-    /// Requests a lane beside a channel. An older relay cannot decode it; then the flow stays on its circuit.
+    /// Requests a lane alongside a channel. Older relays cannot decode it, in which case the flow stays on its circuit.
     LaneOpen {
         /// The token that the node writes into its packets to the receiver.
         channel: ChannelToken,
@@ -96,16 +97,16 @@ pub enum NodeRequest {
         /// At most [`crate::limits::LEASE_BATCH_MAX`].
         requests: Vec<Vec<u8>>,
     },
-    /// Proof of life in a large pool. It is sent only to relays that read format level 2.
+    /// A heartbeat in a large pool. It is sent only to relays that support format level 2.
     RarePing {
-        /// When the next one follows; more than [`crate::limits::SESSION_PING_SECONDS_MAX`] counts as that.
+        /// The time until the next ping, capped at [`crate::limits::SESSION_PING_SECONDS_MAX`].
         seconds: u8,
     },
 }
 
 carries_traces!(NodeRequest, "session request of a node");
 
-/// A relay's answer.
+/// A relay's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeResponse {
     /// The session is established.
@@ -113,7 +114,7 @@ pub enum NodeResponse {
         /// The version of the relay's active policy.
         policy: Version,
     },
-    /// Done, nothing to add.
+    /// The request succeeded.
     Done,
     /// The channel is open at both ends.
     ChannelOpened {
@@ -122,25 +123,25 @@ pub enum NodeResponse {
         /// The token of the packets that the node receives.
         token_in: ChannelToken,
     },
-    /// The tunnel is admitted, or each of those requested in advance, and the target node was notified.
+    /// The tunnel or batch was admitted, and the target node was notified.
     Admitted { target: NodeId },
-    /// Not done, and why.
+    /// The request was rejected.
     Refused(Refusal),
-    /// The relay's revocations; nothing if it has none.
+    /// The relay's revocations, if it has any.
     Revocations { signed: Option<Box<SignedRevocations>> },
     /// The response to [`NodeRequest::Lease`].
     Lease {
-        /// The response, as workloads encode it.
+        /// The response, encoded by the workload module.
         response: Vec<u8>,
     },
-    /// The relay joins the two connections that show these tokens.
+    /// The relay will join the two connections that present these tokens.
     LaneAdmitted {
-        /// The sender's, and the receiver's.
+        /// The sender's and the receiver's tokens.
         tokens: [LaneToken; 2],
     },
     /// The response to [`NodeRequest::Leases`].
     Leases {
-        /// For each request in its order: the response, or why there is none.
+        /// The response or error for each request, in order.
         responses: Vec<Result<Vec<u8>, String>>,
     },
 }
@@ -149,12 +150,12 @@ impl Message for NodeResponse {
     const NAME: &'static str = "session response of a relay";
 }
 
-/// A request of a relay to a node.
+/// A request from a relay to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RelayRequest {
-    /// Asks a node that has been silent for proof of life. Relays of earlier releases ask each second.
+    /// Checks that an inactive node is alive. Relays of earlier releases send it every second.
     Ping {
-        /// Counts up.
+        /// An increasing sequence number.
         sequence: u64,
     },
     /// A peer has opened a channel.
@@ -172,7 +173,7 @@ pub enum RelayRequest {
         circuit: CircuitId,
         /// The node at the other end.
         peer: NodeId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// A consumer's tunnel was admitted.
@@ -183,23 +184,23 @@ pub enum RelayRequest {
         generation: Generation,
         consumer: NodeId,
     },
-    /// The relay's own notice whether it drains; the node leaves it at once, without waiting for its snapshot.
+    /// Announces whether the relay is draining, so that the node can leave it without waiting for a snapshot.
     Drain {
-        /// The version of the policy that this is from.
+        /// The version of the policy that this notice comes from.
         version: Version,
-        /// Whether it drains.
+        /// Whether the relay is draining.
         draining: bool,
     },
     Applied {
-        /// Everything that was agreed up to this version.
+        /// The relay has applied every log entry up to this version.
         version: Version,
-        /// The newest of the revocations that it has.
+        /// The version of the relay's newest revocation.
         revocations: Version,
     },
-    /// Any other request, as part of a trace, which the receiver continues.
+    /// Wraps another request with a trace ID, so that the receiver continues the trace.
     Traced {
         trace: TraceId,
-        /// The request, encoded like one.
+        /// The encoded inner request.
         request: Vec<u8>,
     },
     /// Tunnels of a consumer were admitted in advance.
@@ -215,12 +216,12 @@ pub enum RelayRequest {
 
 carries_traces!(RelayRequest, "session request of a relay");
 
-/// A node's answer.
+/// A node's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RelayResponse {
-    /// Done, nothing to add.
+    /// The request succeeded.
     Done,
-    /// Not done, and why.
+    /// The request was rejected.
     Refused(Refusal),
 }
 

@@ -1,4 +1,4 @@
-//! A circuit whose ends run late.
+//! Tests a circuit whose ends are lagging and have extended timeouts.
 
 use core::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The sending end as tables: events in, effects out.
+//! Table tests of the events and effects of a lane's sending end.
 
 use Effect::{Disconnect, Release, Resend, Send, Stalled};
 use Event::{Acknowledged, ApplicationEnded, Broken, Sealed, Tick};
@@ -24,7 +24,7 @@ fn on(sender: &mut Sender, ms: u64, event: Event) -> Vec<Effect> {
     effects
 }
 
-/// One that has started, with so much under way.
+/// Returns a started sender with `bytes` in flight.
 fn sending(bytes: usize) -> Sender {
     let mut sender = new(1);
     on(&mut sender, 0, Sealed(bytes));
@@ -63,7 +63,7 @@ fn a_lane_that_has_opened_in_an_overload_ends_as_soon_as_any_other() {
         on(&mut sender, 0, Event::Message(Started));
         sender.measured(Duration::from_millis(measured_ms));
         let ended = (250..20_000).step_by(250).find(|ms| {
-            // It carries a little, since an empty lane ends whatever its round trip is.
+            // Send a little data, because an empty lane ends regardless of its round-trip time.
             on(&mut sender, *ms, Sealed(100));
             let sealed = sender.sealed;
             on(&mut sender, *ms, Acknowledged(sealed));
@@ -190,7 +190,7 @@ fn a_long_queue_holds_records_back_and_a_busy_application_does_not() {
 fn a_lane_on_a_long_path_regains_its_speed_after_a_hiccup() {
     let (mut sender, mut ms) = (new(100), 0);
     on(&mut sender, 0, Event::Message(Started));
-    // One acknowledgement covers all that was sent at once.
+    // One acknowledgement covers everything that was sent together.
     let mut round = |took_ms: u64| {
         while let Some(bytes) = sender.record_bytes().filter(|_| sender.sealed - sender.acknowledged < 2 * MIB as u64) {
             on(&mut sender, ms, Sealed(bytes));

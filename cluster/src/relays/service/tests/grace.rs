@@ -1,11 +1,11 @@
-//! A relay that runs late.
+//! Tests the session timeouts of a relay that is lagging.
 
 use core::time::Duration;
 
 use super::Bench;
 use crate::relays::service::{Effect, Event, Timer};
 
-/// One sweep after a time in which the relay has not run.
+/// Runs one sweep after the relay was stalled for `ms`.
 fn sweep_after(bench: &mut Bench, ms: u64) -> Vec<Effect> {
     bench.now = bench.now.saturating_add(Duration::from_millis(ms));
     bench.on(Event::Timer(Timer::Sweep))

@@ -1,4 +1,4 @@
-//! A route that leaves the policy and returns with its generation, while its node has seen neither.
+//! Tests a route that leaves the policy and returns with the same generation, without its node seeing either change.
 
 use super::{Bench, LINK, policy, revoked};
 use crate::{
