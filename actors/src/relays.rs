@@ -1,15 +1,22 @@
-//! Relays, links and circuits, as a capability of a node.
+//! The actors and tasks that implement relays, links and circuits on a node.
 //!
-//! - [`context`]: what its actors share
-//! - `component`: what a node starts, changes and stops for it
+//! - [`context`]: the state shared by these actors
+//! - `component`: starts, updates and stops the actors as snapshots change
 //! - `session`: the session with one relay
-//! - `peer`: the circuits to one other node; [`circuits`]: those that are established, and which serves a new flow
-//! - [`pairs`]: the relays that are assigned to each peer; `setbacks`: what is stored of their failures
-//! - `link`: the listener of one link; [`flow`]: open connections; [`flow_stats`]: their statistics
-//! - `carrier`: what it offers to the capability that routes links
-//! - `service`: the relay service of this node; `notices`: what it tells nodes; `grants` and [`admissions`]: who may open what
-//! - `revocations`: the revoked routes that this node knows and forwards; `revoke`: how they end here
-//! - [`status`] and `problems`: its part of `status`
+//! - `peer`: the circuits to one other node
+//! - [`circuits`]: the established circuits, and the choice of circuit for a new flow
+//! - [`pairs`]: the relays assigned to each peer
+//! - `setbacks`: persists the failure history of those relays
+//! - `link`: the listener of one link
+//! - [`flow`]: open connections
+//! - [`flow_stats`]: statistics about those connections
+//! - `carrier`: the interface offered to the capability that routes links
+//! - `service`: this node's relay service
+//! - `notices`: the relay service's notifications to nodes
+//! - `grants` and [`admissions`]: authorization of tunnels
+//! - `revocations`: stores and forwards the list of revoked routes
+//! - `revoke`: closes the local flows of revoked routes
+//! - [`status`] and `problems`: the relay sections of `status`
 
 pub mod admissions;
 mod carrier;

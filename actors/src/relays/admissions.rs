@@ -1,4 +1,4 @@
-//! Tunnels that relays have admitted, kept until their stream arrives or they expire.
+//! Stores the tunnels that relays have admitted, until their streams arrive or they expire.
 
 use std::{
     collections::BTreeMap,
@@ -17,18 +17,18 @@ use tokio::sync::Notify;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Admission {
     pub consumer: NodeId,
-    /// The tunnel; the consumer chose its id at random.
+    /// The tunnel ID, which the consumer chose at random.
     pub tunnel: TunnelId,
     pub link: LinkId,
-    /// The generation of the route that the relay knows.
+    /// The generation of the route, as known to the relay.
     pub generation: Generation,
 }
 
-/// The admissions of one consumer by one relay.
+/// The admissions that one relay issued for one consumer.
 #[derive(Debug, Default)]
 struct ConsumerAdmissions {
     number_of: BTreeMap<Admission, u64>,
-    /// Each with the time of its arrival, the oldest first.
+    /// The admissions with their arrival times, oldest first.
     by_number: BTreeMap<u64, (Admission, MonotonicTime)>,
 }
 
@@ -67,14 +67,14 @@ impl ConsumerAdmissions {
     }
 }
 
-/// The admissions by one relay, by consumer.
+/// One relay's admissions, by consumer.
 type RelayAdmissions = BTreeMap<NodeId, ConsumerAdmissions>;
 
 #[derive(Debug, Default)]
 struct Inner {
     of: BTreeMap<NodeId, RelayAdmissions>,
     last: u64,
-    /// When all were last checked for their age.
+    /// When the table was last swept for expired entries.
     swept: MonotonicTime,
 }
 
@@ -95,9 +95,11 @@ impl Inner {
     }
 }
 
-/// Admissions that were not used yet: of each relay the newest [`ADMISSIONS_PER_CONSUMER_MAX`] of each consumer, and
-/// [`ADMISSIONS_MAX`] in all. Beyond that the consumer with the most loses its oldest, so that a flood displaces nobody
-/// else's, and a relay that invents admissions only its own.
+/// The admissions that have not been used yet.
+///
+/// For each relay, the table keeps the newest [`ADMISSIONS_PER_CONSUMER_MAX`] per consumer and [`ADMISSIONS_MAX`] in
+/// total. Above that, the consumer with the most entries loses its oldest. A flooding consumer, or a relay that
+/// fabricates admissions, therefore evicts only its own entries.
 #[derive(Debug, Default)]
 pub struct AdmissionTable {
     inner: Mutex<Inner>,
@@ -128,7 +130,7 @@ impl AdmissionTable {
         self.came.notify_waiters();
     }
 
-    /// Uses up the admission of a tunnel; several relays may have admitted it.
+    /// Consumes a tunnel's admission. Several relays may have admitted the same tunnel.
     fn take(&self, admission: &Admission) -> bool {
         let mut taken = false;
         self.inner().of.retain(|_, admissions| {
@@ -143,7 +145,8 @@ impl AdmissionTable {
         taken
     }
 
-    /// Whether streams of this consumer may be under way: a relay has lately admitted tunnels that have not arrived.
+    /// Whether streams from this consumer may be in flight, because a relay recently admitted tunnels that have not
+    /// arrived.
     pub fn expects_stream(&self, now: MonotonicTime, consumer: NodeId) -> bool {
         let inner = self.inner();
         let mut of_relays = inner.of.values().filter_map(|admissions| admissions.get(&consumer));
@@ -153,7 +156,7 @@ impl AdmissionTable {
         })
     }
 
-    /// Waits for the admission of this tunnel, and uses it up. The caller bounds the wait.
+    /// Waits for a tunnel's admission and consumes it. The caller must apply a timeout.
     pub async fn wait(&self, admission: Admission) {
         loop {
             let came = self.came.notified();

@@ -1,4 +1,4 @@
-//! What relays offer to the capability that routes links.
+//! Implements `LinkCarrier`, the interface that relays offer to the capability that routes links.
 
 use std::{
     collections::BTreeMap,

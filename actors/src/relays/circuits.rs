@@ -1,5 +1,4 @@
-//! The established circuits of a node, by peer and number: the streams of each, and which of a peer's serves a new
-//! flow.
+//! Tracks a node's established circuits and their streams, and chooses the circuit for each new flow.
 
 mod circuit;
 
@@ -39,15 +38,15 @@ pub(crate) use self::circuit::Trunk;
 pub use self::circuit::{Circuit, StreamGuard};
 use super::{RelaysContext, pairs::Pairs};
 
-/// The first format level whose nodes know credit.
+/// The first format level that supports credit-based flow control.
 const CREDIT_SINCE: Level = Level(4);
 
-/// The relay that carries a circuit now.
+/// The relay that currently carries a circuit.
 pub(crate) fn current_relay(status: &CircuitStatus) -> Option<NodeId> {
     if status.stranded { None } else { status.relay }
 }
 
-/// The round trips over relays that could carry these circuits of a pair.
+/// Returns the round-trip time through each relay that could carry these circuits of a pair.
 pub(crate) fn round_trips<'a>(
     circuits: impl IntoIterator<Item = &'a CircuitStatus>,
 ) -> BTreeMap<NodeId, Option<Duration>> {
@@ -59,7 +58,7 @@ pub(crate) fn round_trips<'a>(
 #[derive(Debug, Default)]
 pub struct Circuits {
     established: Mutex<BTreeMap<CircuitKey, Arc<Circuit>>>,
-    /// What their flows hold.
+    /// The memory budget shared by all flows.
     #[doc(hidden)]
     pub budget: Budget,
     changed: Notify,
@@ -67,11 +66,11 @@ pub struct Circuits {
     refusals: Mutex<RelayBackoff>,
     /// The relays that are assigned to each peer.
     pub pairs: Pairs,
-    /// Whether this worker is detaching its flows, so that it opens no more.
+    /// Whether this worker is detaching its flows, in which case it opens no new ones.
     is_leaving: AtomicBool,
-    /// The peers that are changing their workers, each with the time until which it is expected back.
+    /// The peers that are in a handover, each with the deadline for its return.
     returning: Mutex<BTreeMap<NodeId, MonotonicTime>>,
-    /// The links that they serve, and the snapshot that those are of.
+    /// The cached index of links by peer, and the snapshot that it was built from.
     links: Mutex<(Weak<ActiveSnapshot>, Arc<PeerLinks>)>,
 }
 
@@ -79,7 +78,7 @@ pub struct Circuits {
 pub(crate) struct Hold<'a> {
     circuits: &'a Circuits,
     circuit: &'a Circuit,
-    /// The flows that this end has opened have streams with lower numbers than this.
+    /// Every flow that this end has opened has a stream number below this value.
     pub(crate) opened_below: u64,
 }
 
@@ -123,7 +122,7 @@ impl Circuits {
         self.changed.notify_waiters();
     }
 
-    /// Completes once [`Circuits::is_leaving`] is as wanted.
+    /// Completes once [`Circuits::is_leaving`] equals `wanted`.
     pub(crate) async fn until_leaving(&self, wanted: bool) {
         loop {
             let changed = self.changed.notified();
@@ -134,18 +133,19 @@ impl Circuits {
         }
     }
 
-    /// Gives a tether to a stream that this end has opened for a flow, so that a handover finds the stream. Returns
-    /// false if a handover has begun since the circuit was chosen: nothing may be written to the stream then.
+    /// Attaches a tether to a stream that this end opened for a flow, so that a handover can find the stream. Returns
+    /// `false` if a handover has started since the circuit was chosen, in which case nothing may be written to the
+    /// stream.
     pub(crate) fn tie(&self, guard: &mut StreamGuard, stream: u64) -> bool {
         guard.tie_opened(stream, &self.is_leaving)
     }
 
-    /// Opens no flows on a circuit until the result is dropped: its other end is detaching them.
+    /// Blocks new flows on a circuit until the result is dropped. Used while the other end is detaching its flows.
     pub(crate) fn hold<'a>(&'a self, circuit: &'a Circuit) -> Hold<'a> {
         Hold { circuits: self, circuit, opened_below: circuit.hold() }
     }
 
-    /// A peer is changing its worker, and will be back in a moment.
+    /// Records that a peer is in a handover and will be back shortly.
     pub(crate) fn expect_return(&self, peer: NodeId, now: MonotonicTime) {
         let mut returning = lock(&self.returning);
         returning.retain(|_, until| *until > now);
@@ -156,7 +156,7 @@ impl Circuits {
         lock(&self.returning).get(&peer).is_some_and(|until| *until > now)
     }
 
-    /// Has the pairs check which relays take their new connections, because something that decides this has changed.
+    /// Asks all pairs to reevaluate their relay assignments because an input has changed.
     pub(crate) fn recheck(&self) {
         self.recheck.notify_waiters();
     }
@@ -166,23 +166,23 @@ impl Circuits {
         self.recheck.notified()
     }
 
-    /// A circuit by its key.
+    /// Looks up a circuit by its key.
     pub fn get(&self, key: CircuitKey) -> Option<Arc<Circuit>> {
         lock(&self.established).get(&key).cloned()
     }
 
-    /// All of them, in order.
+    /// Returns all circuits, ordered by key.
     pub fn all(&self) -> Vec<Arc<Circuit>> {
         lock(&self.established).values().cloned().collect()
     }
 
-    /// Those to a peer, in order.
+    /// Returns the circuits to a peer, ordered by key.
     pub fn of_peer(&self, peer: NodeId) -> Vec<Arc<Circuit>> {
         let key = |circuit| CircuitKey { peer, circuit: CircuitId(circuit) };
         lock(&self.established).range(key(0)..=key(u64::MAX)).map(|(_, circuit)| Arc::clone(circuit)).collect()
     }
 
-    /// Completes when another circuit may have become usable, or when the worker begins or cancels a handover. The
+    /// Completes when another circuit may have become usable, or when the worker starts or cancels a handover. The
     /// caller arms the future with `enable`.
     pub(crate) fn changed(&self) -> tokio::sync::futures::Notified<'_> {
         self.changed.notified()
@@ -190,13 +190,13 @@ impl Circuits {
 }
 
 impl RelaysContext {
-    /// Whether a circuit has flows, and no relay to carry them.
+    /// Whether a circuit has flows but no relay to carry them.
     pub(crate) fn has_stranded_flows(&self, key: CircuitKey) -> bool {
         self.circuits.get(key).is_some_and(|circuit| circuit.has_flows())
             && self.socket.status(key).is_ok_and(|status| status.stranded)
     }
 
-    /// Why new flows of a link avoid a relay, if they do.
+    /// Returns why a link's new flows avoid a relay, if they do.
     pub(crate) fn exclusion(&self, relay: NodeId, link: LinkId) -> Option<RelayExclusion> {
         if self.session(relay).is_none() {
             return Some(RelayExclusion::NoSession);
@@ -214,17 +214,17 @@ impl RelaysContext {
         }
     }
 
-    /// The code by which a relay has refused a link's tunnels lately, if it has.
+    /// Returns the error code if the relay recently rejected the link's tunnels.
     pub(crate) fn refuses(&self, relay: NodeId, link: LinkId) -> Option<Code> {
         lock(&self.circuits.refusals).reason(self.node.now(), relay, link)
     }
 
-    /// Whether a tunnel of a link may ask a relay now; while the relay refuses, only one from time to time may (RP-21).
+    /// Whether a link's tunnel may try a relay now. A relay in backoff gets only occasional attempts (RP-21).
     pub(crate) fn allow_attempt(&self, relay: NodeId, link: LinkId) -> bool {
         lock(&self.circuits.refusals).allow_attempt(self.node.now(), relay, link)
     }
 
-    /// This node's links by peer, worked out once for each snapshot.
+    /// Returns this node's links by peer. The index is computed once per snapshot.
     pub fn peer_links(&self) -> Arc<PeerLinks> {
         let Some(accepted) = self.node.snapshot() else { return Arc::default() };
         let mut known = lock(&self.circuits.links);
@@ -239,12 +239,12 @@ impl RelaysContext {
         self.peer_links().spread(peer)
     }
 
-    /// Why new flows of all these links avoid a relay, if they do; `None` if it takes those of at least one link.
+    /// Returns why new flows of all these links avoid a relay, or `None` if at least one link can use it.
     pub(crate) fn exclusion_for_links(&self, relay: NodeId, links: &[LinkId]) -> Option<RelayExclusion> {
         links.iter().map(|link| self.exclusion(relay, *link)).collect::<Option<Vec<_>>>()?.into_iter().min()
     }
 
-    /// A relay has refused a link's tunnel (RP-21). The texts are stable (RP-22, RP-62).
+    /// Records that a relay rejected a link's tunnel (RP-21). The log messages are stable (RP-22, RP-62).
     pub(crate) fn relay_refused(&self, relay: NodeId, link: LinkId, refusal: &Refusal) {
         self.circuits.recheck();
         match lock(&self.circuits.refusals).refused(self.node.now(), relay, link, refusal.code) {
@@ -256,7 +256,7 @@ impl RelaysContext {
         }
     }
 
-    /// A relay has admitted one.
+    /// Records that a relay admitted a link's tunnel.
     pub(crate) fn relay_admitted(&self, relay: NodeId, link: LinkId) {
         if lock(&self.circuits.refusals).admitted(relay, link) {
             tracing::info!(%relay, %link, "a relay admits again: it takes new tunnels");
@@ -283,7 +283,7 @@ impl RelaysContext {
         }
     }
 
-    /// Chooses the circuit to a peer that serves a new flow of a link, avoiding `tried` while there is another.
+    /// Chooses the circuit to a peer for a new flow. Circuits in `tried` are used only if there is no other.
     pub(crate) fn choose_for_flow(
         &self,
         peer: NodeId,
@@ -319,7 +319,7 @@ impl RelaysContext {
         others.filter(|circuit| circuit.serves()).any(|circuit| takes(&circuit))
     }
 
-    /// Whether a relay carries a circuit to a peer now.
+    /// Whether any circuit to the peer currently has a relay.
     pub(crate) fn is_carried(&self, peer: NodeId) -> bool {
         let relay = |circuit: Arc<Circuit>| self.socket.status(circuit.key).ok().as_ref().and_then(current_relay);
         self.circuits.of_peer(peer).into_iter().any(|circuit| relay(circuit).is_some())

@@ -1,5 +1,7 @@
-//! The relays' part in a node's life. It starts, changes and stops the actors of sessions, peers and links as each
-//! snapshot demands, adds to the node's report, and leaves the relays when the node stops.
+//! Connects the relays capability to the node's lifecycle.
+//!
+//! It starts, updates and stops the session, peer and link actors for each snapshot, contributes to the node's report,
+//! and disconnects from the relays at shutdown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,11 +55,11 @@ use crate::{
 /// How long a connection's driver needs to send its close, with a margin.
 const CLOSES_SENT: Duration = Duration::from_millis(20);
 
-/// How long the driver gets to send a goodbye in a handover. That is shorter, because every flow waits meanwhile. A
-/// lost goodbye does no harm there, since the next worker's session replaces this one's.
+/// How long the driver gets to send a goodbye during a handover. This is shorter because every flow is paused in the
+/// meantime. A lost goodbye is harmless here, because the next worker's session replaces this one.
 const GOODBYES_SENT: Duration = Duration::from_millis(2);
 
-/// How long goodbyes may take: relays that do not answer are not waited for any longer.
+/// The maximum time to wait for relays to respond to goodbyes.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Component for RelaysContext {
@@ -120,8 +122,8 @@ impl Component for RelaysContext {
         problems::find(status, input, collector);
     }
 
-    /// Resets the flows, and closes the circuits while the relays still carry them to their peers. Then it leaves the
-    /// relays, which keep the node's registrations for a while (RP-34).
+    /// Resets the flows, and closes the circuits while the relays can still forward the close to the peers. Then
+    /// disconnects from the relays, which keep the node's registrations for a while (RP-34).
     async fn say_goodbye(&self) {
         self.flows.abort();
         self.close_circuits();
@@ -139,7 +141,7 @@ impl Component for RelaysContext {
 
     async fn deposit(&self) -> io::Result<()> {
         self.set_stopping();
-        // The other flows are deposited even if that fails for the local ones.
+        // Deposit the other flows even if depositing the local ones fails.
         let local_deposited = local::deposit(self).await;
         let others_deposited = self.deposit_flows().await;
         self.flows.abort();
@@ -157,11 +159,11 @@ impl Component for RelaysContext {
 }
 
 impl RelaysContext {
-    /// Reports for each relay its round trip or why there is no session, and which relays are reached over TCP.
+    /// Reports each relay's round-trip time or session error, and which relays are reached over TCP.
     fn report_sessions(&self, report: &mut FleetReport) {
         let mut relays = BTreeMap::new();
         for (relay, session) in self.sessions() {
-            // A worker's first report precedes its first ping, so the round trip is then that of the handshake.
+            // A worker's first report precedes its first ping, so fall back to the handshake's round-trip time.
             let round_trip_us = session.round_trip_us.unwrap_or(session.distance.as_micros() as u64);
             relays.insert(relay, Ok(round_trip_us));
         }
@@ -185,7 +187,7 @@ impl RelaysContext {
         report.relays_over_tcp = over_tcp;
     }
 
-    /// Says goodbye to every relay. `sent` is the time that a packet is given to leave.
+    /// Sends a goodbye to every relay. `sent` is the time allowed for a packet to be sent.
     async fn leave_sessions(&self, sent: Duration) {
         let clock = &*self.node.clock;
         for session in addresses::sessions(&self.node.registry) {
@@ -247,7 +249,7 @@ impl RelaysContext {
             Ok((session, SessionHandler::new(Arc::clone(&context), relay)))
         });
         match added {
-            // The actor runs already, so it only gets the address.
+            // The actor is already running, so just update its address.
             Err(AddError::Taken { .. }) => self.set_session_address(relay, address),
             Err(error) => tracing::error!(%relay, %error, "session not started"),
             Ok(_) => {}
@@ -287,7 +289,7 @@ impl RelaysContext {
             Ok((link::Link::new(link, view), LinkHandler::new(Arc::clone(&context), link)))
         });
         match added {
-            // The actor runs already, so it only gets the view.
+            // The actor is already running, so just update its view.
             Err(AddError::Taken { .. }) => self.update_link(link, view),
             Err(error) => tracing::error!(%error, "link not started"),
             Ok(_) => {}
@@ -306,9 +308,9 @@ impl RelaysContext {
         }
     }
 
-    /// The load that this node puts on each relay, and its circuits.
+    /// Returns the load that this node puts on each relay, and the node's circuits.
     ///
-    /// Both ends report a circuit. So a link is known to work even if one end is cut off from the control nodes.
+    /// Both ends report each circuit, so a link is known to work even if one end is cut off from the control nodes.
     fn loads_and_circuits(&self) -> (BTreeMap<NodeId, RelayLoad>, Vec<CircuitReport>) {
         let flows_by_circuit = self.flows.by_circuit();
         let mut loads = BTreeMap::<NodeId, RelayLoad>::new();
@@ -334,12 +336,12 @@ impl RelaysContext {
 
         let flows_on_lanes = lock(&self.flows.lanes.table).flows();
         for (path, flow) in flows_on_lanes {
-            // A lane does not count on a draining relay, because its flow leaves at once. The bytes that are left in it
-            // may wait long for an application that pauses, and are sent again if the relay cuts the lane.
+            // A lane does not count on a draining relay, because its flow leaves immediately. Its remaining bytes may
+            // wait a long time for a paused application, and are resent if the relay cuts the lane.
             if self.is_draining(path.relay) {
                 continue;
             }
-            // If the flow's circuit takes the same relay, the flow has been counted above.
+            // If the flow's circuit uses the same relay, the flow was already counted above.
             if relay_of_circuit.get(&(path.peer, flow.circuit)) != Some(&path.relay) {
                 loads.entry(path.relay).or_default().flows += 1;
             }
@@ -348,7 +350,7 @@ impl RelaysContext {
     }
 }
 
-/// The revoked nodes are compared too, because the revocations that a removed control node has signed stop counting.
+/// Also compares the revoked nodes, because revocations signed by a removed control node become invalid.
 fn have_same_revocations(before: &ActiveSnapshot, after: &ActiveSnapshot) -> bool {
     before.content.revoked_nodes == after.content.revoked_nodes
         && before.content.revocations == after.content.revocations

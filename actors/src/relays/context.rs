@@ -1,4 +1,4 @@
-//! What the actors of a node's relays, links and circuits share.
+//! Defines the state shared by a node's relay, link and circuit actors.
 
 use std::{
     collections::BTreeMap,
@@ -45,11 +45,11 @@ use crate::{
     relay_call::{AnswerFuture, RelayCaller},
 };
 
-/// What the actors of relays, links and circuits share.
+/// The state shared by the relay, link and circuit actors.
 pub struct RelaysContext {
-    /// What all capabilities of the node share.
+    /// The state shared by all capabilities of the node.
     pub node: Arc<NodeContext>,
-    /// How often the node has started.
+    /// The number of times the node has started.
     pub boots: u32,
     /// The outbound socket, for circuits.
     pub socket: Arc<NodeSocket>,
@@ -59,7 +59,7 @@ pub struct RelaysContext {
     pub circuits: Circuits,
     /// Open flows.
     pub flows: Flows,
-    /// Tunnels that relays have admitted and whose streams have not come yet.
+    /// Admitted tunnels whose streams have not arrived yet.
     pub admissions: AdmissionTable,
     pub(super) verified_grants: Mutex<VerifiedGrants>,
     sessions: RwLock<BTreeMap<NodeId, RelaySession>>,
@@ -79,7 +79,7 @@ struct LinkEnds {
     endpoints: RwLock<BTreeMap<LinkId, (Generation, SignedGrant)>>,
     /// The links whose last attempt to listen has failed.
     listen_failures: Mutex<BTreeMap<LinkId, ListenFailure>>,
-    /// The routes whose revocation this node knows only from their target. Each has the time until which new
+    /// Routes that this node knows to be revoked only because their target said so. Each has a deadline until which new
     /// connections wait for the next route.
     doubted: Mutex<BTreeMap<LinkId, (Generation, MonotonicTime)>>,
 }
@@ -97,7 +97,7 @@ pub struct RelaySession {
     pub address: SocketAddr,
     /// The last round-trip time of its pings, in microseconds.
     pub round_trip_us: Option<u64>,
-    /// Its shortest round trip since the last lasting change, which jitter does not move.
+    /// The minimum round-trip time since the last sustained change. Jitter does not affect it.
     pub distance: Duration,
     pub(super) leases: Arc<LeaseCalls>,
     pub(super) began: MonotonicTime,
@@ -124,8 +124,8 @@ impl RelayCaller for RelaysContext {
 }
 
 impl RelaysContext {
-    /// The context of a node in its start number `boots`, with no session and no circuit yet. `report_soon` is notified
-    /// when the next report should not wait for its interval.
+    /// Creates a context with no sessions or circuits. `boots` is the node's boot count. `report_soon` is notified when
+    /// the next report should be sent early.
     pub(crate) fn new(
         node: Arc<NodeContext>,
         boots: u32,
@@ -133,7 +133,7 @@ impl RelaysContext {
         switch: Option<Arc<Switch>>,
         report_soon: Arc<Notify>,
     ) -> Arc<Self> {
-        // Before any actor starts, so that nothing of a revoked route is admitted meanwhile.
+        // Load these before any actor starts, so that no tunnel on a revoked route is admitted in the meantime.
         let revoked = RevokedRoutes::load(&node);
         Arc::new(Self {
             node,
@@ -166,7 +166,7 @@ impl RelaysContext {
         self.node.snapshot()?.content.relays.get(&relay).cloned()
     }
 
-    /// How long a flow waits for a path: the node's own configuration is the cluster's, by the snapshot.
+    /// How long a flow waits for a path. This is a cluster-wide setting from the snapshot.
     pub fn flow_wait(&self) -> Duration {
         let snapshot = self.node.snapshot();
         Duration::from_secs(snapshot.map_or(FLOW_WAIT_DEFAULT_SECONDS, |accepted| accepted.content.flow_wait_seconds))
@@ -195,7 +195,7 @@ impl RelaysContext {
         write(&self.applied).remove(&relay);
     }
 
-    /// Notes a ping's round trip. Returns whether the relay's distance has changed by enough to matter.
+    /// Records a ping's round-trip time. Returns whether the relay's distance changed significantly.
     pub(super) fn session_round_trip(&self, relay: NodeId, round_trip_us: u64, has_changed: bool) -> bool {
         let round_trip = Duration::from_micros(round_trip_us);
         write(&self.sessions).get_mut(&relay).is_some_and(|session| {
@@ -208,12 +208,12 @@ impl RelaysContext {
         })
     }
 
-    /// The first generation of a new session actor, above those of its predecessor.
+    /// Returns the starting generation offset for a new session actor, which is above any that its predecessor used.
     pub(super) fn next_generation(&self) -> u64 {
         u64::from(self.last_generation.fetch_add(1, Ordering::Relaxed)) << 16
     }
 
-    /// A relay has reported which revocations it has applied.
+    /// Records the revocation version that a relay reports as applied.
     pub(super) fn relay_applied(&self, relay: NodeId, version: Version) {
         write(&self.applied).insert(relay, version);
         self.circuits.recheck();
@@ -243,9 +243,11 @@ impl RelaysContext {
         }
     }
 
-    /// Notes that the target has ended a flow because its route is revoked. New connections then wait for the next
-    /// route, because the application may reconnect before this node learns of the revocation. The wait is not renewed,
-    /// so a consumer that was removed and hears no control node resets its connections afterwards.
+    /// Records that the target ended a flow because its route is revoked.
+    ///
+    /// New connections then wait for the next route, because the application may reconnect before this node learns of
+    /// the revocation. The deadline is not extended, so a removed consumer that cannot reach a control node resets its
+    /// connections once it passes.
     pub(super) fn doubt_route(&self, link: LinkId, generation: Generation) {
         // A link to a replica needs no wait, because the next connection to the workload goes to another replica.
         let Some(accepted) = self.node.snapshot() else { return };
@@ -274,12 +276,12 @@ impl RelaysContext {
         self.revoked.look(|revocations| revocations.is_stale(link, applied, now))
     }
 
-    /// The node accepts and dials no more circuits.
+    /// Stops accepting and dialing circuits.
     pub(super) fn set_stopping(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// The same, and closes all circuits, so that peers know at once that the node stops.
+    /// Like `set_stopping`, but also closes all circuits so that peers learn of the shutdown immediately.
     pub(super) fn close_circuits(&self) {
         self.set_stopping();
         for circuit in self.circuits.all() {
@@ -287,17 +289,17 @@ impl RelaysContext {
         }
     }
 
-    /// Whether the node stops.
+    /// Whether the node is shutting down.
     pub(super) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// A relay has reported on its session whether it drains.
+    /// Records the drain status that a relay reported on its session.
     pub(super) fn drain_reported(&self, relay: NodeId, notice: DrainNotice) {
         write(&self.drains).insert(relay, notice);
     }
 
-    /// Whether a relay drains, as far as this node knows.
+    /// Whether a relay is draining, as far as this node knows.
     pub fn is_draining(&self, relay: NodeId) -> bool {
         let agreed = self.node.snapshot().and_then(|accepted| {
             let draining = accepted.content.relays.get(&relay)?.draining;
@@ -306,18 +308,19 @@ impl RelaysContext {
         drain::is_draining(agreed, read(&self.drains).get(&relay).copied())
     }
 
-    /// Has every circuit leave a relay that drains, or use it again. Circuits move by themselves, make-before-break.
+    /// Tells every circuit to leave a draining relay, or that the relay is usable again. Circuits move automatically,
+    /// make-before-break.
     pub(super) fn apply_drain(&self, relay: NodeId) {
         let draining = self.is_draining(relay);
         for key in self.socket.circuits() {
-            // One that was removed meanwhile has nothing to move.
+            // A circuit that was removed in the meantime has nothing to move.
             let _ = self.socket.channel_set_draining(key, relay, draining);
         }
         self.circuits.recheck();
         self.report_soon.notify_waiters();
     }
 
-    /// A flow has reached its target, or has not for this reason.
+    /// Records the result of a flow's connection to its target.
     pub(super) fn target_tried(&self, link: LinkId, generation: Generation, failure: Option<&str>) {
         let is_news = lock(&self.flows.targets).note(self.node.now(), link, generation, failure);
         if is_news {
@@ -325,7 +328,7 @@ impl RelaysContext {
         }
     }
 
-    /// The links whose present target no recent connection has reached from here.
+    /// Returns the links whose current target is failing recent connections from this node.
     pub fn failing_targets(&self) -> BTreeMap<LinkId, TargetFailure> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
         let is_present = |(link, failure): &(LinkId, TargetFailure)| {
@@ -334,7 +337,7 @@ impl RelaysContext {
         lock(&self.flows.targets).failing(self.node.now()).filter(is_present).collect_map()
     }
 
-    /// A link has opened its listener, or has not for this reason.
+    /// Records the result of opening a link's listener.
     pub(super) fn listen_tried(&self, link: LinkId, address: &str, reason: Option<&str>) {
         let failure = reason.map(|reason| ListenFailure { address: address.to_owned(), reason: reason.to_owned() });
         let before = match failure.clone() {
@@ -346,8 +349,8 @@ impl RelaysContext {
         }
     }
 
-    /// The links that cannot listen on their present address, except those of workloads. Failures of earlier addresses
-    /// are removed.
+    /// Returns the links that cannot listen on their current address, excluding workload links. Also discards failures
+    /// for previous addresses.
     pub(super) fn failing_listeners(&self) -> BTreeMap<LinkId, ListenFailure> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
         let mut failures = lock(&self.link_ends.listen_failures);
@@ -358,7 +361,7 @@ impl RelaysContext {
         let shared = accepted.content.links.iter().filter(|(_, view)| view.has_http_addresses());
         let shared = shared.filter_map(|(link, view)| {
             let reason = self.flows.router()?.shared_listener(*link)?.opened?.err()?;
-            // The first address stands for all, which keeps the report small.
+            // Report only the first address, to keep the report small.
             let address = view.listen.as_ref()?.split_whitespace().next()?.to_owned();
             Some((*link, ListenFailure { address, reason }))
         });
@@ -373,7 +376,7 @@ impl RelaysContext {
         read(&self.link_ends.endpoints).clone()
     }
 
-    /// The connections that the relay service serves, with the queue of what it tells each.
+    /// Gives access to the relay service's connections, each with its queue of notices.
     pub(super) fn served<T>(&self, change: impl FnOnce(&mut BTreeMap<u64, mpsc::Sender<Notice>>) -> T) -> T {
         change(&mut lock(&self.served))
     }

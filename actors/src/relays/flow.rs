@@ -1,23 +1,26 @@
-//! Open flows: each a task with counters, listed here so that people see them and revocations end them.
+//! The table of a node's open flows. Each flow is a task with counters, listed here so that operators can inspect it
+//! and revocations can close it.
 //!
-//! - [`consumer`]: from an application's connection into a circuit
-//! - [`target`]: from a circuit to the target
-//! - `routed`: streams for another capability, which chooses the target of each connection
-//! - `images`: streams on which two nodes themselves exchange images and copies of data
-//! - `admission`: tunnels that relays admit ahead of need
-//! - `opening`: which circuit takes a flow, and how it is connected at most once
-//! - `closing`: how both ends of a circuit agree that it is empty
-//! - `credit`: the streams on which both ends say how far their readers are
-//! - `lanes`: how large flows find a cheaper path; `lane_table`: what is known of them
-//! - `carrying`: a flow from its first stream to its end; `bridge`: the same where this process is its application
-//! - `leaving`, `arriving`: how a worker passes its flows on, and how the next one takes them over
-//! - `detaching`: how flows leave the streams of a circuit; `departure`: how far that has come
-//! - `kept`: flows without a stream; `attach`: how they get a new one
-//! - `local`: flows whose target is on this host; `local_table`: what they share
-//! - `refusal_log`: what the log says of refused connections
-//! - `stream`: both halves of a stream, and its first frame
-//! - [`link_test`]: measures the path between both nodes, without the target
-//! - [`load_test`]: measures how much a relay forwards
+//! - [`consumer`]: carries an application's connection into a circuit
+//! - [`target`]: carries a flow from a circuit to the target
+//! - `routed`: streams for another capability that chooses the target of each connection
+//! - `images`: streams on which two nodes exchange images and copies of data
+//! - `admission`: prefetches tunnel admissions from relays
+//! - `opening`: chooses a circuit, and ensures that a flow connects at most once
+//! - `closing`: the handshake that closes an idle circuit
+//! - `credit`: the streams for flow control notices
+//! - `lanes`: moves large flows to a cheaper path, with shared state in `lane_table`
+//! - `carrying`: runs a flow from its first stream to its end
+//! - `bridge`: does the same when this process is the flow's application
+//! - `leaving`, `arriving`: hand flows over from one worker to the next
+//! - `detaching`: detaches flows from a circuit's streams, with its progress in `departure`
+//! - `kept`: holds flows that have no stream
+//! - `attach`: gives those flows a new stream
+//! - `local`: flows whose target is on this host, with shared state in `local_table`
+//! - `refusal_log`: logs rejected connections
+//! - `stream`: wraps both halves of a stream and its first frame
+//! - [`link_test`]: measures the path between two nodes, without the target
+//! - [`load_test`]: measures a relay's throughput
 
 mod admission;
 pub(crate) mod arriving;
@@ -86,7 +89,7 @@ use crate::{
 /// An open flow.
 #[derive(Clone, Debug)]
 pub struct FlowView {
-    /// Its tunnel; none at the consumer's end until a circuit serves it.
+    /// The flow's tunnel. At the consumer's end, it is `None` until the flow has a circuit.
     pub tunnel: Option<TunnelId>,
     pub link: LinkId,
     /// The generation of the route that it was admitted for.
@@ -95,11 +98,11 @@ pub struct FlowView {
     pub peer: NodeId,
     /// Whether this node is the consumer's end.
     pub consumer: bool,
-    /// The circuit that carries it; none until one serves it.
+    /// The circuit that carries the flow, once it has one.
     pub circuit: Option<CircuitKey>,
-    /// Why that one, at the consumer's end.
+    /// Why that circuit was chosen. Set only at the consumer's end.
     pub why: Option<CircuitChoiceReason>,
-    /// What it has carried.
+    /// The flow's traffic counters.
     pub counters: Arc<FlowCounters>,
 }
 
@@ -134,14 +137,14 @@ impl LinkTraffic {
     }
 }
 
-/// What a flow has on this host, which decides what a handover does with it.
+/// The kind of a flow's local endpoint, which determines how a handover treats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
     /// An application's socket, which the next worker gets.
     Socket,
     /// This process itself, so the flow ends with the worker.
     Process,
-    /// Both sockets, which [`local`] passes on.
+    /// Two local sockets, which [`local`] hands over.
     Local,
 }
 
@@ -158,23 +161,24 @@ pub struct Flows {
     open: Mutex<BTreeMap<u64, Open>>,
     last: AtomicU64,
     ended: AtomicU64,
-    /// What ended flows have carried, for each link of this node. It is locked after `open`.
+    /// The traffic of ended flows, by link. Lock it after `open`.
     pub(super) carried: Mutex<BTreeMap<LinkId, LinkTraffic>>,
-    /// The bytes that flows had already carried when this worker took them over. This worker's traffic leaves them out.
+    /// The bytes that flows had already carried when this worker took them over. They are excluded from this worker's
+    /// traffic.
     inherited: Mutex<BTreeMap<LinkId, LinkTraffic>>,
-    /// Those that no stream carries. It is locked after `open`.
+    /// The flows that have no stream. Lock it after `open`.
     kept: KeptFlows,
     pub(super) local: local_table::LocalFlows,
-    /// The circuits, while this worker leaves. It is locked before `open`.
+    /// The detach state of each circuit during a handover. Lock it before `open`.
     departures: Mutex<BTreeMap<CircuitKey, Departure>>,
     pub(super) router: OnceLock<Weak<dyn LinkRouter>>,
     /// The lanes of large flows.
     pub(crate) lanes: NodeLanes,
-    /// How their connections to targets went.
+    /// The results of recent connections to targets.
     pub(super) targets: Mutex<TargetHealth>,
-    /// Tunnels that were refused, here or by the other end.
+    /// Tunnels that were rejected, here or by the other end.
     pub refusals: RefusalCounts,
-    /// How long flows stood still when their circuits moved or their lanes were lost.
+    /// How long flows stalled when their circuits moved or their lanes were lost.
     pub stalls: StallCounts,
 }
 
@@ -192,7 +196,7 @@ pub struct FlowGuard {
 }
 
 impl FlowGuard {
-    /// A circuit serves the flow.
+    /// Records the tunnel and circuit that serve the flow.
     pub(crate) fn served(&self, tunnel: TunnelId, circuit: CircuitKey, why: CircuitChoiceReason) {
         if let Some(open) = lock(&self.context.flows.open).get_mut(&self.number) {
             let tunnel = Some(tunnel);
@@ -222,12 +226,12 @@ impl Drop for FlowGuard {
 }
 
 impl Flows {
-    /// How many are open.
+    /// The number of open flows.
     pub fn len(&self) -> usize {
         lock(&self.open).len()
     }
 
-    /// Whether none is open.
+    /// Whether no flow is open.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -241,7 +245,7 @@ impl Flows {
         lock(&self.open).values().map(|open| open.view.clone()).collect()
     }
 
-    /// What each link of this node has carried so far, in open and in ended flows.
+    /// Returns each link's total traffic so far, including both open and ended flows.
     pub fn traffic(&self) -> BTreeMap<LinkId, LinkTraffic> {
         let open = lock(&self.open);
         let mut traffic = lock(&self.carried).clone();
@@ -257,12 +261,12 @@ impl Flows {
         traffic
     }
 
-    /// Whether any has a lane.
+    /// Whether any flow has a lane.
     pub fn has_lanes(&self) -> bool {
         lock(&self.lanes.table).lanes().any(|lane| lane.bytes > 0)
     }
 
-    /// How many are open on each circuit.
+    /// Returns the number of open flows on each circuit.
     pub fn by_circuit(&self) -> BTreeMap<CircuitKey, u64> {
         let mut count = BTreeMap::new();
         for circuit in lock(&self.open).values().filter_map(|flow| flow.view.circuit) {
@@ -271,8 +275,8 @@ impl Flows {
         count
     }
 
-    /// Runs a flow's task and lists it for as long as the task holds its guard. With [`FLOWS_MAX`] open the task is
-    /// dropped instead, which resets the flow.
+    /// Spawns a flow's task, and lists the flow for as long as the task holds its guard. If [`FLOWS_MAX`] flows are
+    /// already open, the task is dropped instead, which resets the flow.
     pub(crate) fn spawn<F, T>(context: &Arc<RelaysContext>, view: FlowView, task: F) -> bool
     where
         F: FnOnce(FlowGuard) -> T,
@@ -281,14 +285,14 @@ impl Flows {
         let Some(guard) = Self::list(context, view, Ending::Socket) else { return false };
         let number = guard.number;
         let handle = context.node.io_runtime.spawn(task(guard)).abort_handle();
-        // A task that has already ended left the list.
+        // If the task has already finished, it is no longer in the list.
         if let Some(listed) = lock(&context.flows.open).get_mut(&number) {
             listed.task = Some(handle);
         }
         true
     }
 
-    /// Lists a flow until the guard is dropped; nothing with [`FLOWS_MAX`] open.
+    /// Lists a flow until the guard is dropped. Returns `None` if [`FLOWS_MAX`] flows are already open.
     fn list(context: &Arc<RelaysContext>, view: FlowView, ending: Ending) -> Option<FlowGuard> {
         let flows = &context.flows;
         let revoked = Arc::new(Notify::new());
@@ -302,7 +306,7 @@ impl Flows {
         Some(FlowGuard { context: Arc::clone(context), number, revoked })
     }
 
-    /// The same for a flow that this process opens itself; nothing if the link is gone.
+    /// Like `list`, for a flow that this process opens itself. Also returns `None` if the link no longer exists.
     pub(super) fn list_own(
         context: &Arc<RelaysContext>,
         link: LinkId,
@@ -312,7 +316,7 @@ impl Flows {
         Self::list(context, view, Ending::Process)
     }
 
-    /// A listed flow, as a handover knows it.
+    /// Returns the details that a handover needs about a listed flow.
     fn place(&self, number: u64) -> Option<FlowPlace> {
         let open = lock(&self.open);
         let Open { view, ending, .. } = open.get(&number)?;
@@ -326,7 +330,7 @@ impl Flows {
         })
     }
 
-    /// A detached flow has a stream of this circuit now.
+    /// Records that a detached flow now has a stream on this circuit.
     fn moved(&self, number: u64, circuit: CircuitKey) {
         if let Some(open) = lock(&self.open).get_mut(&number) {
             open.view.circuit = Some(circuit);
@@ -334,17 +338,17 @@ impl Flows {
         }
     }
 
-    /// Whether flows that this node has opened to a peer are detached, and wait for it.
+    /// Whether any flow that this node opened to the peer is detached and waiting for it.
     pub(super) fn awaits(&self, peer: NodeId) -> bool {
         self.kept.awaited_with(peer, true) > 0
     }
 
-    /// The capability that chooses the targets of routed links; nothing while the node stops.
+    /// The capability that chooses the targets of routed links, or `None` while the node is shutting down.
     pub(crate) fn router(&self) -> Option<Arc<dyn LinkRouter>> {
         self.router.get()?.upgrade()
     }
 
-    /// Ends the flows of a link whose generation is below `live`; all of them without one.
+    /// Closes a link's flows with a generation below `live`, or all of its flows if `live` is `None`.
     pub(crate) fn revoke(&self, link: LinkId, live: Option<Generation>) -> usize {
         self.revoke_where(|flow| flow.link == link && live.is_none_or(|live| flow.generation < live))
     }
@@ -363,7 +367,7 @@ impl Flows {
         open.values().filter(|flow| is_revoked(&flow.view)).inspect(end).count()
     }
 
-    /// Ends every flow at once, with a reset: the node stops.
+    /// Resets every flow immediately because the node is shutting down.
     pub(crate) fn abort(&self) {
         let open = std::mem::take(&mut *lock(&self.open));
         for task in open.into_values().filter_map(|open| open.task) {

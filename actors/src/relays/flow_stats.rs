@@ -1,4 +1,4 @@
-//! Statistics of a node's flows: refusals by reason, and stalls.
+//! Collects statistics about a node's flows: rejections by reason, and stalls.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
@@ -27,16 +27,16 @@ impl FlowSide {
     }
 }
 
-/// Refused tunnels by end and reason. Reasons are codes of this release, so their number is bounded.
+/// Rejected tunnels by end and reason. The reasons are this release's error codes, so their number is bounded.
 #[derive(Debug, Default)]
 pub struct RefusalCounts {
     all: Mutex<BTreeMap<(FlowSide, Code), u64>>,
-    /// How many have followed the first one of a burst.
+    /// The number of rejections after the first in each burst.
     bursts: Mutex<BTreeMap<(FlowSide, Code), u64>>,
 }
 
 impl RefusalCounts {
-    /// Counts one. Returns whether it is the first of a burst.
+    /// Counts a rejection. Returns whether it is the first of a burst.
     pub(crate) fn count(&self, end: FlowSide, code: Code) -> bool {
         *lock(&self.all).entry((end, code)).or_default() += 1;
         let mut bursts = lock(&self.bursts);
@@ -44,17 +44,17 @@ impl RefusalCounts {
         followers.is_none() && bursts.insert((end, code), 0).is_none()
     }
 
-    /// Ends a burst, and returns how many have followed its first one.
+    /// Ends a burst, and returns the number of rejections after the first.
     pub(crate) fn end_burst(&self, end: FlowSide, code: Code) -> u64 {
         lock(&self.bursts).remove(&(end, code)).unwrap_or_default()
     }
 
-    /// All of them.
+    /// The total number of rejections.
     pub fn total(&self) -> u64 {
         lock(&self.all).values().sum()
     }
 
-    /// How many by reason, by the end at which they were refused.
+    /// Returns the counts grouped by end, and then by reason.
     pub fn by_reason(&self) -> BTreeMap<String, BTreeMap<String, u64>> {
         let mut ends = BTreeMap::<String, BTreeMap<String, u64>>::new();
         for ((end, code), count) in &*lock(&self.all) {

@@ -1,4 +1,5 @@
-//! Presents grants, and verifies them before any behavior sees them, each once for every snapshot.
+//! Presents and verifies grants. A grant is verified before any behavior sees it, and the result is cached per
+//! snapshot.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,16 +20,16 @@ use postroad_trust::{PublicKey, TrustError, verify_grant};
 
 use super::RelaysContext;
 
-/// A grant has some 250 bytes with its signatures. A larger one is padded, and must be neither remembered nor kept waiting
-/// for its policy, or a node could fill a relay's memory.
+/// A grant with its signatures is about 250 bytes. A larger grant is padded, and must not be cached or kept waiting for
+/// its policy, or a node could exhaust a relay's memory.
 const GRANT_BYTES_MAX: usize = 1 << 10;
 
-/// Grants whose signature is valid by the issuers of one snapshot. Every tunnel of a link presents the same grant, and
-/// verifying it each time would be the largest part of a tunnel's cost.
+/// A cache of the grants that were verified against one snapshot's issuers. Every tunnel of a link presents the same
+/// grant, and verifying it each time would dominate the cost of a tunnel.
 #[derive(Debug, Default)]
 pub(super) struct VerifiedGrants {
     version: Option<Version>,
-    /// By signature, with the signed grant that it belongs to.
+    /// Keyed by signature. Each entry keeps the full signed grant for comparison.
     grants: BTreeMap<Vec<u8>, (SignedGrant, Verified<Grant>)>,
 }
 
@@ -44,13 +45,14 @@ impl VerifiedGrants {
     }
 }
 
-/// The authority's signature over the key that has signed one of this node's own grants.
+/// Returns the authority's signature over the key that signed one of this node's own grants.
 pub(super) fn key_signature(context: &RelaysContext, grant: &SignedGrant) -> Vec<u8> {
     let signature = |content: &NodeSnapshot| Some(content.issuers.get(&grant.signer)?.snapshot_key_signature.clone());
     context.node.snapshot().and_then(|accepted| signature(&accepted.content)).unwrap_or_default()
 }
 
-/// Sends a request to a relay, so that the relay can verify a grant in it without knowing the signer (RP-26).
+/// Sends a request to a relay, adding the key signature so that the relay can verify the grant without knowing its
+/// signer (RP-26).
 pub(super) async fn present(
     context: &RelaysContext,
     session: &Connection,
@@ -66,7 +68,8 @@ pub(super) async fn present(
     session.call_at(session.level(), &*request, wait).await
 }
 
-/// Verifies a grant by the issuers of this node's own snapshot, or by the authority if its signer may have been promoted since.
+/// Verifies a grant against the issuers in this node's snapshot, or against the authority if the signer may have been
+/// promoted since that snapshot.
 pub(super) fn verify(context: &RelaysContext, signed: &SignedGrant) -> GrantVerification {
     if signed.grant.len() + signed.signature.len() + signed.key_signature.len() > GRANT_BYTES_MAX {
         return GrantVerification::Bad;
@@ -78,10 +81,10 @@ pub(super) fn verify(context: &RelaysContext, signed: &SignedGrant) -> GrantVeri
     }
 }
 
-/// Whether a node awaits its promotion in this snapshot, or has joined after it. A node has joined later if its id is
-/// above all that the snapshot names, because ids only grow and the newest removals are never forgotten.
+/// Whether a node is awaiting promotion in this snapshot, or joined after it. A node joined later if its ID is higher
+/// than every ID in the snapshot, because IDs only increase and the newest removals are never forgotten.
 ///
-/// The authority's signature lasts for ever, so it must not count for any other node: that one may have lost the
+/// The authority's signature never expires, so it must not be accepted for any other node, which may have lost the
 /// right to sign.
 fn may_be_promoted_since(content: &NodeSnapshot, node: NodeId) -> bool {
     let mut known = content.issuers.keys().chain(content.relays.keys()).chain(content.revoked_nodes.last());
@@ -89,7 +92,8 @@ fn may_be_promoted_since(content: &NodeSnapshot, node: NodeId) -> bool {
 }
 
 /// # Errors
-/// [`TrustError::SignerUnknown`] where the next snapshot may know the signer, else what is wrong.
+///
+/// Returns [`TrustError::SignerUnknown`] if the next snapshot may know the signer. Any other error is final.
 fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verified<Grant>, TrustError> {
     let accepted = context.node.snapshot();
     let version = accepted.as_ref().map(|accepted| accepted.header.version);
@@ -98,14 +102,14 @@ fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verif
     }
     let is_new = accepted.as_ref().is_some_and(|accepted| may_be_promoted_since(&accepted.content, signed.signer));
     if is_new && !signed.key_signature.is_empty() {
-        // Not remembered: a forwarded list may revoke the signer while the snapshot stays the same.
+        // Do not cache the result, because a forwarded list may revoke the signer while the snapshot stays the same.
         let anchors = context.node.credentials.trust.current();
-        // No later snapshot makes a false signature valid, so such a grant does not wait for one.
+        // No later snapshot can make a bad signature valid, so such a grant does not wait for one.
         anchors.verify_snapshot_key(signed.signer, &PublicKey(signed.key), &signed.key_signature)?;
         return verify_grant(signed, &|_, _| true);
     }
     if context.node.departed_signer_key(signed.signer) == Some(signed.key) {
-        // This result is not cached either, because the departed signer's grace ends in a moment.
+        // This result is not cached either, because the departed signer's grace period is about to end.
         return verify_grant(signed, &|_, _| true);
     }
     let grant = verify_grant(signed, &|signer: NodeId, key: &PublicKey| {
@@ -113,7 +117,7 @@ fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verif
         issuer.is_some_and(|issuer| issuer.snapshot_key == key.0)
     })?;
     let mut verified = lock(&context.verified_grants);
-    // A newer snapshot may have come meanwhile; its cache must not hold what was verified with an older one.
+    // A newer snapshot may have arrived in the meantime. Its cache must not hold results from an older one.
     if verified.version == version {
         verified.grants.insert(signed.signature.clone(), (signed.clone(), grant.clone()));
     }

@@ -1,5 +1,7 @@
-//! Requests about leases on one session. The polls and renewals of one moment travel in one call, since a call costs both
-//! ends far more than a request does. Other requests join them only when the session has no room for a further call.
+//! Batches the lease requests on one session.
+//!
+//! Polls and renewals that are due together share one call, because a call costs both ends far more than a request
+//! does. Other requests join a batch only when the session has reached its limit of concurrent calls.
 
 use std::{
     collections::VecDeque,
@@ -24,17 +26,17 @@ use tokio::{
 
 use crate::relay_call::AnswerFuture;
 
-/// How long the answers of a call about leases wait for one of them, so that a slow disk costs the other leases no
-/// renewal. By then an election has failed, and a holder with the fastest failover asks again.
+/// How long a batch waits for its slowest response, so that a slow disk does not make the other leases miss a renewal.
+/// By then an election has failed, and a holder with the fastest failover setting asks again.
 pub(super) const ANSWERS_WAIT: Duration = Duration::from_millis(500);
 
-/// A relay's response, or why there is none.
+/// A relay's response or an error.
 type Answer = Result<Vec<u8>, String>;
 
-/// A request, and the way back to whoever has made it.
+/// A request and the channel for its response.
 type Request = (Vec<u8>, oneshot::Sender<Answer>);
 
-/// The requests of one session that wait for a call.
+/// The requests of one session that are waiting for a call.
 #[derive(Debug)]
 pub(super) struct LeaseCalls {
     places: Arc<Semaphore>,
@@ -49,7 +51,7 @@ impl Default for LeaseCalls {
 }
 
 impl LeaseCalls {
-    /// Sends a request in a call of its own if there is room for one, and returns its answer.
+    /// Sends a request in its own call if the concurrency limit allows, and returns the response.
     pub(super) async fn ask(self: &Arc<Self>, connection: &Connection, level: Level, request: Vec<u8>) -> Answer {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             return self.ask_together(connection, level, request).await;
@@ -59,8 +61,8 @@ impl LeaseCalls {
         receive(answer).await
     }
 
-    /// Queues a request for the relay, and returns its answer. Calls have tasks of their own, so a caller that gives up
-    /// takes no other lease's request along.
+    /// Queues a request for the next batch, and returns the response. Each call runs in its own task, so a canceled
+    /// caller does not cancel the requests of other leases.
     pub(super) async fn ask_together(
         self: &Arc<Self>,
         connection: &Connection,
@@ -82,7 +84,7 @@ impl LeaseCalls {
         receive(answer).await
     }
 
-    /// Begins calls, with the oldest requests first, until none waits.
+    /// Starts calls, oldest requests first, until the queue is empty.
     async fn send_waiting(self: Arc<Self>, connection: Connection, level: Level) {
         self.gather().await;
         let batch_max = if level == Level::FIRST { 1 } else { LEASE_BATCH_MAX };
@@ -100,8 +102,8 @@ impl LeaseCalls {
         }
     }
 
-    /// Lets the other tasks that are ready run, for as long as they add requests and the call has room. No timer is
-    /// involved, so a lone request leaves at once.
+    /// Yields to other ready tasks for as long as they keep adding requests and the batch is not full. No timer is
+    /// involved, so a single request is sent immediately.
     async fn gather(&self) {
         let mut count = 1;
         while count < LEASE_BATCH_MAX {
@@ -119,7 +121,7 @@ async fn receive(answer: oneshot::Receiver<Answer>) -> Answer {
     answer.await.unwrap_or_else(|_| Err("the node is stopping".to_owned()))
 }
 
-/// Makes one call, and passes each answer to whoever has asked.
+/// Makes one call, and passes each response to its requester.
 async fn call(connection: Connection, batch: Vec<Request>, _place: OwnedSemaphorePermit) {
     let (mut requests, senders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
     let call = if requests.len() == 1 {
@@ -140,8 +142,8 @@ async fn call(connection: Connection, batch: Vec<Request>, _place: OwnedSemaphor
     }
 }
 
-/// On a relay, awaits the answers of one call side by side, since each may wait for the disk. Those that have not come
-/// when `limit` ends are errors.
+/// On a relay, awaits the responses for one call concurrently, because each may wait for the disk. Responses that are
+/// still missing when `limit` completes become errors.
 pub(super) async fn collect_answers(answers: Vec<AnswerFuture>, limit: impl Future<Output = ()>) -> Vec<Answer> {
     let mut collected = vec![None; answers.len()];
     let mut awaited = JoinSet::new();

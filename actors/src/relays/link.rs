@@ -1,4 +1,4 @@
-//! The actor of one link on this node. On a consumer it keeps the listener open. On both ends it closes the flows that
+//! The actor for one link on this node. On a consumer it keeps the listener open. On both ends it closes the flows that
 //! the link no longer allows.
 
 use std::{io, sync::Arc, time::Duration};
@@ -20,7 +20,7 @@ use crate::{
 
 type Me = Handle<Link>;
 
-/// How long the task of a listener may take to close it.
+/// How long a listener's task may take to close the listener.
 const CLOSED_WITHIN: Duration = Duration::from_millis(100);
 
 /// Carries out a link's effects.
@@ -96,7 +96,7 @@ async fn accept_connections(
         match accepted {
             Ok(tcp) => consumer::take(&context, link, tcp, consumer::Origin::Listener).await,
             Err(error) => {
-                // Without free descriptors, accept fails again at once: the pause avoids a busy loop.
+                // If file descriptors are exhausted, accept fails again immediately, so pause to avoid a busy loop.
                 tracing::warn!(%link, %error, "cannot accept a connection");
                 sleep(&*context.node.clock, CALL_TIMEOUT / 10).await;
             }
@@ -125,7 +125,7 @@ impl EffectHandler<Link> for LinkHandler {
                 tracing::info!(link = %self.link, ended, "consumers removed: closing their flows");
             }
             Effect::ListenAfter { after_ms } => {
-                // If this link's last listener still held the port, it will be free in a moment.
+                // If this link's previous listener still held the port, the port will be free shortly.
                 let wait = if self.has_just_closed { CLOSED_WITHIN } else { Duration::from_millis(after_ms) };
                 self.has_just_closed = false;
                 me.set_timer_after(wait, 0, Event::ListenTimer);

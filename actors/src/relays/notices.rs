@@ -1,5 +1,7 @@
-//! What a relay says to nodes about their channels, and pings: a queue for each session. The end of one node's session
-//! may concern thousands of channels, and others have to learn of all of them before such a channel is offered again.
+//! Queues a relay's channel notices and pings to nodes, with one queue per session.
+//!
+//! The end of one node's session may affect thousands of channels. The other nodes must hear about each closed channel
+//! before it is offered again.
 
 use postroad_cluster::{
     limits::{CALL_TIMEOUT, NOTICES_AT_ONCE},
@@ -13,12 +15,12 @@ use postroad_runtime::handle::Handle;
 use postroad_transport::connection::Connection;
 use tokio::{sync::mpsc, task::JoinSet};
 
-/// One of them.
+/// A queued message to a node.
 pub(super) struct Notice {
     pub(super) request: RelayRequest,
-    /// The number of the relay service's question, if it waits for the answer.
+    /// The relay service's request ID, if it is waiting for the response.
     pub(super) ask: Option<u64>,
-    /// What it is part of.
+    /// The trace that the notice belongs to.
     pub(super) context: TraceContext,
     /// The relay service.
     pub(super) relay: Handle<Relay, NodeResponse>,
@@ -30,14 +32,15 @@ impl Notice {
         let event = match (self.ask, answer) {
             (Some(ask), response) => Event::Answered { ask, response: response.map_err(|error| error.to_string()) },
             (None, Ok(_)) => Event::Activity { connection: number },
-            // The node forgets everything with the session, which pings end if it does not answer.
+            // If the node does not respond, pings end its session, and the node then discards all of the session's
+            // state.
             (None, Err(_)) => return,
         };
         let _ = self.relay.send(event);
     }
 }
 
-/// Sends the notices of one session in their order, some at a time, for as long as it is polled.
+/// Sends one session's notices in order, with limited concurrency, for as long as the future is polled.
 pub(super) async fn send_all(session: &Connection, number: u64, mut notices: mpsc::Receiver<Notice>) {
     let mut sending = JoinSet::new();
     loop {

@@ -1,4 +1,5 @@
-//! The assignments of the pairs that this node dials, as their checks, `status` and operators share them.
+//! Holds the relay assignments of the pairs that this node dials. The periodic checks, `status` and operator commands
+//! share them.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -15,7 +16,7 @@ use tokio::sync::Semaphore;
 #[derive(Debug)]
 pub struct Pairs {
     assignments: Mutex<BTreeMap<NodeId, RelayAssignment>>,
-    /// When each relay has last stopped in order.
+    /// When each relay last shut down gracefully.
     stops: Mutex<BTreeMap<NodeId, MonotonicTime>>,
     /// Held by a pair while it probes the relays of a move (RP-16).
     pub(super) probes: Semaphore,
@@ -28,7 +29,7 @@ impl Default for Pairs {
 }
 
 impl Pairs {
-    /// Accesses the assignment of a pair, which begins empty.
+    /// Gives access to a pair's assignment, creating an empty one if needed.
     pub(super) fn with<T>(&self, peer: NodeId, act: impl FnOnce(&mut RelayAssignment) -> T) -> T {
         act(lock(&self.assignments).entry(peer).or_default())
     }
@@ -37,7 +38,7 @@ impl Pairs {
         lock(&self.assignments).remove(&peer);
     }
 
-    /// An operator has chosen this relay for a circuit to the peer.
+    /// Clears a relay's probation because an operator chose it for a circuit to the peer.
     pub(super) fn trust(&self, peer: NodeId, relay: NodeId) {
         if let Some(assignment) = lock(&self.assignments).get_mut(&peer) {
             assignment.trust(relay);
@@ -55,13 +56,13 @@ impl Pairs {
         lock(&self.assignments).get(&peer).map(|assignment| assignment.ratings(now)).unwrap_or_default()
     }
 
-    /// The relays to which a move has failed, each with one of the peers that it was for.
+    /// Returns the relays to which a move has failed, each with one of the affected peers.
     pub fn failed_moves(&self) -> BTreeMap<NodeId, NodeId> {
         let assignments = lock(&self.assignments);
         assignments.iter().flat_map(|(peer, assignment)| assignment.failed().map(|relay| (relay, *peer))).collect_map()
     }
 
-    /// The relays that are avoided since they have failed, each with the most failures that a pair has counted.
+    /// Returns the relays that are avoided because of failures, each with the highest failure count of any pair.
     pub fn failing_relays(&self, now: MonotonicTime) -> BTreeMap<NodeId, u32> {
         let mut failing = BTreeMap::<NodeId, u32>::new();
         for (relay, setbacks) in lock(&self.assignments).values().flat_map(RelayAssignment::setbacks) {
@@ -73,12 +74,12 @@ impl Pairs {
         failing
     }
 
-    /// The pairs that probe a relay for a move now.
+    /// The number of pairs that are currently probing a relay for a move.
     pub fn probing(&self) -> usize {
         REBALANCE_PROBES_MAX - self.probes.available_permits()
     }
 
-    /// Notes whether a session has ended because its relay stops in order.
+    /// Records whether a session ended because its relay shut down gracefully.
     pub(super) fn session_ended(&self, now: MonotonicTime, relay: NodeId, connection: &Connection) {
         let closed = connection.close_reason();
         let mut stops = lock(&self.stops);

@@ -1,4 +1,4 @@
-//! The actor of one pair of nodes: manages the circuits to a peer and their channels in the node's socket.
+//! The actor for one pair of nodes. It manages the circuits to a peer, and their channels in the node's socket.
 
 mod assignment;
 mod probe;
@@ -46,7 +46,7 @@ use crate::{
 
 type Me = Handle<Peer>;
 
-/// The label of the exporter that authenticates the moves of a circuit.
+/// The TLS exporter label for the key that authenticates a circuit's moves.
 const PATH_LABEL: &str = "EXPORTER-postroad-path";
 
 /// Carries out a pair's effects.
@@ -57,8 +57,8 @@ pub(crate) struct PeerHandler {
     connections: BTreeMap<CircuitId, u64>,
     /// The latest dial of each circuit, which fails when its entry is dropped.
     dials: BTreeMap<CircuitId, oneshot::Sender<()>>,
-    /// The timers of each circuit. They end with it: a peer that opens and closes circuits without end would use up
-    /// all that an actor may have.
+    /// The timers of each circuit, which are canceled with it. Otherwise a peer that keeps opening and closing circuits
+    /// would exhaust the actor's timer limit.
     timers: BTreeMap<CircuitId, BTreeSet<Timer>>,
     check_state: Arc<assignment::CheckState>,
 }
@@ -120,8 +120,8 @@ impl PeerHandler {
             let answer = loop {
                 let answer = session.connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
                 let now = context.node.now();
-                // After a restart of the peer's worker or of the only relay, flows stand still until the peer has its
-                // session. The usual backoff would add to that.
+                // After a restart of the peer's worker or of the only relay, flows stall until the peer has its session
+                // again. Retry quickly, because the usual backoff would prolong the stall.
                 let is_relay_new = now.duration_since(session.began) < CHANNEL_RETRY_MAX;
                 let is_peer_due = context.circuits.is_returning(peer, now)
                     || is_relay_new && context.has_stranded_flows(CircuitKey { peer, circuit });
@@ -146,7 +146,7 @@ impl PeerHandler {
     fn channel_close(&self, relay: NodeId, circuit: CircuitId, me: &Me) {
         let Some(session) = self.context.session(relay) else { return };
         let request = NodeRequest::ChannelClose { circuit, peer: self.peer };
-        // The relay also forgets it with the session.
+        // Best effort: the relay also drops the channel when the session ends.
         let _ = me.try_spawn_in_trace(async move {
             let _ = session.connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
         });
@@ -211,8 +211,8 @@ impl PeerHandler {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         let before = self.connections.insert(circuit, number).filter(|before| *before != number);
         if let Some(before) = before.and_then(|before| self.context.node.connections.remove(before)) {
-            // The peer has given up an earlier dial that had succeeded at this end. Flows on that connection would wait
-            // forever, so it is closed.
+            // The peer abandoned an earlier dial that had succeeded at this end. Close that connection, because flows
+            // on it would wait forever.
             before.close(CloseCode::Done, "the peer dialled the circuit again");
         }
         tracing::info!(peer = %self.peer, %circuit, "circuit established");
@@ -239,14 +239,15 @@ impl PeerHandler {
         if let Err(error) = moved {
             tracing::debug!(peer = %self.peer, %circuit, %relay, %error, "an empty circuit did not move");
         }
-        // The pair assumes that the circuit has moved, which may have failed: the next check reports where it is.
+        // The pair assumes that the circuit moved, but the move may have failed. The next check reports its actual
+        // relay.
         self.check_state.again();
         self.context.circuits.recheck();
     }
 
     /// Closes a surplus circuit, unless a stream was opened on it meanwhile.
     fn retire(&self, circuit: CircuitId, me: &Me) {
-        // A flow that was admitted ahead of need may be under way.
+        // A flow with a prefetched admission may be in flight.
         let awaits = self.context.admissions.expects_stream(self.context.node.now(), self.peer);
         let established = self.context.circuits.get(self.key(circuit)).filter(|_| !awaits);
         let Some(established) = established.filter(|established| established.close_if_empty()) else {
@@ -319,26 +320,26 @@ pub(crate) async fn dispatch_events(
     }
 }
 
-/// The session with the relay at an address in its own family's form.
+/// Finds the session with the relay at `at`, which must be in canonical form (not IPv4-mapped).
 fn session_at(context: &RelaysContext, at: SocketAddr) -> Option<(NodeId, RelaySession)> {
     let is_at = |address: SocketAddr| (address.ip().to_canonical(), address.port()) == (at.ip(), at.port());
     context.sessions().into_iter().find(|(_, session)| is_at(session.address))
 }
 
-/// Answers a relay's address challenge over the session with it. The socket bounds their number.
+/// Responds to a relay's address challenge over its session. The socket limits the number of challenges.
 fn prove_address(context: &RelaysContext, from: SocketAddr, challenge: Challenge) {
     let Some((_, session)) = session_at(context, from) else { return };
     tokio::spawn(async move {
-        // Unanswered, the relay asks again.
+        // If the response is lost, the relay sends another challenge.
         let request = NodeRequest::AddressProof { challenge };
         let _ = session.connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
     });
 }
 
-/// Gives the socket a circuit's connection, so that it authenticates moves and knows what is in flight. Returns why the
-/// connection cannot be this circuit's.
+/// Registers a circuit's connection with the socket, so that the socket can authenticate moves and see what is in
+/// flight. Fails if the connection cannot belong to this circuit.
 fn keyed(context: &RelaysContext, key: CircuitKey, connection: &Connection) -> Result<(), String> {
-    // A control node could certify a key of its own for the peer's number, and read what passes its relay.
+    // A control node could certify its own key for the peer's ID, and then read the traffic through its relay.
     let snapshot = context.node.snapshot();
     let known = snapshot.as_ref().and_then(|accepted| accepted.content.peers.get(&key.peer));
     if known.is_none_or(|peer| peer.public != connection.peer().get().public.0) {

@@ -1,4 +1,4 @@
-//! Problems of relays, sessions, links and circuits.
+//! Detects problems with relays, sessions, links and circuits for `status`.
 
 mod assignment;
 mod listeners;
@@ -51,7 +51,8 @@ fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusI
                             and firewall for UDP";
                 collector.add(lasting(Severity::Degraded, "RELAY_PENDING"), subject, message, hint);
             }
-            // Without the leader's reports it is unknown who misses it. If this node does, its session says so.
+            // Without the leader's reports, it is unknown which nodes cannot reach the relay. If this node cannot, its
+            // session reports that.
             RelayState::Unreachable if input.present.is_none() => {}
             // RP-62: the text is kept stable.
             RelayState::Unreachable => {
@@ -122,8 +123,8 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
              postroad.toml, and reload it. This ends once two ready relays differ in all three";
         return collector.add(at_once(Severity::AtRisk, "RELAYS_NOT_INDEPENDENT"), "relays", message, hint);
     }
-    // RP-61. Three voters outlive any one of their hosts, so `diagnose` only notes it then. They are unknown without a
-    // leader.
+    // RP-61. Three voters survive the loss of any one host, so in that case only `diagnose` mentions this. Without a
+    // leader, the voters are unknown.
     if relays.off_control_independent < 2 && matches!(input.control_voters.len(), 1 | 2) {
         let message = format!(
             "{}, so a host that fails or is overloaded can affect links and the control plane together",
@@ -198,7 +199,7 @@ fn links(collector: &mut ProblemCollector<'_>, status: &Status) {
 
 fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
     too_small(collector, status);
-    // Several circuits of a pair use the same relays: each problem is reported once.
+    // Several circuits of a pair use the same relays, so report each problem only once.
     let mut reported = BTreeSet::new();
     for circuit in status.circuits.iter().filter(|circuit| circuit.connected && !circuit.stranded) {
         let candidates = circuit.channels.iter().filter(|channel| channel.candidate).count();
@@ -213,7 +214,7 @@ fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
     }
 }
 
-/// Relays that do not carry the packets of a circuit, each reported once.
+/// Reports each relay that drops full-size packets, once per relay.
 fn too_small(collector: &mut ProblemCollector<'_>, status: &Status) {
     let channels = status.circuits.iter().filter(|circuit| circuit.connected).flat_map(|circuit| &circuit.channels);
     let relays: BTreeSet<_> =

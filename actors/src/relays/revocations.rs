@@ -1,6 +1,7 @@
-//! The revoked routes that a node knows and forwards, always those of one signed list. They are kept on disk: a relay
-//! that is cut off from the control nodes has them from other nodes, and must not admit what they revoke after its next
-//! start.
+//! Stores the signed list of revoked routes that a node applies and forwards.
+//!
+//! The list is persisted because a relay that is cut off from the control nodes receives it from other nodes, and must
+//! not admit revoked routes after a restart.
 
 use std::sync::RwLock;
 
@@ -31,14 +32,14 @@ const KEY: &[u8] = b"revocations";
 #[derive(Default)]
 pub(super) struct RevokedRoutes(RwLock<Option<Known>>);
 
-/// A list as it is forwarded, and what is in it.
+/// A list in both its signed and its verified form.
 struct Known {
     signed: SignedRevocations,
     all: Verified<Revocations>,
 }
 
 impl RevokedRoutes {
-    /// Those that an earlier run of the node has kept, and those of its snapshot.
+    /// Loads the revocations that the node persisted earlier, and those in its snapshot.
     pub(super) fn load(node: &NodeContext) -> Self {
         let revoked = Self::default();
         let kept = node.store.get(Table::Snapshot, KEY).map_err(|error| error.to_string());
@@ -59,7 +60,7 @@ impl RevokedRoutes {
         revoked
     }
 
-    /// Takes revocations that somebody has forwarded, and returns them if they are newer than the present ones.
+    /// Accepts a forwarded list, and returns it if it is newer than the current one.
     pub(super) fn accept(
         &self,
         node: &NodeContext,
@@ -70,8 +71,8 @@ impl RevokedRoutes {
         Ok(self.replace(node, older, Some(Known { signed: signed.clone(), all: all.clone() })).then_some(all))
     }
 
-    /// Takes the revocations of a snapshot, and returns them if they have replaced the present ones. A snapshot has all
-    /// revocations that may still matter, so those that it lacks are forgotten.
+    /// Accepts a snapshot's revocations, and returns them if they replaced the current ones. A snapshot has every
+    /// revocation that may still matter, so any others are dropped.
     pub(super) fn accept_snapshot(
         &self,
         node: &NodeContext,
@@ -85,9 +86,9 @@ impl RevokedRoutes {
         Ok(if self.replace(node, snapshot.header.version, known) { all } else { None })
     }
 
-    /// Replaces the present revocations if their version is `until` or older, and returns whether it did. Newer ones
-    /// are replaced only if their signer has since been removed, because that signer may have named links that nobody
-    /// has revoked.
+    /// Replaces the current revocations if their version is `until` or older, and returns whether it did. Newer ones
+    /// are replaced only if their signer has since been removed, because that signer may have listed links that were
+    /// never revoked.
     fn replace(&self, node: &NodeContext, until: Version, new: Option<Known>) -> bool {
         let trust = node.credentials.trust.current();
         let mut present = write(&self.0);
@@ -100,7 +101,7 @@ impl RevokedRoutes {
         *present = new;
         keep(node, present.as_ref());
         node.set_revoked_nodes(&present.iter().flat_map(|known| known.all.get().nodes()).collect_set());
-        // With the lock held, so that nobody hears of older ones last.
+        // Notify while holding the lock, so that an older list can never be delivered last.
         if let Some(relay) = addresses::relay_service(&node.registry) {
             tell(&relay, present.as_ref());
         }
@@ -112,17 +113,17 @@ impl RevokedRoutes {
         true
     }
 
-    /// Tells the relay service, which has just started.
+    /// Sends the current list to a relay service that has just started.
     pub(super) fn tell(&self, relay: &Handle<Relay, NodeResponse>) {
         tell(relay, read(&self.0).as_ref());
     }
 
-    /// The list, as it is forwarded.
+    /// Returns the signed list for forwarding.
     pub(super) fn signed(&self) -> Option<SignedRevocations> {
         read(&self.0).as_ref().map(|known| known.signed.clone())
     }
 
-    /// What a look at the revocations finds; the default while there are none.
+    /// Applies `find` to the revocations, or returns the default value if there are none.
     pub(super) fn look<T: Default>(&self, find: impl FnOnce(&Revocations) -> T) -> T {
         read(&self.0).as_ref().map_or_else(T::default, |known| find(known.all.get()))
     }
@@ -132,7 +133,7 @@ fn tell(relay: &Handle<Relay, NodeResponse>, known: Option<&Known>) {
     let _ = relay.send(service::Event::Revoked { revocations: known.map(|known| known.all.clone()) });
 }
 
-/// Stores them for the next start.
+/// Persists the list for the next start.
 fn keep(node: &NodeContext, known: Option<&Known>) {
     let value = known.map(|known| codec::encode(&known.signed));
     let done = |kept: Result<(), StoreError>| {
@@ -140,6 +141,6 @@ fn keep(node: &NodeContext, known: Option<&Known>) {
             tracing::error!(%error, "cannot store the revocations");
         }
     };
-    // An error is also told to `done`.
+    // Any error is also passed to `done`.
     let _ = node.store.write_then(vec![KeyWrite { table: Table::Snapshot, key: KEY.to_vec(), value }], Box::new(done));
 }

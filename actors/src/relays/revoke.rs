@@ -1,5 +1,6 @@
-//! Applies revocations, which come with a snapshot, from a relay or from a node, to this node's flows. Its relay
-//! service and its sessions are told by [`super::revocations`].
+//! Closes this node's flows when revocations arrive from a snapshot, a relay or another node.
+//!
+//! [`super::revocations`] notifies the relay service and the sessions.
 
 use postroad_cluster::{
     relays::revocation::{Revocations, SignedRevocations},
@@ -10,20 +11,22 @@ use postroad_trust::TrustError;
 
 use super::RelaysContext;
 
-/// Applies revocations that somebody has forwarded; older ones change nothing.
+/// Applies forwarded revocations. An older list has no effect.
 ///
 /// # Errors
-/// What is wrong with them.
+///
+/// Fails if the list cannot be verified.
 pub(super) fn apply(context: &RelaysContext, signed: &SignedRevocations) -> Result<(), TrustError> {
     end_flows(context, context.revoked.accept(&context.node, signed)?.as_ref());
     context.circuits.recheck();
     Ok(())
 }
 
-/// Applies those of a snapshot, and forgets what it does not have any more.
+/// Applies a snapshot's revocations, and drops any that the snapshot no longer has.
 ///
 /// # Errors
-/// What is wrong with them.
+///
+/// Fails if the list cannot be verified.
 pub(super) fn apply_snapshot(context: &RelaysContext, snapshot: &ActiveSnapshot) -> Result<(), TrustError> {
     end_flows(context, context.revoked.accept_snapshot(&context.node, snapshot)?.as_ref());
     Ok(())

@@ -1,4 +1,5 @@
-//! The actor of the relay service: carries out what it decides on sessions' connections and the packet switch.
+//! The actor for the relay service. It applies the service's decisions to the session connections and the packet
+//! switch.
 
 use std::{
     sync::{Arc, Weak},
@@ -41,14 +42,15 @@ use crate::{
 
 type Me = Handle<Relay, NodeResponse>;
 
-/// How long a request may wait in the relay service: as long as a grant may wait for its policy, and a node's answer.
+/// How long a request may wait in the relay service. This covers a grant waiting for its policy, plus a node's
+/// response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(TUNNEL_TIMEOUT.as_secs() + CALL_TIMEOUT.as_secs());
 
 /// Carries out the relay service's effects.
 pub(crate) struct RelayHandler {
     context: Arc<RelaysContext>,
     switch: Arc<Switch>,
-    /// What the service knows of the node's grace.
+    /// The grace value that was last sent to the service.
     grace: Duration,
 }
 
@@ -79,8 +81,8 @@ impl RelayHandler {
         spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
-    /// Queues a notice for a node. A node whose queue is full is disconnected, and learns everything again with its
-    /// next session. The end of the session also ends the questions that were asked on it.
+    /// Queues a notice for a node. If the queue is full, the node is disconnected and resynchronizes in its next
+    /// session. Ending the session also ends its pending requests.
     fn tell(&self, number: u64, request: RelayRequest, ask: Option<u64>, me: &Me) {
         let notice = Notice { request, ask, context: context::context(), relay: me.clone() };
         let is_full = |notices: &mpsc::Sender<Notice>| matches!(notices.try_send(notice), Err(TrySendError::Full(_)));
@@ -120,7 +122,7 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
     let node = peer.get().node;
     let public = peer.get().public.0;
     let number = context.node.connections.add(connection.clone());
-    // Before the service knows of it, so that a channel finds the session's address.
+    // Do this before telling the service, so that any new channel finds the session's address.
     switch.session_address(SwitchSession(number), connection.remote_address());
     switch.session_dialled(SwitchSession(number), connection.quinn().local_ip());
     if relay.send(Event::Connected { connection: number, node, public }).is_ok() {
@@ -136,7 +138,7 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
             switch_of.member_at(node, asked.remote_address());
             match &request {
                 NodeRequest::AddressProof { challenge } => _ = switch_of.confirm_session_address(session, *challenge),
-                // Every request shows the node's present address.
+                // Every request reveals the node's current address.
                 _ => switch_of.check_session_address(session, asked.remote_address(), challenge),
             }
             let context = Arc::clone(&of);
@@ -196,12 +198,12 @@ fn measure_resources(context: &RelaysContext, relay: &Me) {
     let has_company = node.snapshot().is_some_and(|accepted| {
         accepted.content.relays.iter().any(|(other, view)| *other != node.me && view.ready && !view.draining)
     });
-    // A service that is down refuses the request too.
+    // If the service is down, the request itself is rejected too.
     let _ = relay.send(Event::Resources { resources, is_alone: !has_company });
 }
 
-/// Passes a request about a lease to the workloads, which check what the node may ask. This only checks that the node's
-/// key is the one in the policy.
+/// Passes a lease request to the workloads capability, which authorizes it. This function only checks that the node's
+/// key matches the policy.
 fn answer_lease(context: &RelaysContext, connection: u64, request: &[u8]) -> AnswerFuture {
     let node = &context.node;
     let snapshot = context.node.snapshot();
@@ -287,9 +289,11 @@ impl EffectHandler<Relay> for RelayHandler {
     }
 }
 
-/// The event for the policy in a snapshot. If this node's clock is ahead of the leader's, the end of a drain is moved
-/// later by as much, so that flows are not cut early. The end of the lease is not moved, because an old snapshot looks
-/// like such a clock, and must not get a longer lease that way.
+/// Builds the policy event for a snapshot.
+///
+/// If this node's clock is ahead of the leader's, a drain's deadline is postponed by the difference, so that flows are
+/// not cut early. The lease's expiry is not postponed, because an old snapshot is indistinguishable from a fast clock
+/// and must not get a longer lease.
 pub(super) fn policy_event(node: &NodeContext, snapshot: &ActiveSnapshot) -> Option<Event> {
     let mut event = Event::policy(snapshot)?;
     if let Event::Policy { policy, .. } = &mut event
@@ -302,9 +306,9 @@ pub(super) fn policy_event(node: &NodeContext, snapshot: &ActiveSnapshot) -> Opt
 
 impl Drop for RelayHandler {
     fn drop(&mut self) {
-        // A restarted relay service knows no session: nodes must reconnect.
+        // A restarted relay service has no sessions, so nodes must reconnect.
         for number in self.context.served(std::mem::take).into_keys() {
-            // By this code the nodes know that the relay has not died.
+            // This code tells the nodes that the relay stopped gracefully.
             match self.context.node.connections.get(number) {
                 Some(connection) if self.context.is_stopping() => {
                     connection.close(CloseCode::Stopping, crate::context::STOPPING_REASON);

@@ -1,4 +1,5 @@
-//! The actor of a session with one relay: dials, greets, registers, pings, and answers the relay's requests.
+//! The actor for a session with one relay. It dials, sends the hello, registers endpoints, pings, and handles the
+//! relay's requests.
 
 mod ping_timeout;
 mod registrations;
@@ -38,9 +39,10 @@ use crate::{
 
 type Me = Handle<Session>;
 
-/// Whether the peer is certified for a key that its node has not joined with, by a compromised control node. The
-/// snapshot has the keys of the nodes at the other ends of links, and those of all nodes on a relay; of other relays it
-/// has none.
+/// Whether the peer's certified key differs from the key that it joined with, which would indicate a compromised
+/// control node.
+///
+/// The snapshot has the keys of link peers and, on a relay, of all nodes. It does not have the keys of other relays.
 fn has_other_key(node: &NodeContext, connection: &Connection) -> bool {
     let peer = connection.peer();
     let snapshot = node.snapshot();
@@ -107,7 +109,7 @@ impl SessionHandler {
         spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
-    /// Answers the relay's requests until the connection ends, then notifies the session.
+    /// Serves the relay's requests until the connection ends, and then notifies the session.
     fn watch(&self, number: u64, connection: Connection, me: &Me) {
         let context = Arc::clone(&self.context);
         let relay = self.relay;
@@ -142,13 +144,14 @@ impl SessionHandler {
                 Ok(NodeResponse::Refused(refusal)) => {
                     tracing::warn!(%relay, %refusal, "relay rejected the revocations");
                 }
-                // The session's own timers detect a relay that does not answer.
+                // The session's own timers detect an unresponsive relay.
                 Ok(_) | Err(_) => {}
             }
         });
     }
 
-    /// Gets revocations from a relay that has newer ones: this node is cut off from the control nodes.
+    /// Fetches revocations from a relay that has newer ones, as happens when this node is cut off from the control
+    /// nodes.
     fn fetch(&self, number: u64, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         let context = Arc::clone(&self.context);
@@ -184,7 +187,7 @@ impl SessionHandler {
                 let round_trip_us = clock.now().duration_since(begin).as_micros() as u64;
                 return Event::Pong { connection: number, round_trip_us };
             }
-            // A relay that restarted resets the connection: people should read that reason rather than silence.
+            // A restarted relay resets the connection. Report that reason rather than a timeout.
             match connection.close_reason() {
                 Some(closed) => Event::Closed { connection: number, reason: closed.to_string() },
                 None => Event::Silent { connection: number },
@@ -199,7 +202,7 @@ impl SessionHandler {
         me.set_timer(at, timer_key(Timer::Ping), Event::Timer(Timer::Ping));
     }
 
-    /// Returns whether the relay has become much nearer or farther.
+    /// Records a ping reply, and returns whether the latency to the relay changed significantly.
     fn ping_answered(&mut self, round_trip: Duration) -> bool {
         let node = &self.context.node;
         match self.pings.answered(node.now(), round_trip) {
@@ -252,7 +255,7 @@ impl SessionHandler {
     fn tell(&self, number: u64, request: NodeRequest, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         me.spawn_in_trace(async move {
-            // Losing it does no harm: the relay also forgets it with the session.
+            // Losing this request is harmless, because the relay also drops the state when the session ends.
             let _ = connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
         });
     }
@@ -270,8 +273,8 @@ fn no_link_with(peer: NodeId) -> RelayResponse {
     RelayResponse::Refused(Refusal::new(code::PEER_UNKNOWN, message, "It is retried automatically"))
 }
 
-/// Passes a relay's event to the actor of a pair, and waits while that actor's mailbox is full. The relay waits for the
-/// answer meanwhile, and has a bounded number of requests open. So nobody can flood the actor, and no event is lost.
+/// Passes a relay's event to a pair's actor, waiting while its mailbox is full. The relay waits for the response in the
+/// meantime and has a limited number of open requests, so the actor cannot be flooded and no event is lost.
 async fn to_peer(context: &RelaysContext, peer: NodeId, event: peer::Event) -> RelayResponse {
     loop {
         match addresses::peer(&context.node.registry, peer).map(|to| to.send(event.clone())) {
@@ -282,7 +285,7 @@ async fn to_peer(context: &RelaysContext, peer: NodeId, event: peer::Event) -> R
     }
 }
 
-/// Answers a relay's request.
+/// Handles a relay's request.
 async fn answer(context: &RelaysContext, relay: NodeId, request: RelayRequest) -> RelayResponse {
     match request {
         // The transport has already unwrapped the trace.
@@ -307,7 +310,7 @@ async fn answer(context: &RelaysContext, relay: NodeId, request: RelayRequest) -
             context.apply_drain(relay);
             RelayResponse::Done
         }
-        // The circuit would be dialled to a worker that is about to end, and that dial would have to time out.
+        // The peer would dial a worker that is about to exit, and that dial would have to time out.
         RelayRequest::ChannelOffer { .. } if context.circuits.is_leaving() => {
             let message = "this node is changing its worker";
             let hint = "It is retried automatically";
@@ -378,7 +381,7 @@ impl EffectHandler<Session> for SessionHandler {
                 let wait = self.context.node.clock.patience.retry_after(Duration::from_millis(after_ms));
                 me.set_timer_after(wait, timer_key(timer), Event::Timer(timer));
             }
-            // A redial waits for no other retry, since leases are renewed over sessions.
+            // A redial bypasses the node-wide retry limit, because leases are renewed over sessions.
             Effect::StartTimer { timer, after_ms } => {
                 me.set_timer_after(Duration::from_millis(after_ms), timer_key(timer), Event::Timer(timer));
             }
@@ -422,7 +425,7 @@ const fn timer_key(timer: Timer) -> u64 {
 
 impl Drop for SessionHandler {
     fn drop(&mut self) {
-        // Whatever ended the actor, its session ends with it: the next incarnation dials again.
+        // The session ends with the actor, regardless of the cause. The next incarnation dials again.
         for number in std::mem::take(&mut self.open) {
             self.close(number, "the session is closing");
         }

@@ -1,4 +1,4 @@
-//! Keeps what a pair has against its relays on disk, so that a restart or reload ends no probation (RP-17).
+//! Persists each pair's history of relay failures, so that a restart or reload does not end a probation (RP-17).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
 
-/// By the wall clock, since the monotonic one begins again with each boot.
+/// The stored form of a relay's setbacks. It uses wall time, because the monotonic clock resets on each boot.
 #[derive(Serialize, Deserialize)]
 pub struct StoredSetbacks {
     relay: NodeId,
@@ -25,7 +25,7 @@ fn key(peer: NodeId) -> Vec<u8> {
     format!("setbacks/{}", peer.0).into_bytes()
 }
 
-/// The setbacks that an earlier run of the node has stored and that still count.
+/// Loads the stored setbacks that have not expired.
 pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setbacks> {
     let stored = read(node, peer).unwrap_or_else(|error| {
         tracing::warn!(%peer, error, "the stored failures of relays are ignored");
@@ -62,11 +62,11 @@ pub(super) fn store(node: &NodeContext, peer: NodeId, all: &BTreeMap<NodeId, Set
             tracing::debug!(%peer, %error, "the failures of relays are not stored, so a restart forgets them");
         }
     };
-    // An error is also told to `done`.
+    // Any error is also passed to `done`.
     let _ = node.store.write_then(vec![KeyWrite { table: Table::Setting, key: key(peer), value }], Box::new(done));
 }
 
-/// Removes the record of a node that is no peer any more.
+/// Removes the record for a node that is no longer a peer.
 pub(super) fn forget(node: &NodeContext, peer: NodeId) {
     if node.store.get(Table::Setting, &key(peer)).is_ok_and(|bytes| bytes.is_some()) {
         store(node, peer, &BTreeMap::new());

@@ -1,8 +1,8 @@
-//! The state of a node's relays, links and flows, as its part of `status`.
+//! Builds the part of `status` that covers a node's relays, links and flows.
 //!
-//! - `pool`: relays, their independence and who reaches them
-//! - `local`: this node's own: sessions, circuits, links, its relay service
-//! - `flows`: statistics of this node's flows, refusals and stalls
+//! - `pool`: the relays, their independence, and which nodes reach them
+//! - `local`: this node's sessions, circuits, links and relay service
+//! - `flows`: statistics about this node's flows, rejections and stalls
 
 mod flows;
 mod lanes;
@@ -30,7 +30,7 @@ use crate::component::StatusInput;
 pub struct Status {
     /// The relays that this node knows.
     pub relays: Relays,
-    /// How many links there are: all of the cluster on a control node, else this node's.
+    /// The number of links in the cluster on a control node, or on this node otherwise.
     pub link_count: usize,
     /// The links of this node.
     pub links: Vec<Link>,
@@ -41,19 +41,19 @@ pub struct Status {
     pub sessions: Vec<Session>,
     /// The relay service, on relays.
     pub relay_service: Option<RelayService>,
-    /// The ends of every link of the fleet where its state is known, else of this node's links.
+    /// The ends of every link in the fleet if the fleet's state is known, or of this node's links otherwise.
     pub ends: Vec<LinkEnds>,
     /// Why the last circuit to each peer ended.
     pub circuit_errors: BTreeMap<NodeId, String>,
-    /// The targets that this node does not reach.
+    /// The targets that this node cannot reach.
     pub failing_targets: BTreeMap<LinkId, TargetFailure>,
-    /// The relays to which this node could not move flows, each with one of the peers that they were for.
+    /// The relays to which this node could not move flows, each with one of the affected peers.
     pub failed_moves: BTreeMap<NodeId, NodeId>,
 }
 
 pub(super) fn status(context: &RelaysContext, input: &StatusInput<'_>) -> Status {
     let links = local::links(context, input);
-    // The agreed state has no links to replicas either.
+    // Exclude links to replicas, as the replicated state does.
     let own_link_count = links.iter().filter(|link| !link.id.leads_to_replica()).count();
     Status {
         relays: pool::relays(context, input),

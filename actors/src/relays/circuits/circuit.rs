@@ -1,4 +1,4 @@
-//! One established circuit, and the streams that are open on it.
+//! Tracks the streams that are open on one established circuit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ pub struct Circuit {
     recheck: Arc<Notify>,
     admission_cache: Mutex<AdmissionCache>,
     pub(crate) trunk: Mutex<Trunk>,
-    /// Absent if the other end is of a release that knows no credit.
+    /// `None` if the other end's release does not support credit.
     pub(crate) credit: Option<Arc<CircuitCredit>>,
 }
 
@@ -43,42 +43,42 @@ pub struct Circuit {
 #[derive(Debug, Default)]
 pub(crate) struct Trunk {
     pub(crate) demand: Demand,
-    /// From the beginning of its opening until all its pieces have arrived.
+    /// Set from when the trunk starts opening until all of its pieces have arrived.
     pub(crate) is_running: bool,
-    /// Present once it has its lane.
+    /// Set once the trunk has its lane.
     pub(crate) outbox: Option<Arc<Outbox>>,
 }
 
 #[derive(Debug, Default)]
 struct Used {
     streams: u64,
-    /// Those of the other end that were admitted.
+    /// The number of admitted streams that the other end opened.
     admitted: u64,
-    /// How many the other end may have open, if that was raised.
+    /// The other end's stream limit, if it was raised.
     allowed: u64,
     closing: bool,
     /// When a flow that this end had opened last ended.
     flow_ended: Option<MonotonicTime>,
-    /// The streams that carry flows, or may come to, by their numbers.
+    /// The streams that carry or may later carry a flow, by stream number.
     tethers: BTreeMap<u64, Arc<Tether>>,
-    /// Streams of the other end whose pieces or notices have overtaken them.
+    /// Streams of the other end whose pieces or notices arrived before the stream itself.
     early: BTreeMap<u64, Arc<Tether>>,
     /// The streams that a handover has marked.
     marked: BTreeSet<u64>,
-    /// Above the numbers of all streams that this end has opened for flows.
+    /// An exclusive upper bound on the numbers of the streams that this end has opened for flows.
     opened_below: u64,
-    /// Above the numbers of all streams that it has accepted.
+    /// An exclusive upper bound on the numbers of the streams that this end has accepted.
     accepted_below: u64,
-    /// Handovers of the other end that are under way.
+    /// The number of the other end's handovers that are in progress.
     holds: u32,
 }
 
-/// Counts a stream of a circuit until dropped: the circuit is not closed as surplus meanwhile.
+/// Counts a stream as open until dropped, which prevents its circuit from being closed as surplus.
 #[derive(Debug)]
 pub struct StreamGuard {
     circuit: Arc<Circuit>,
     admitted: bool,
-    /// The stream's number and tether, while a handover must take it into account.
+    /// The stream's number and tether, for as long as a handover must account for the stream.
     tied: Option<(u64, Arc<Tether>)>,
 }
 
@@ -92,7 +92,7 @@ impl StreamGuard {
         self.tied.as_ref().map(|(_, tether)| tether)
     }
 
-    /// One lock covers the check and the entry, so that a handover sees every stream that it has not prevented.
+    /// The check and the insert happen under one lock, so a handover sees every stream that it did not block.
     pub(super) fn tie_opened(&mut self, stream: u64, is_leaving: &AtomicBool) -> bool {
         let mut used = lock(&self.circuit.used);
         if used.holds > 0 || is_leaving.load(Ordering::SeqCst) {
@@ -104,7 +104,7 @@ impl StreamGuard {
         true
     }
 
-    /// The stream carries no flow that could be detached.
+    /// Excludes the stream from handovers because it has no flow to detach.
     pub(crate) fn untie(&mut self) {
         let Some((stream, _)) = self.tied.take() else { return };
         let mut used = lock(&self.circuit.used);
@@ -114,8 +114,8 @@ impl StreamGuard {
         }
     }
 
-    /// Counts this stream of the other end as admitted, which raises that end's limit of streams to twice the admitted
-    /// ones plus [`TUNNELS_WAITING_MAX`]. Further tunnels wait at the other end, as in a listener's backlog, and cost
+    /// Counts one of the other end's streams as admitted. This raises that end's stream limit to twice the admitted
+    /// streams plus [`TUNNELS_WAITING_MAX`]. Further tunnels wait at the other end, like a listen backlog, and cost
     /// nothing here.
     pub(crate) fn admit(&mut self) {
         self.admitted = true;
@@ -155,9 +155,9 @@ impl Circuit {
         Arc::new(Tether::with_credit(credit))
     }
 
-    /// The tether of a stream that the other end names, unless that stream has ended or cannot have begun.
+    /// Returns the tether of a stream that the other end refers to, unless the stream has ended or cannot have started.
     fn find_tether(&self, stream: u64) -> Option<Arc<Tether>> {
-        // The two lowest bits of a stream's number say who has opened it, and its kind.
+        // The two lowest bits of a QUIC stream ID encode its initiator and type.
         let is_of_peer = stream % 4 == u64::from(self.connection.quinn().side().is_client());
         let mut used = lock(&self.used);
         if !is_of_peer || stream < used.accepted_below {
@@ -169,7 +169,7 @@ impl Circuit {
         Some(Arc::clone(used.early.entry(stream).or_insert_with(|| self.new_tether(stream))))
     }
 
-    /// Lets the other end have the streams of so many flows, and [`TUNNELS_WAITING_MAX`] more.
+    /// Raises the other end's stream limit to `flows` plus [`TUNNELS_WAITING_MAX`].
     fn allow(&self, mut used: MutexGuard<'_, Used>, flows: u64) {
         let waiting = TUNNELS_WAITING_MAX as u64;
         let wanted = (flows + waiting).min(FLOWS_PER_CIRCUIT.into());
@@ -182,15 +182,15 @@ impl Circuit {
         self.connection.quinn().set_max_concurrent_bi_streams((wanted as u32).into());
     }
 
-    /// Lets the other end attach so many detached flows at once.
+    /// Allows the other end to reattach this many detached flows concurrently.
     pub(crate) fn expect_flows(&self, flows: u64) {
         if flows > 0 {
             self.allow(lock(&self.used), flows);
         }
     }
 
-    /// Counts one more stream; `None` on a closing circuit. One lock guards both, so that no stream opens between the
-    /// check that a circuit is empty and its close.
+    /// Reserves a stream, or returns `None` if the circuit is closing. Both use one lock, so no stream can open between
+    /// the check that a circuit is empty and its close.
     pub(crate) fn reserve_stream(self: &Arc<Self>) -> Option<StreamGuard> {
         let mut used = lock(&self.used);
         if used.closing {
@@ -200,7 +200,7 @@ impl Circuit {
         Some(StreamGuard { circuit: Arc::clone(self), admitted: false, tied: None })
     }
 
-    /// The same for the next stream that the other end has opened, which is tied at once.
+    /// Like `reserve_stream`, for the next stream that the other end opened. The stream gets its tether immediately.
     pub(crate) fn accept_stream(self: &Arc<Self>, stream: u64) -> Option<StreamGuard> {
         let mut used = lock(&self.used);
         used.accepted_below = stream + 1;
@@ -213,14 +213,14 @@ impl Circuit {
         Some(StreamGuard { circuit: Arc::clone(self), admitted: false, tied: Some((stream, tether)) })
     }
 
-    /// Refuses new streams from now on if none is open. False if one is.
+    /// Starts rejecting new streams if none is open. Returns `false` if a stream is open.
     pub(crate) fn close_if_empty(&self) -> bool {
         let mut used = lock(&self.used);
         used.closing |= used.streams == 0;
         used.closing
     }
 
-    /// Refuses new streams from now on: the other end closes the circuit.
+    /// Starts rejecting new streams because the other end is closing the circuit.
     pub(crate) fn close(&self) {
         lock(&self.used).closing = true;
     }
@@ -256,12 +256,12 @@ impl Circuit {
         lock(&self.used).closing
     }
 
-    /// Accesses the tunnels that were admitted ahead of need for its flows.
+    /// Gives access to the circuit's prefetched tunnel admissions.
     pub(crate) fn admission_cache<T>(&self, act: impl FnOnce(&mut AdmissionCache) -> T) -> T {
         act(&mut lock(&self.admission_cache))
     }
 
-    /// A flow that this end opened has ended.
+    /// Records that a flow that this end opened has ended.
     pub(crate) fn note_flow_ended(&self, now: MonotonicTime) {
         lock(&self.used).flow_ended = Some(now);
     }
@@ -277,7 +277,7 @@ impl Circuit {
         !closing && holds == 0 && self.connection.close_reason().is_none()
     }
 
-    /// Returns a number above those of all streams that this end has opened for flows.
+    /// Blocks new flows, and returns an exclusive upper bound on the stream numbers that this end has opened for flows.
     pub(super) fn hold(&self) -> u64 {
         let mut used = lock(&self.used);
         used.holds += 1;
@@ -288,12 +288,12 @@ impl Circuit {
         lock(&self.used).holds -= 1;
     }
 
-    /// Whether this end has accepted all streams of the other whose numbers are below this one.
+    /// Whether this end has accepted all of the other end's streams with numbers less than `below`.
     pub(crate) fn has_accepted(&self, below: u64) -> bool {
         lock(&self.used).accepted_below >= below
     }
 
-    /// Whether a stream carries a flow, or may come to.
+    /// Whether any stream carries or may later carry a flow.
     pub(crate) fn has_flows(&self) -> bool {
         !lock(&self.used).tethers.is_empty()
     }
@@ -303,12 +303,13 @@ impl Circuit {
         !lock(&self.used).marked.is_empty()
     }
 
-    /// The streams of flows. Their tethers must be used without the lock, since they wake whoever has them.
+    /// Returns the streams of flows with their tethers. Tethers must be used without holding the lock, because they
+    /// wake their owners.
     pub(crate) fn tethers(&self) -> Vec<(u64, Arc<Tether>)> {
         lock(&self.used).tethers.iter().map(|(stream, tether)| (*stream, Arc::clone(tether))).collect()
     }
 
-    /// Marks a stream, and returns its tether; nothing if this end has no flow on it.
+    /// Marks a stream for detaching and returns its tether, or `None` if this end has no flow on it.
     pub(crate) fn mark(&self, stream: u64) -> Option<Arc<Tether>> {
         let mut used = lock(&self.used);
         let tether = Arc::clone(used.tethers.get(&stream)?);
@@ -317,7 +318,8 @@ impl Circuit {
         tether.mark().then_some(tether)
     }
 
-    /// The circuit has ended. A flow that has all its bytes outlasts that, and must be ready for a handover.
+    /// Handles the end of the circuit. A flow that has received all of its bytes outlives the circuit, and must be
+    /// ready for a handover.
     pub(crate) fn drain_flows(&self) {
         for (_, tether) in self.tethers() {
             tether.drain();

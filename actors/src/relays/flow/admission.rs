@@ -1,5 +1,5 @@
-//! Tunnels that a relay admits ahead of need: a flow takes one, and a batch for later flows is requested in the
-//! background.
+//! Uses prefetched tunnel admissions. A new flow takes one from the cache, and a batch for later flows is requested in
+//! the background.
 
 use std::sync::Arc;
 
@@ -15,15 +15,14 @@ use postroad_cluster::{
 
 use crate::relays::{RelaysContext, circuits::Circuit, grants};
 
-/// A tunnel that the circuit's relay has admitted already, if there is one.
+/// Takes a tunnel that the circuit's relay has already admitted, if there is one.
 pub(super) fn take_cached(
     context: &Arc<RelaysContext>,
     circuit: &Arc<Circuit>,
     via: AdmissionKey,
     grant: &SignedGrant,
 ) -> Option<TunnelId> {
-    // A stale relay's admission would be rejected (RP-35), and one that refuses is asked no more than necessary
-    // (RP-21).
+    // A stale relay's admission would be rejected (RP-35), and a relay in backoff must not get extra requests (RP-21).
     if context.is_stale(via.relay, via.link) || context.refuses(via.relay, via.link).is_some() {
         return None;
     }
@@ -34,7 +33,7 @@ pub(super) fn take_cached(
     taken.tunnel
 }
 
-/// Requests a batch. If that fails, each flow asks for its own tunnel, and learns why it is refused.
+/// Requests a batch. If that fails, each flow requests its own tunnel and gets the error directly.
 async fn ask(
     context: Arc<RelaysContext>,
     circuit: Arc<Circuit>,

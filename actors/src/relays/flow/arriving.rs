@@ -1,7 +1,7 @@
-//! How a new worker takes over the flows of the last one.
+//! Takes over the previous worker's flows in a new worker.
 //!
-//! Each parcel holds an application's connection, the record of its flow, and the bytes that were on their way. The
-//! record's [`Stage`] says what is left to do: open the flow, attach it to a new stream, or deliver its last bytes.
+//! Each parcel holds an application's connection, the flow's record, and the bytes that were in transit. The record's
+//! [`Stage`] says what is left to do: open the flow, attach it to a new stream, or deliver its last bytes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{ports::handover::Parcel, relays::RelaysContext};
 
-/// How a flow goes on that was already open in the last worker.
+/// How to resume a flow that was already open in the previous worker.
 enum NextStep {
     /// The flow needs a new stream.
     Attach(Detached),
@@ -39,8 +39,8 @@ enum NextStep {
     Deliver(Box<LocalEnd>),
 }
 
-/// Lists and runs the flows that the last worker has left. Call it before the actors start, so that these flows see
-/// every change of their links after the stored snapshot.
+/// Lists and runs the flows that the previous worker left. Call this before the actors start, so that these flows see
+/// every change to their links after the stored snapshot.
 pub(crate) fn take_over(context: &Arc<RelaysContext>) {
     local::take_over(context);
     let parcels = context.node.handover.port.take(KIND);
@@ -94,10 +94,10 @@ fn take_over_flow(context: &Arc<RelaysContext>, mut parcel: Parcel) -> bool {
         let end = LocalEnd::resumed(connection.into_tcp(), bytes, record.is_shut);
         spawn_opened(context, &record, link.name, end, counters)
     };
-    // The peer may be changing its worker too.
+    // The peer may be in a handover too.
     context.circuits.expect_return(flow.peer, context.node.now());
     if is_listed {
-        // The link's traffic in this worker leaves out what the flow has carried in earlier ones.
+        // Exclude the bytes carried in earlier workers from the link's traffic in this worker.
         lock(&context.flows.inherited).entry(flow.link).or_default().add(position);
     }
     is_listed
@@ -121,7 +121,7 @@ fn checked_position(record: &FlowRecord, length: u64) -> Option<Position> {
     Some(Position { sent, received })
 }
 
-/// Lists and runs a flow that was already open in the last worker. Returns false if too many flows are open.
+/// Lists and runs a flow that was already open in the previous worker. Returns `false` if too many flows are open.
 fn spawn_opened(
     context: &Arc<RelaysContext>,
     record: &FlowRecord,
@@ -146,7 +146,7 @@ fn spawn_opened(
     })
 }
 
-/// Makes the task that carries such a flow until it ends or its route is revoked.
+/// Creates the task that carries a resumed flow until it ends or its route is revoked.
 ///
 /// This is not an `async fn`, because the other end must be able to find a detached flow before the task first runs.
 fn make_task(
@@ -180,7 +180,7 @@ fn make_task(
     }
 }
 
-/// Takes the flow's next step, and then carries it like any flow that has met a handover.
+/// Performs the flow's next step, and then carries it like any other flow that has been through a handover.
 async fn carry_to_end(
     context: &Arc<RelaysContext>,
     link_name: &Name,
@@ -199,7 +199,7 @@ async fn carry_to_end(
     carrying::go_on(context, place, pumped, stream_guard).await
 }
 
-/// Has the router count a flow from this node to a replica, until the result is dropped. Other flows are not counted.
+/// Counts a flow from this node to a replica in the router, until the result is dropped. Other flows are not counted.
 fn count_at_consumer(context: &RelaysContext, flow: FlowIdentity) -> Option<Box<dyn Send>> {
     if flow.consumer
         && flow.link.leads_to_replica()
@@ -210,7 +210,7 @@ fn count_at_consumer(context: &RelaysContext, flow: FlowIdentity) -> Option<Box<
     None
 }
 
-/// Has the router count a connection to a replica on this node. Any other connection is returned as it is.
+/// Counts a connection to a local replica in the router. Any other connection is returned unchanged.
 fn count_at_target(context: &RelaysContext, flow: FlowIdentity, link_name: &Name, tcp: TcpStream) -> TcpStream {
     if !flow.consumer
         && flow.link.leads_to_replica()

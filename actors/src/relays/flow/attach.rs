@@ -1,7 +1,7 @@
-//! How a detached flow gets a new stream: the consumer opens one, and the target compares their positions.
+//! Reattaches a detached flow. The consumer opens a new stream, and the target checks that their positions match.
 //!
-//! An attach needs no grant and no admission by a relay, just as an open flow needs neither. It is permitted because
-//! the target keeps a detached flow for this very peer.
+//! Like any flow that is already open, a reattached flow needs neither a grant nor a relay's admission. It is
+//! authorized because the target holds a detached flow for that specific peer.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -31,16 +31,16 @@ use crate::{
 
 const GONE: &str = "the other end has lost the connection in a reload";
 
-/// A detached flow. The other end can find it from the moment at which this value is made.
+/// A detached flow. The other end can find it as soon as this value is created.
 ///
-/// It holds `None` if the flow has no tunnel of its own, and such a flow is reset at once.
+/// It holds `None` if the flow has no unique tunnel, in which case the flow is reset immediately.
 pub(super) struct Detached(Option<(Keeping, oneshot::Receiver<Attachment>)>);
 
-/// What the other end says of a flow.
+/// The other end's response about a detached flow.
 enum Answer {
-    /// The flow goes on, on this stream.
+    /// The flow resumes on this stream.
     Attached(Attachment),
-    /// The other end is not ready or was not reached, so it is worth asking again.
+    /// The other end is not ready or is unreachable, so the request should be retried.
     NotYet,
     /// The other end has no such flow, or disagrees on its position.
     Gone,
@@ -77,7 +77,7 @@ impl Detached {
     }
 }
 
-/// Asks the target to attach the flow, again and again until the target is ready.
+/// Asks the target to attach the flow, retrying until the target is ready.
 async fn attach_as_consumer(context: &RelaysContext, place: &FlowPlace) -> Result<Attachment, &'static str> {
     let began = context.node.now();
     loop {
@@ -92,8 +92,8 @@ async fn attach_as_consumer(context: &RelaysContext, place: &FlowPlace) -> Resul
     }
 }
 
-/// Waits for the consumer's new stream, which [`answer`] sends through `claimed`, and confirms the attach on it.
-/// It gives up if the consumer has lost the flow.
+/// Waits for the consumer's new stream, which [`answer`] sends through `claimed`, and confirms the attach on it. Fails
+/// if the consumer has lost the flow.
 async fn attach_as_target(
     context: &RelaysContext,
     place: &FlowPlace,
@@ -109,7 +109,7 @@ async fn attach_as_target(
     Ok((stream, guard))
 }
 
-/// Asks the consumer from time to time whether it still has the flow, and returns once it does not.
+/// Periodically asks the consumer whether it still has the flow, and returns once it does not.
 async fn wait_until_consumer_is_gone(context: &RelaysContext, place: &FlowPlace) {
     loop {
         sleep(&*context.node.clock, ATTACH_INQUIRY_INTERVAL).await;
@@ -130,8 +130,8 @@ async fn wait_for_circuit(context: &RelaysContext, peer: NodeId, link: LinkId) -
     }
 }
 
-/// Asks the other end once, on a new stream. A consumer sends its position, and so asks for an attach. A target sends
-/// none, and so only asks whether the consumer still has the flow.
+/// Sends one request on a new stream. A consumer includes its position, which requests an attach. A target omits it,
+/// which only asks whether the consumer still has the flow.
 async fn ask_other_end(context: &RelaysContext, place: &FlowPlace) -> Answer {
     let FlowIdentity { link, peer, consumer, tunnel: Some(tunnel), .. } = place.identity else { return Answer::Gone };
     let mut guard = wait_for_circuit(context, peer, link).await;
@@ -155,17 +155,18 @@ async fn ask_other_end(context: &RelaysContext, place: &FlowPlace) -> Answer {
     }
 }
 
-/// Answers the stream that the other end of a detached flow has opened in [`ask_other_end`].
+/// Responds on the stream that the other end of a detached flow opened in [`ask_other_end`].
 ///
-/// Any answer but an attach is a reset: `NotConnected` means "not yet", and `PeerReset` means that the flow is gone.
+/// Any response other than an attach is a reset: `NotConnected` means "not yet", and `PeerReset` means that the flow is
+/// gone.
 pub(super) fn answer(context: &RelaysContext, mut guard: StreamGuard, frame: AttachFrame, mut stream: Stream) {
     let peer = guard.circuit().key.peer;
     let kept = &context.flows.kept;
     if context.circuits.is_leaving() {
         return stream.end(ResetCode::NotConnected);
     }
-    // This check must come before the look-up in `kept`. A flow is entered there before its circuit stops counting it
-    // as detaching, so in this order one of the two finds it.
+    // This check must come before the lookup in `kept`. A flow is added there before its circuit stops counting it as
+    // detaching, so in this order at least one of the two finds it.
     let is_detaching = context.circuits.of_peer(peer).iter().any(|circuit| circuit.is_detaching());
     let code_if_missing = if is_detaching { ResetCode::NotConnected } else { ResetCode::PeerReset };
     let Some(peer_position) = frame.position else {

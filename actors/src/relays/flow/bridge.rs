@@ -1,9 +1,11 @@
-//! A stream whose application is this process itself: the ingress, or an exchange of images.
+//! Adapts a stream for use by this process itself, such as by the ingress or an image transfer.
 //!
-//! The application uses the stream directly until a handover concerns it. From then on a connection in memory stands between
-//! the two, and a task carries that like any other flow. The application may be doing something else for long, so it
-//! cannot be the one that reads the stream to its end. Bulk data takes the same way, since only that task has lanes
-//! and takes the pieces of trunks. So does a slow reader, whose bytes must not pile up in the stream.
+//! The application uses the stream directly until a handover affects it. From then on, an in-memory connection sits
+//! between the two, and a task carries it like any other flow. The task is needed because the application may be busy
+//! for a long time, and cannot be relied on to read the stream to its end.
+//!
+//! Bulk data also goes through the task, because only the task can use lanes and receive trunk pieces. So does data for
+//! a slow reader, which must not pile up in the stream.
 
 use std::{
     io::{self, IoSlice},
@@ -47,7 +49,7 @@ struct Direct {
     /// The application's wakers for reading and for writing. They are kept here because the stream forgets them once
     /// the task polls it.
     waiting: [Option<Waker>; 2],
-    /// Completes when the other end takes no more. It exists once a write has waited for credit.
+    /// Completes when the other end stops reading. Created once a write has to wait for credit.
     stopped: Option<BoxFuture<'static, ()>>,
 }
 
@@ -73,7 +75,7 @@ impl Bridge {
         if let Some(tether) = tether {
             let watcher = Waker::from(Arc::new(Watcher(Arc::downgrade(&way))));
             tether.watch(&watcher);
-            // A handover may have begun while the flow opened.
+            // A handover may have started while the flow was opening.
             watcher.wake();
         }
         Self(way)
@@ -102,7 +104,7 @@ impl Wake for Watcher {
         if tether.is_in_handover() || tether.pieces.next_offset().is_some() || has_peer_waited {
             way.leave_to_task();
         } else if let Some(writer) = direct.waiting[1].take() {
-            // Credit may have come.
+            // More credit may have arrived.
             writer.wake();
         }
     }
@@ -113,7 +115,7 @@ impl Way {
         let Self::Direct(direct) = self else { return };
         let [mut application, flow] = memory::pair();
         if direct.is_shut_down {
-            // It is ready at once, and cannot fail on a new connection.
+            // This completes immediately, and cannot fail on a new connection.
             let _ = application.write.poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
         if let Self::Direct(direct) = std::mem::replace(self, Self::InMemory(application)) {
@@ -181,7 +183,8 @@ impl AsyncWrite for Bridge {
                 let room = direct.credit().map_or(usize::MAX, |credit| credit.room(Carrier::Circuit));
                 let (send, _) = direct.stream.halves().ok_or(io::ErrorKind::NotConnected)?;
                 if room == 0 {
-                    // A stream that is stopped or lost gets no more credit. A write then says why.
+                    // A stopped or lost stream gets no more credit, so fall through to a write, which returns the
+                    // error.
                     let stopped = direct.stopped.get_or_insert_with(|| {
                         let stopped = send.stopped();
                         Box::pin(async move { _ = stopped.await })
@@ -224,7 +227,7 @@ impl AsyncWrite for Bridge {
 impl Drop for Bridge {
     fn drop(&mut self) {
         if let Way::Direct(Direct { stream, is_shut_down: true, .. }) = &mut *lock(&self.0) {
-            // Without the reset, what was sent still arrives.
+            // Skip the reset, so that the data already sent still arrives.
             drop(stream.take());
         }
     }

@@ -12,8 +12,8 @@ use postroad_transport::{
 use super::{attach::Detached, kept::FlowPlace, lanes::FlowLanes, refusal_log::refused, stream::Stream};
 use crate::relays::{RelaysContext, circuits::StreamGuard, flow_stats::FlowSide};
 
-/// Carries a listed flow. `first` was read from its application already, and `guard` is taken when the flow leaves the
-/// stream. With `shares` it may send on its circuit's trunk.
+/// Carries a listed flow. `first` holds bytes already read from the application, and `guard` is taken if the flow
+/// leaves the stream. If `shares` is set, the flow may send on its circuit's trunk.
 pub(super) async fn carry(
     context: &Arc<RelaysContext>,
     number: u64,
@@ -25,7 +25,7 @@ pub(super) async fn carry(
     let Some(held) = guard.as_ref() else { return FlowEnd::Finished };
     let Some((send, receive)) = stream.take() else { return FlowEnd::Finished };
     let Some(tether) = held.tether() else { return FlowEnd::Finished };
-    // As in `pump`, which would add its own arguments to the task of every flow.
+    // This duplicates `pump`, because calling it would add its arguments to the size of every flow's task.
     let lanes = FlowLanes::new(context, held.circuit(), &send, shares);
     let pumped = pump_tethered(LocalEnd::new(tcp), (send, receive), first, counters, Some(&lanes), tether).await;
     drop(lanes);
@@ -33,7 +33,7 @@ pub(super) async fn carry(
         return end;
     }
     let Some(place) = context.flows.place(number) else { return FlowEnd::Finished };
-    // Boxed, so that flows which meet no handover have no room for it.
+    // Boxed, so that flows that never see a handover do not reserve memory for this future.
     Box::pin(go_on(context, place, pumped, guard.take())).await
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn go_on(
     }
 }
 
-/// Carries a detached flow on its next stream. `wrap` gets the application's connection before that.
+/// Carries a detached flow on its next stream, after applying `wrap` to the application's connection.
 pub(super) async fn attach(
     context: &Arc<RelaysContext>,
     place: &FlowPlace,
@@ -97,7 +97,7 @@ pub(super) async fn attach(
     }
 }
 
-/// Gives the application the rest of a flow whose other end has finished.
+/// Delivers the remaining bytes of a flow whose other end has finished.
 async fn deliver(context: &RelaysContext, place: &FlowPlace, mut end: LocalEnd) -> FlowEnd {
     loop {
         tokio::select! {
@@ -111,8 +111,8 @@ async fn deliver(context: &RelaysContext, place: &FlowPlace, mut end: LocalEnd) 
     FlowEnd::Finished
 }
 
-/// Sets a connection aside whose flow has not opened, with the bytes that were read from it. Returns the connection if
-/// this worker stays after all.
+/// Parks a connection whose flow has not opened yet, along with the bytes read from it. Returns the connection if the
+/// handover is canceled.
 pub(super) async fn set_unopened_aside(
     context: &RelaysContext,
     number: u64,

@@ -1,7 +1,7 @@
-//! How both ends of a circuit agree that it is empty, so that no flow is lost with a circuit that nobody needs.
+//! The handshake that closes an unneeded circuit without losing a flow.
 //!
-//! The dialling end stops opening and accepting streams in the same step in which it sees that none is open, and
-//! announces that on the circuit. A stream that the other end opens meanwhile is refused with the code `Closing`, and
+//! The dialing end atomically checks that no stream is open and stops opening and accepting streams. It then announces
+//! the close on the circuit. A stream that the other end opens in the meantime is rejected with the code `Closing`, and
 //! its flow opens on another circuit.
 
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::{
     relays::{RelaysContext, circuits::Circuit},
 };
 
-/// Agrees with the other end that no stream is opened on the circuit any more. An end that does not answer has none
-/// open here either: what it opens now is refused.
+/// Agrees with the other end that no more streams will be opened on the circuit. Closing is safe even if that end does
+/// not respond, because it has no stream open here and new ones are rejected.
 pub(crate) async fn request_close(context: &RelaysContext, circuit: &Circuit) {
     let asking = async {
         let frame = codec::encode(&CircuitCloseFrame);
@@ -30,7 +30,7 @@ pub(crate) async fn request_close(context: &RelaysContext, circuit: &Circuit) {
             }
         };
         if let Some((_, receive)) = stream.halves() {
-            // The end of the stream is the answer, and a reset is one too.
+            // Both the end of the stream and a reset count as a response.
             let _ = receive.read_chunk(1, true).await;
         }
     };
@@ -41,7 +41,7 @@ pub(crate) async fn request_close(context: &RelaysContext, circuit: &Circuit) {
     }
 }
 
-/// Answers the other end, which closes the circuit: opens no more streams, and reports when none is open.
+/// Handles the other end's close request. Stops opening streams, and responds once none is open.
 pub(super) async fn accept_close(circuit: &Arc<Circuit>, mut stream: Stream) {
     circuit.close();
     tokio::select! {
@@ -50,7 +50,7 @@ pub(super) async fn accept_close(circuit: &Arc<Circuit>, mut stream: Stream) {
         _ = circuit.connection.closed() => return stream.end(ResetCode::Stopping),
     }
     let Some((send, _)) = stream.halves() else { return };
-    // Errors say that the circuit has ended, which is what the other end wants.
+    // An error means that the circuit has ended, which is what the other end wants.
     let _ = send.finish();
     let _ = send.stopped().await;
 }

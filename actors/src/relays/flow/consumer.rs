@@ -1,7 +1,8 @@
-//! The consumer's end of a flow: it takes an application's connection, opens a tunnel for it, and carries its bytes.
+//! The consumer's end of a flow, which accepts an application's connection, opens a tunnel for it, and carries its
+//! bytes.
 //!
 //! A *tunnel* is a stream on a circuit to the target's node, which a relay has admitted for the link. A *grant* is the
-//! control plane's signed permission to open one.
+//! control plane's signed permission to open a tunnel.
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ pub(crate) enum Origin {
     Listener,
     /// Inside a container. Its loopback address must not be mistaken for that of a trusted proxy.
     Container,
-    /// By the node's previous worker, which has read these bytes from it already.
+    /// By the node's previous worker, which already read these bytes from it.
     LastWorker(Box<EarlyData>),
 }
 
@@ -63,7 +64,7 @@ pub(super) fn spawn(
     Flows::spawn(context, listed, move |guard| run(task_context, guard, link, view, accepted, counters))
 }
 
-/// Resets a connection that cannot be served, so that it does not look like a regular end.
+/// Resets a connection that cannot be served, so that it does not look like a clean close.
 fn reset(mut tcp: TcpStream) {
     tcp.write.reset();
 }
@@ -79,7 +80,7 @@ impl Drop for ResetOnDrop {
     }
 }
 
-/// The task of a flow. It carries the flow until that ends or is revoked, and records a refusal.
+/// Runs a flow until it ends or is revoked, and records any rejection.
 async fn run(
     context: Arc<RelaysContext>,
     guard: FlowGuard,
@@ -141,11 +142,10 @@ async fn carry_locally(
     Ok(local::join(guard, tcp, target).await)
 }
 
-/// Opens the flow and carries it to its end. The router takes a flow to a workload, a flow to this node needs no
-/// circuit, and any other gets a tunnel.
+/// Opens the flow and carries it to its end. A flow to a workload goes to the router, a flow to this node needs no
+/// circuit, and any other flow gets a tunnel.
 ///
-/// The steps are in one function because each nested future would keep a copy of its arguments in the task of every
-/// flow.
+/// The steps are in one function because each nested future would keep a copy of its arguments in every flow's task.
 async fn carry(
     context: &Arc<RelaysContext>,
     guard: &FlowGuard,
@@ -192,8 +192,8 @@ async fn carry(
                 Err(OpenError::Free(refusal) | OpenError::Refused(refusal)) => return Err(refusal),
                 Err(OpenError::Leaving) => {}
             }
-            // A handover has begun, so the connection is set aside for the next worker. If this worker stays after all,
-            // it gets the connection back and tries again.
+            // A handover has started, so park the connection for the next worker. If the handover is canceled, this
+            // worker gets the connection back and retries.
             let Some(tcp) = held.0.take() else { return Ok(FlowEnd::Finished) };
             held.0 = Box::pin(carrying::set_unopened_aside(context, guard.number, tcp, early_data.kept())).await;
             if held.0.is_none() {
@@ -218,7 +218,7 @@ async fn carry(
     if let Some(stream_guard) = stream_guard {
         stream_guard.circuit().note_flow_ended(context.node.now());
     }
-    // A reset by the target application is an ordinary end. Any other code is a refusal by the target's node.
+    // A reset by the target application is a normal end. Any other code is a rejection by the target's node.
     if let FlowEnd::PeerReset(code) = end {
         let code = ResetCode::from_number(code);
         if code != ResetCode::PeerReset {

@@ -16,10 +16,10 @@ use crate::{
     relays::{RelaysContext, circuits::Circuit},
 };
 
-/// The answer to a [`CreditFrame`]. No notice is sent before it, so none is lost with a stream that is refused.
+/// The response to a [`CreditFrame`]. No notice is sent before it, so none is lost if the stream is rejected.
 const ACCEPTED: u8 = 1;
 
-/// Sends this end's notices. The caller drops it when the circuit ends.
+/// Sends this end's notices. The caller drops the future when the circuit ends.
 pub(super) async fn send(context: &RelaysContext, circuit: &Circuit) {
     let Some(credit) = &circuit.credit else { return std::future::pending().await };
     let mut stream = loop {
@@ -43,7 +43,7 @@ async fn open(circuit: &Circuit) -> Option<Stream> {
     (answer == [ACCEPTED]).then_some(stream)
 }
 
-/// Takes the other end's notices until the circuit ends.
+/// Receives the other end's notices until the circuit ends.
 pub(super) async fn accept(circuit: &Circuit, mut stream: Stream) {
     let Some(credit) = &circuit.credit else { return stream.end(ResetCode::NotGranted) };
     let Some((send, receive)) = stream.halves() else { return };
@@ -53,7 +53,7 @@ pub(super) async fn accept(circuit: &Circuit, mut stream: Stream) {
     close(circuit);
 }
 
-/// Without notices the circuit's flows would wait for ever.
+/// Closes the circuit, because its flows would wait forever without notices.
 fn close(circuit: &Circuit) {
     if circuit.connection.close_reason().is_none() {
         circuit.connection.close(CloseCode::Protocol, "the other end has broken off its notices of credit");

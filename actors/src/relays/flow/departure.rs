@@ -1,4 +1,4 @@
-//! What a worker that leaves shares with the exchange on each of its circuits.
+//! The state shared between a worker that is handing over and the detach exchange on each of its circuits.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,47 +8,47 @@ use tokio::sync::Notify;
 
 use crate::relays::circuits::Circuit;
 
-/// What the worker that leaves wants of an exchange.
+/// The step that the departing worker requests from an exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wish {
-    /// Neither end opens new flows. Open flows go on.
+    /// Neither end opens new flows. Open flows continue.
     #[default]
     Hold,
-    /// The flows leave their streams.
+    /// Detach the flows from their streams.
     Detach,
-    /// This worker exits, and asks the other end to close the circuit.
+    /// This worker is exiting, so ask the other end to close the circuit.
     Leave,
-    /// This worker stays, so the exchange just ends.
+    /// The handover was canceled, so just end the exchange.
     Stay,
 }
 
-/// How far an exchange has come.
+/// The progress of an exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
     /// The other end has not agreed yet.
     #[default]
     Asked,
-    /// Neither end opens new flows, and both know the same open ones.
+    /// Neither end opens new flows, and both know the same set of open flows.
     Holding,
     /// Both ends have detached their flows.
     Complete,
-    /// The other end cannot detach flows, has taken too long, or the circuit has ended. Nobody waits for it.
+    /// The other end cannot detach flows or timed out, or the circuit has ended. The handover does not wait for it.
     Unable,
 }
 
-/// One exchange, at the end that leaves. Wish and progress only ever rise.
+/// The departing end's state for one exchange. The wish and the progress only move forward.
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
     state: Mutex<(Wish, Progress)>,
     wished: Notify,
 }
 
-/// A circuit of a worker that leaves.
+/// A circuit of a departing worker.
 #[derive(Debug)]
 pub(super) struct Departure {
     pub(super) circuit: Arc<Circuit>,
     pub(super) exchange: Arc<Exchange>,
-    /// When its exchange began.
+    /// When its exchange started.
     pub(super) since: MonotonicTime,
 }
 
@@ -68,7 +68,7 @@ impl Exchange {
         lock(&self.state).1
     }
 
-    /// The first wish that goes beyond this one.
+    /// Waits for a wish that goes beyond `done`, and returns it.
     pub(super) async fn wish_after(&self, done: Wish) -> Wish {
         loop {
             let wished = self.wished.notified();

@@ -1,8 +1,8 @@
-//! The exchange by which the flows of one circuit leave their streams. [`postroad_cluster::relays::wire::detach`] has its
-//! messages.
+//! Runs the exchange that detaches one circuit's flows from their streams. The messages are defined in
+//! [`postroad_cluster::relays::wire::detach`].
 //!
-//! Nothing in it is ever undone. A worker that stays after all only ends the exchange: flows that were stopped finish
-//! their streams, and attach to new ones.
+//! No step is ever rolled back. If the handover is canceled, the worker just ends the exchange. Flows that were stopped
+//! then finish their streams and attach to new ones.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -25,13 +25,13 @@ use crate::{
     relays::circuits::{Circuit, Circuits},
 };
 
-/// The stream of an exchange. Dropping it ends it in order, so that what was written arrives.
+/// The stream of an exchange. Dropping it finishes the stream gracefully, so that everything written arrives.
 struct Messages(Sender, Receiver);
 
 impl Messages {
     fn new(mut stream: Stream) -> Option<Self> {
         let (send, receive) = stream.take()?;
-        // Otherwise the messages would take turns with the bytes of every flow.
+        // Otherwise these messages would be scheduled round-robin with the data of every flow.
         send.set_priority(1).ok()?;
         Some(Self(send, receive))
     }
@@ -49,7 +49,7 @@ async fn write(send: &mut Sender, message: &DetachMessage) -> Option<()> {
     send.write_all(&framed(&codec::encode(message))).await.ok()
 }
 
-/// Nothing at the stream's end, and for anything that is no message.
+/// Returns `None` at the end of the stream, or for an invalid message.
 async fn read(receive: &mut Receiver) -> Option<DetachMessage> {
     codec::decode(&read_frame(receive, DETACH_MESSAGE_BYTES_MAX).await.ok()?).ok()
 }
@@ -61,7 +61,7 @@ fn break_off(circuit: &Circuit) {
     circuit.drain_flows();
 }
 
-/// Leads an exchange at the end that leaves.
+/// Leads an exchange at the departing end.
 pub(super) async fn lead(circuit: Arc<Circuit>, exchange: Arc<Exchange>, clock: Arc<dyn Clock>) {
     let holding = tokio::select! {
         biased;
@@ -98,7 +98,7 @@ async fn stop_flows(circuit: &Circuit, messages: &mut Messages) -> Option<()> {
     let DetachMessage::Marked(marked) = messages.read().await? else { return None };
     let marked: BTreeSet<u64> = marked.into_iter().collect_set();
     for (stream, tether) in named {
-        // Where the other end has finished, its end of the stream is a real end of file.
+        // If the other end has already finished the flow, the end of its stream is a real EOF.
         if marked.contains(&stream) && circuit.mark(stream).is_some() {
             tether.stop();
         } else {
@@ -108,7 +108,7 @@ async fn stop_flows(circuit: &Circuit, messages: &mut Messages) -> Option<()> {
     messages.write(&DetachMessage::Stop).await
 }
 
-/// Waits until both ends have detached their flows, and tells the other end if this one leaves.
+/// Waits until both ends have detached their flows, and tells the other end if this worker is exiting.
 async fn finish(circuit: &Circuit, exchange: &Exchange, messages: &mut Messages) {
     let completing = async {
         let is_complete = messages.read().await == Some(DetachMessage::Complete);

@@ -1,4 +1,5 @@
-//! Flows on the links that carry images or copies of data. The nodes themselves are their ends, so no target is connected.
+//! Flows on the links that carry images or copies of data. The nodes themselves are the endpoints, so there is no
+//! target to connect to.
 
 use std::{
     io,
@@ -22,7 +23,7 @@ use crate::{
 struct ImageStream {
     stream: Box<dyn LinkStream>,
     counters: Arc<FlowCounters>,
-    /// At the target's end, the flow's task holds it.
+    /// `None` at the target's end, where the flow's task holds the guard.
     _listed: Option<FlowGuard>,
 }
 

@@ -1,4 +1,4 @@
-//! The flows of a node that no stream carries at the moment: what a handover deposits, and what an attach finds.
+//! Holds the flows that currently have no stream, so that a handover can deposit them or an attach can find them.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::stream::Stream;
 use crate::{ports::handover::Parcel, relays::circuits::StreamGuard};
 
-/// One end of a flow, whichever stream carries it.
+/// One end of a flow, independent of the stream that carries it.
 #[derive(Clone)]
 pub(super) struct FlowPlace {
     /// Its number in the node's list of flows.
@@ -40,7 +40,7 @@ pub(super) type Attachment = (Stream, StreamGuard);
 /// The peer, whether this node is the consumer, and the tunnel.
 pub(super) type Key = (NodeId, bool, TunnelId);
 
-/// A detached flow, as the other end can ask for it.
+/// A detached flow that the other end can ask to reattach.
 struct Awaited {
     number: u64,
     position: Position,
@@ -70,8 +70,8 @@ impl KeptFlows {
         Keeping { flows: self.clone(), number: place.number, key: None }
     }
 
-    /// Keeps a detached flow where the other end's attach finds it. Returns `None` if the flow has no tunnel, or if the
-    /// other end has given the same tunnel to another flow.
+    /// Stores a detached flow where the other end's attach can find it. Returns `None` if the flow has no tunnel, or if
+    /// the other end used the same tunnel for another flow.
     pub(super) fn keep_detached(
         &self,
         place: &FlowPlace,
@@ -106,12 +106,12 @@ impl KeptFlows {
         lock(&self.0).flows.contains_key(&number)
     }
 
-    /// How many a handover would pass on.
+    /// The number of flows that a handover would pass on.
     pub(super) fn sockets(&self) -> u64 {
         lock(&self.0).flows.values().filter(|kept| kept.place.has_socket).count() as u64
     }
 
-    /// Takes all flows out, and packs those that have a socket.
+    /// Removes all flows, and packs those that have a socket into parcels.
     pub(super) fn pack(&self, now: MonotonicTime) -> Vec<Parcel> {
         let flows = std::mem::take(&mut lock(&self.0).flows);
         let pack = |Kept { place, stage, end }: Kept| {
@@ -132,7 +132,7 @@ impl KeptFlows {
 }
 
 impl Keeping {
-    /// The flow's connection; nothing if it was deposited.
+    /// Takes back the flow's connection, or returns `None` if it was deposited.
     pub(super) fn take(&self) -> Option<LocalEnd> {
         let mut tables = lock(&self.flows.0);
         // After a claim, a peer may have used the key again.

@@ -1,4 +1,4 @@
-//! What the flows of a node share about lanes.
+//! The lane state shared by all flows of a node.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -9,6 +9,6 @@ use postroad_transport::{lane::LaneSlot, node_socket::CircuitKey};
 #[derive(Debug, Default)]
 pub(crate) struct NodeLanes {
     pub(crate) table: Mutex<LaneTable>,
-    /// Where a lane waits for its flow, by the flow's circuit and the number of its stream.
+    /// The slots in which incoming lanes are passed to their flows, by circuit and stream number.
     pub(super) slots: Mutex<BTreeMap<(CircuitKey, u64), LaneSlot>>,
 }

@@ -1,5 +1,7 @@
-//! Opens lanes for large flows: the sender gets two tokens from a relay and hands one to the receiver, and both connect.
-//! An end that is the relay itself takes over the other end's connection instead.
+//! Opens lanes for large flows.
+//!
+//! The sender gets two tokens from a relay and passes one to the receiver, and then both connect to the relay. An end
+//! that is itself the relay takes over the other end's connection instead.
 
 use std::{
     fmt,
@@ -49,7 +51,7 @@ use crate::{
     },
 };
 
-/// The receiver's answer to a [`LaneFrame`]: the relay has joined both ends.
+/// The receiver's response to a [`LaneFrame`], sent once the relay has joined both ends.
 const READY: u8 = 1;
 
 /// The lanes of one flow. Until this is dropped, the flow accepts lanes that its other end opens.
@@ -63,7 +65,7 @@ pub(super) struct FlowLanes<'a> {
 }
 
 impl<'a> FlowLanes<'a> {
-    /// For the flow on this stream of a circuit.
+    /// Registers the flow on this stream of a circuit.
     pub(super) fn new(
         context: &'a Arc<RelaysContext>,
         circuit: &'a Arc<Circuit>,
@@ -110,7 +112,7 @@ impl LaneSource for FlowLanes<'_> {
     }
 }
 
-/// A lane in its node's table.
+/// A lane's entry in its node's table.
 struct ListedLane {
     context: Arc<RelaysContext>,
     circuit: Arc<Circuit>,
@@ -122,7 +124,7 @@ struct ListedLane {
 }
 
 impl ListedLane {
-    /// Nothing if the node has no memory for another lane.
+    /// Returns `None` if the node has no memory for another lane.
     fn new(
         context: Arc<RelaysContext>,
         circuit: Arc<Circuit>,
@@ -151,7 +153,7 @@ impl ListedLane {
         }
     }
 
-    /// Gives a step of the opening up after its time.
+    /// Applies the lane open timeout to one step.
     async fn in_time<T>(
         &self,
         step: impl Future<Output = Result<T, OpenError>>,
@@ -191,7 +193,7 @@ impl ListedLane {
         }
     }
 
-    /// Has the receiver connect, and returns the control stream once it has.
+    /// Asks the receiver to connect, and returns the control stream once it has.
     async fn invite(&self, flow: u64, token: LaneToken) -> Result<Stream, OpenError> {
         let frame = codec::encode(&LaneFrame { flow, relay: self.channel.relay, token });
         let opened = Stream::open(&self.circuit.connection, &frame, std::future::pending()).await;
@@ -265,14 +267,14 @@ impl LaneOwner for ListedLane {
     }
 
     fn probe(&self) {
-        // A circuit that is gone ends the flow.
+        // If the circuit is gone, the flow ends anyway.
         let _ = self.context.socket.probe(self.circuit.key, self.channel.relay);
     }
 
-    /// Checks whether the lane's relay has died, by dialling it again. The lane's remaining bytes wait for the circuit,
-    /// which may use the same relay, and a refused connection shows the relay's death sooner than a timeout does.
+    /// Checks whether the lane's relay has died by dialing it again. The lane's remaining bytes wait for the circuit,
+    /// which may use the same relay, and a refused connection reveals a dead relay sooner than a timeout does.
     fn disconnected(&self) {
-        // This node's own relay lives, although the node may be unable to dial its public address.
+        // This node's own relay is alive, even if the node cannot dial its own public address.
         if self.own_switch().is_some() {
             return;
         }
@@ -281,7 +283,7 @@ impl LaneOwner for ListedLane {
         let channel = self.channel;
         let dialled = self.dial();
         let refused = async move {
-            // A process that is dying may still accept it.
+            // A dying process may still accept the connection.
             if let Ok(mut tcp) = dialled.await {
                 poll_fn(|waker| tcp.write.poll_closed(waker)).await;
             }
@@ -339,7 +341,7 @@ enum OpenError {
     Refused(Code),
     Unanswered,
     PeerAbsent,
-    /// The other end wants none for this flow, which is no fault of the relay.
+    /// The other end declined a lane for this flow, which is not the relay's fault.
     Declined,
 }
 

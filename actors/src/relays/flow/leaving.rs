@@ -1,8 +1,8 @@
-//! How a worker that leaves detaches all its flows and passes them on.
+//! Detaches all flows of a departing worker and hands them over to the next worker.
 //!
-//! On each circuit, a task runs an *exchange* with the other end ([`detaching`]). This file tells all exchanges how far
-//! to go, and waits for them: first until the peers agree, and then until the flows have left their streams. After that
-//! the worker either deposits the flows and exits, or stays and resumes them.
+//! On each circuit, a task runs an *exchange* with the other end ([`detaching`]). This module advances all exchanges
+//! together and waits for them: first until the peers agree, and then until the flows have left their streams. After
+//! that the worker either deposits the flows and exits, or cancels the handover and resumes them.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -35,8 +35,8 @@ fn can_detach(circuit: &Circuit) -> bool {
     circuit.connection.level() > Level::FIRST
 }
 
-/// Whether a circuit's flows will not detach: its exchange has failed, and the circuit is still open. The flows of a
-/// closed circuit are worth waiting for, because they either end too or become ready by themselves.
+/// Whether a circuit's flows will not detach, because its exchange failed while the circuit is still open. The flows of
+/// a closed circuit are worth waiting for, because they either end or become ready on their own.
 fn keeps_its_flows(departure: &Departure) -> bool {
     departure.exchange.progress() == Progress::Unable && departure.circuit.connection.close_reason().is_none()
 }
@@ -53,8 +53,8 @@ impl RelaysContext {
         count
     }
 
-    /// Brings every flow to a point from which another worker can go on. All peers must agree before any flow stops, so
-    /// an unreachable peer defers the handover without pausing the open flows.
+    /// Brings every flow to a state from which another worker can resume it. All peers must agree before any flow
+    /// stops, so an unreachable peer defers the handover without pausing the open flows.
     pub(in crate::relays) async fn detach_flows(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
         self.circuits.set_leaving(true);
         self.wait_for_peers_to_agree(stragglers).await?;
@@ -65,8 +65,8 @@ impl RelaysContext {
         Ok(Detached { kept: kept + self.flows.local.count(), reset: listed.saturating_sub(kept) })
     }
 
-    /// Asks every peer to open no more flows, and waits for the answers. A peer that is late defers the handover. With
-    /// [`Stragglers::Reset`], the handover goes on without that peer.
+    /// Asks every peer to stop opening flows, and waits for the responses. A peer that times out defers the handover.
+    /// With [`Stragglers::Reset`], the handover continues without that peer.
     async fn wait_for_peers_to_agree(&self, stragglers: Stragglers) -> Result<(), Deferred> {
         let have_all_agreed = || self.advance_exchanges(Wish::Hold, Progress::Holding).is_empty();
         if self.poll_until(DETACH_AGREE_TIMEOUT, have_all_agreed).await {
@@ -88,8 +88,8 @@ impl RelaysContext {
         Ok(())
     }
 
-    /// Has the flows leave their streams, and waits for that. A flow that is late defers the handover. With
-    /// [`Stragglers::Reset`], the handover goes on without that flow.
+    /// Detaches the flows from their streams and waits for them. A flow that times out defers the handover. With
+    /// [`Stragglers::Reset`], the handover continues without that flow.
     async fn wait_for_flows_to_detach(&self, stragglers: Stragglers) -> Result<(), Deferred> {
         if self.poll_until(DETACH_TIMEOUT, || self.detach_and_find_straggler().is_none()).await {
             return Ok(());
@@ -106,7 +106,8 @@ impl RelaysContext {
         Ok(())
     }
 
-    /// Ends all exchanges, because this worker stays. New flows may open again, and detached ones get new streams.
+    /// Ends all exchanges because the handover was canceled. New flows may open again, and detached flows get new
+    /// streams.
     pub(in crate::relays) fn resume_flows(&self) {
         for departure in std::mem::take(&mut *lock(&self.flows.departures)).into_values() {
             departure.exchange.wish(Wish::Stay);
@@ -114,8 +115,8 @@ impl RelaysContext {
         self.circuits.set_leaving(false);
     }
 
-    /// Deposits the flows that are ready, resets the others, and asks the peers to close their circuits. The peers
-    /// close them because this worker is about to exit, and could not repeat a close that was lost.
+    /// Deposits the flows that are ready, resets the others, and asks the peers to close their circuits. The peers do
+    /// the closing because this worker is about to exit and could not retransmit a lost close.
     pub(in crate::relays) async fn deposit_flows(&self) -> io::Result<()> {
         let parcels = self.flows.kept.pack(self.node.now());
         let mut closing = Vec::new();
@@ -131,7 +132,7 @@ impl RelaysContext {
         deposited
     }
 
-    /// Checks a condition again and again, for at most `limit`. Returns whether it was met in time.
+    /// Polls a condition for at most `limit`. Returns whether it was met in time.
     async fn poll_until(&self, limit: Duration, is_met: impl Fn() -> bool) -> bool {
         let until = self.node.now().saturating_add(limit);
         while !is_met() {
@@ -143,8 +144,8 @@ impl RelaysContext {
         true
     }
 
-    /// Tells the exchange of every circuit to go as far as `wish`, and begins one where there is none. Returns the
-    /// exchanges that have not reached `wanted` and are worth waiting for, each with its peer.
+    /// Advances every circuit's exchange to `wish`, starting one where needed. Returns the exchanges that have not
+    /// reached `wanted` and are worth waiting for, each with its peer.
     fn advance_exchanges(&self, wish: Wish, wanted: Progress) -> Vec<(NodeId, Arc<Exchange>)> {
         let mut departures = lock(&self.flows.departures);
         let now = self.node.now();
@@ -155,7 +156,8 @@ impl RelaysContext {
         for Departure { circuit, exchange, since } in departures.values() {
             exchange.wish(wish);
             let progress = exchange.progress();
-            // A silent peer without flows gets only a short time, since it may be down and has nothing to lose.
+            // An unresponsive peer without flows gets only a short timeout, because it may be down and has nothing to
+            // lose.
             let is_awaited =
                 progress > Progress::Asked || circuit.has_flows() || now.duration_since(*since) < DETACH_IDLE_TIMEOUT;
             if progress < wanted && is_awaited {
@@ -165,7 +167,8 @@ impl RelaysContext {
         late
     }
 
-    /// Begins a circuit's exchange, unless it has one. The exchange of an earlier circuit with the same key is ended.
+    /// Starts a circuit's exchange unless it already has one. Ends the exchange of any earlier circuit with the same
+    /// key.
     fn begin_exchange(&self, departures: &mut BTreeMap<CircuitKey, Departure>, circuit: Arc<Circuit>) {
         if departures.get(&circuit.key).is_some_and(|known| Arc::ptr_eq(&known.circuit, &circuit)) {
             return;
@@ -183,8 +186,8 @@ impl RelaysContext {
         }
     }
 
-    /// Tells every exchange to detach its flows. Returns the peer of an exchange or a flow that is not ready yet, but
-    /// may still become so.
+    /// Tells every exchange to detach its flows. Returns the peer of an exchange or flow that is not ready yet but may
+    /// still become ready.
     fn detach_and_find_straggler(&self) -> Option<NodeId> {
         if let Some((peer, _)) = self.advance_exchanges(Wish::Detach, Progress::Complete).first() {
             return Some(*peer);

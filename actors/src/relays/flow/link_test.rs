@@ -1,5 +1,6 @@
-//! Tests of a link: its latency, its throughput, and how it survives the loss of a relay, without the application at
-//! its target. The consumer's end measures; the target node itself answers everybody who may open tunnels.
+//! Measures a link's latency, throughput and failover without involving the target application.
+//!
+//! The consumer's end takes the measurements. The target node itself responds to any node that may open tunnels.
 
 use std::{error::Error, fmt, sync::Arc, time::Duration};
 
@@ -27,10 +28,10 @@ use crate::{
     relays::{RelaysContext, circuits::StreamGuard},
 };
 
-/// The size of one write of a transfer.
+/// The size of each write in a throughput test.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The time between two messages while a relay is lost.
+/// The interval between messages in a relay loss test.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long messages are exchanged before the loss, for comparison.
@@ -44,13 +45,13 @@ const AFTER_LOSS: Duration = Duration::from_secs(4);
 pub enum LinkTestError {
     /// The node has no such link.
     LinkAbsent,
-    /// The node is no consumer of the link.
+    /// The node is not a consumer of the link.
     NotConsumer,
     /// The node holds no grant for the link yet.
     GrantAbsent,
-    /// The tunnel did not open, and why.
+    /// The tunnel did not open, for this reason.
     NotOpened(String),
-    /// The flow broke off.
+    /// The flow was interrupted.
     Ended(Box<dyn Error + Send + Sync>),
     /// No relay carries the link's circuit.
     RelayAbsent,
@@ -65,9 +66,9 @@ pub enum LinkTestError {
         /// Bytes that arrived.
         arrived: u64,
     },
-    /// A message came back as another one.
+    /// An echoed message differed from the one that was sent.
     Altered {
-        /// Its place in the order.
+        /// The message's sequence number.
         number: usize,
     },
 }
@@ -135,10 +136,11 @@ fn micros(duration: Duration) -> u64 {
     duration.as_micros() as u64
 }
 
-/// Exchanges messages one after the other for `duration`.
+/// Measures latency by exchanging messages one at a time for `duration`.
 ///
 /// # Errors
-/// Why it could not, for people.
+///
+/// Fails if the tunnel does not open or the flow is interrupted.
 pub async fn latency(context: &Arc<RelaysContext>, link: LinkId, duration: Duration) -> Result<Latency, LinkTestError> {
     let mut test = open(context, link, LinkTestKind::Echo).await?;
     let began = context.node.now();
@@ -157,10 +159,11 @@ pub async fn latency(context: &Arc<RelaysContext>, link: LinkId, duration: Durat
     Ok(Latency { exchanges, p50_us: at(50), p99_us: at(99), max_us: at(100), relay: test.relay(context) })
 }
 
-/// Sends as fast as the path allows for `duration`, and waits until all has arrived.
+/// Sends as fast as the path allows for `duration`, and waits until all data has arrived.
 ///
 /// # Errors
-/// Why it could not, for people.
+///
+/// Fails if the tunnel does not open, the flow is interrupted, or bytes are lost.
 pub async fn throughput(
     context: &Arc<RelaysContext>,
     link: LinkId,
@@ -185,10 +188,11 @@ pub async fn throughput(
     Ok(Throughput { bytes, took_us: micros(context.node.now().duration_since(began)), relay: test.relay(context) })
 }
 
-/// Exchanges messages while this node drops the packets of the relay in use for a while.
+/// Measures failover by exchanging messages while this node temporarily drops the current relay's packets.
 ///
 /// # Errors
-/// Why it could not, for people; also that something was lost.
+///
+/// Fails if the test cannot run, the flow does not resume in time, or a message is lost or altered.
 pub async fn relay_loss(context: &Arc<RelaysContext>, link: LinkId) -> Result<RelayLoss, LinkTestError> {
     let test = open(context, link, LinkTestKind::Echo).await?;
     let relay = test.relay(context).ok_or(LinkTestError::RelayAbsent)?;
@@ -256,8 +260,8 @@ pub async fn relay_loss(context: &Arc<RelaysContext>, link: LinkId) -> Result<Re
     })
 }
 
-/// The target's end: answers until the consumer's end has finished, for [`LINK_TEST_DURATION_MAX`] plus a flow's wait
-/// at most.
+/// Serves the target's end of a test until the consumer finishes, for at most [`LINK_TEST_DURATION_MAX`] plus the flow
+/// wait timeout.
 pub(super) async fn answer(
     context: &Arc<RelaysContext>,
     kind: LinkTestKind,

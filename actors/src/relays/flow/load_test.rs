@@ -1,5 +1,7 @@
-//! Measures how much a relay forwards for this node (RP-70). The node is both ends of a few lanes, so the bytes take the
-//! path of large flows, no other node takes part, and no open flow has to move to the relay.
+//! Measures a relay's throughput from this node (RP-70).
+//!
+//! The node acts as both ends of a few lanes. The bytes therefore take the same path as large flows, no other node is
+//! involved, and no open flow has to move to the relay.
 
 use std::{
     convert::Infallible,
@@ -31,14 +33,14 @@ use crate::{ports::sleep, relays::RelaysContext};
 /// The size of one write or read.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// Why nothing was measured.
+/// Why a load test failed.
 #[derive(Debug)]
 pub enum LoadTestError {
-    /// A relay opens lanes only beside a channel, and the node has none there.
+    /// A relay opens a lane only alongside a channel, and the node has no channel there.
     NoChannel,
     Refused(Code),
     Unanswered,
-    /// A TCP connection to the relay did not open, or broke off.
+    /// A TCP connection to the relay failed to open or was interrupted.
     Connection(io::Error),
     NothingArrived,
 }
@@ -63,11 +65,12 @@ impl From<io::Error> for LoadTestError {
     }
 }
 
-/// Sends as much as the relay takes for [`LOAD_TEST_DURATION`], and returns the bits a second that came back in the
-/// second half. In the first half the connections open and gather speed.
+/// Sends as much as the relay accepts for [`LOAD_TEST_DURATION`], and returns the bits per second received during the
+/// second half. The first half lets the connections open and ramp up.
 ///
 /// # Errors
-/// Why nothing was measured.
+///
+/// Fails if the lanes cannot be opened, a connection breaks, or no data arrives.
 pub async fn measure(context: &Arc<RelaysContext>, relay: NodeId) -> Result<u64, LoadTestError> {
     let node = &context.node;
     let arrived = Arc::new(AtomicU64::new(0));
@@ -98,7 +101,8 @@ pub async fn measure(context: &Arc<RelaysContext>, relay: NodeId) -> Result<u64,
     }
 }
 
-/// In a large pool a circuit has channels through a few relays, and only the end that dials can ask for another.
+/// Finds or requests a channel through `relay`. In a large pool a circuit has channels through only a few relays, and
+/// only the dialing end can request another.
 async fn channel_at(context: &RelaysContext, relay: NodeId) -> Option<UsableChannel> {
     let circuits = context.socket.circuits();
     let find =
@@ -142,7 +146,7 @@ async fn connect(context: &RelaysContext, channel: UsableChannel, token: LaneTok
     Ok(tcp)
 }
 
-/// Like [`receive`], it yields after each block, so that the node's actors keep their turns.
+/// Like [`receive`], this yields after each block so that it does not starve the node's actors.
 async fn send(write: &mut dyn TcpWrite) -> io::Result<Infallible> {
     let block = vec![0x2e; BLOCK_BYTES];
     loop {

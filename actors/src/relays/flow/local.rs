@@ -1,4 +1,4 @@
-//! Flows whose target is on this host. They need no circuit, and a handover passes both their sockets on.
+//! Carries flows whose target is on this host. They need no circuit, and a handover passes on both of their sockets.
 
 use std::{io, mem, sync::Arc};
 
@@ -13,7 +13,7 @@ use postroad_transport::{
 use super::{Ending, FlowGuard, FlowView, Flows};
 use crate::{relays::RelaysContext, splice_parcel};
 
-/// The kind of their parcels.
+/// The parcel kind for local flows.
 const KIND: &str = "local-flow";
 
 /// The label of a parcel.
@@ -37,7 +37,7 @@ fn splicer(context: &RelaysContext) -> Splicer {
     Splicer::new(Arc::clone(&context.node.network), context.node.clock.clone(), SpliceTimeouts::default())
 }
 
-/// Passes bytes between an application and its target, until they end or the next worker takes them over.
+/// Copies bytes between an application and its target until the connections end or the next worker takes them over.
 pub(super) fn join(guard: &FlowGuard, client: TcpStream, target: TcpStream) -> impl Future<Output = FlowEnd> + use<> {
     run(guard, splicer(&guard.context).splice(client, target, Vec::new()))
 }
@@ -65,7 +65,8 @@ fn run(guard: &FlowGuard, mut splice: Splice) -> impl Future<Output = FlowEnd> +
     }
 }
 
-/// Stops them all, and leaves them for the next worker. That waits for no other host, so they run until now.
+/// Stops all local flows and deposits them for the next worker. This does not depend on any other host, so the flows
+/// keep running until this point.
 pub(in crate::relays) async fn deposit(context: &RelaysContext) -> io::Result<()> {
     let local = &context.flows.local;
     lock(&local.state).is_leaving = true;
@@ -77,7 +78,7 @@ pub(in crate::relays) async fn deposit(context: &RelaysContext) -> io::Result<()
     if parcels.is_empty() { Ok(()) } else { context.node.handover.port.deposit(KIND, parcels) }
 }
 
-/// Lists and runs those that the last worker has left, unless their routes were revoked.
+/// Lists and runs the local flows that the previous worker left, unless their routes were revoked.
 pub(super) fn take_over(context: &Arc<RelaysContext>) {
     let parcels = context.node.handover.port.take(KIND).into_iter();
     for ((link, generation), mut path) in parcels.filter_map(splice_parcel::unpack::<Route>) {

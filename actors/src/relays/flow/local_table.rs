@@ -1,4 +1,4 @@
-//! What the flows of a node share whose target is on this host.
+//! The state shared by the flows whose target is on this host.
 
 use std::sync::Mutex;
 
@@ -11,7 +11,7 @@ use crate::ports::handover::Parcel;
 #[derive(Default)]
 pub(in crate::relays) struct LocalFlows {
     pub(super) state: Mutex<State>,
-    /// Notified when the worker begins to leave.
+    /// Notified when the worker starts handing these flows over.
     pub(super) leaves: Notify,
     /// Notified when the last flow has stopped after that.
     pub(super) emptied: Notify,

@@ -1,9 +1,9 @@
-//! How a flow opens: on a circuit whose relay admits it, and connected to the target at most once.
+//! Opens a flow on a circuit whose relay admits it, and ensures that the target is connected at most once.
 //!
-//! While the answer is outstanding, it is unknown whether the target has connected. So a flow is retried on another
-//! circuit only if the target confirms that it has not connected the tunnel and will not ([`ResetCode::allows_retry`]),
-//! or if nothing was written to the stream. Every other loss ends the flow. A flow whose tunnel was admitted ahead of
-//! need waits for no answer.
+//! Until a response arrives, it is unknown whether the target has connected. A flow is therefore retried on another
+//! circuit only if the target confirms that it has not connected the tunnel and never will
+//! ([`ResetCode::allows_retry`]), or if nothing was written to the stream. Any other failure ends the flow. A flow with
+//! a prefetched admission does not wait for a response.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -43,7 +43,7 @@ use crate::{
 /// How often an opening flow checks whether the relay that it has asked still carries its circuit.
 const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What is to be opened.
+/// The parameters for opening a tunnel.
 pub(super) struct OpenRequest<'a> {
     pub(super) context: &'a Arc<RelaysContext>,
     pub(super) link: LinkId,
@@ -60,14 +60,14 @@ pub(super) struct OpenTunnel {
     pub(super) why: CircuitChoiceReason,
 }
 
-/// An application's connection whose first bytes travel while its flow opens.
+/// An application's connection whose first bytes are sent while its flow is still opening.
 pub(super) struct EarlyClient<'a> {
     pub(super) tcp: &'a mut TcpStream,
     pub(super) ahead: &'a mut EarlyData,
     pub(super) counters: &'a FlowCounters,
 }
 
-/// Why a tunnel was refused: a stable code, and the reason for people.
+/// Why a tunnel was rejected, as a stable code and a human-readable reason.
 #[derive(Debug)]
 pub(super) struct OpenRefusal {
     pub(super) code: Code,
@@ -75,7 +75,7 @@ pub(super) struct OpenRefusal {
 }
 
 impl OpenRefusal {
-    /// A refusal by the target.
+    /// Converts the target's reset code.
     pub(super) fn of(reset: ResetCode) -> Self {
         Self { code: reset.code(), reason: reset.describe().to_owned() }
     }
@@ -89,13 +89,14 @@ impl From<&Refusal> for OpenRefusal {
 
 /// Why a tunnel did not open.
 pub(super) enum OpenError {
-    /// The target has not connected it and will not: the flow may be retried on another circuit.
+    /// The target has not connected the tunnel and never will, so the flow may be retried on another circuit.
     Free(OpenRefusal),
-    /// It was refused, or may have been connected: the flow ends.
+    /// The tunnel was rejected or may have been connected, so the flow ends.
     Refused(OpenRefusal),
     /// The flow has ended.
     Ended(FlowEnd),
-    /// This worker is leaving, and the next one may open the flow: the target has not connected it and will not.
+    /// This worker is handing over. The target has not connected the tunnel and never will, so the next worker may open
+    /// the flow.
     Leaving,
 }
 
@@ -112,16 +113,16 @@ impl std::fmt::Display for OpenError {
 /// The outcome of asking relays.
 enum Answer {
     Admitted,
-    /// The circuit's relay refuses, and another circuit's may not.
+    /// This circuit's relay rejected the tunnel, but another circuit's relay may admit it.
     Elsewhere(Refusal),
     Refused(OpenRefusal),
 }
 
-/// The target has ended the stream before the flow began.
+/// Maps the reset code of a stream that the target ended before the flow started.
 fn refused_by_target(guard: &StreamGuard, number: u64) -> OpenError {
     let code = ResetCode::from_number(number);
     if code == ResetCode::Closing {
-        // The other end is closing the circuit, and its own notice of that is under way.
+        // The other end is closing the circuit, and its own notice is still in flight.
         guard.circuit().close();
     }
     match code {
@@ -202,11 +203,11 @@ impl OpenRequest<'_> {
         }
         let via = relay.map(|relay| AdmissionKey { relay, link: self.link, generation: self.view.generation });
         let ahead = via.and_then(|via| admission::take_cached(self.context, guard.circuit(), via, &self.grant));
-        // Each attempt is a tunnel of its own, so that a late admission of an earlier one opens nothing.
+        // Each attempt uses a new tunnel ID, so that a late admission for an earlier attempt cannot open anything.
         let tunnel = ahead.unwrap_or_else(|| TunnelId(self.context.node.entropy.next_u64()));
         let limit = sleep(&*self.context.node.clock, self.context.flow_wait());
         let circuit = Arc::clone(guard.circuit());
-        // A link test is not worth a handover: it ends with its circuit.
+        // A link test is not handed over, and ends with its circuit.
         let tie = |stream| self.purpose.test().is_some() || self.context.circuits.tie(&mut guard, stream);
         let frame = self.frame(tunnel, &circuit.connection);
         let opened = Stream::open_if(&circuit.connection, &frame, limit, tie).await;
@@ -218,8 +219,8 @@ impl OpenRequest<'_> {
         if ahead.is_some() {
             return Ok(OpenTunnel { stream, tunnel, guard, why });
         }
-        // Boxed, since this future is large, and the flow's own task would hold its memory for as long as the flow is
-        // open.
+        // Boxed because this future is large, and the flow's task would otherwise hold its memory for as long as the
+        // flow is open.
         let answer = Box::pin(self.answered(&mut stream, &guard, relay, tunnel, tried, client)).await?;
         match answer {
             Answer::Admitted => Ok(OpenTunnel { stream, tunnel, guard, why }),
@@ -244,8 +245,8 @@ impl OpenRequest<'_> {
         codec::encode(&CertifiedFrame { key_signature: grants::key_signature(self.context, &self.grant), frame })
     }
 
-    /// Waits for a relay's answer, the target's refusal or the application's end, whichever comes first. The
-    /// application's first bytes are sent meanwhile.
+    /// Waits for a relay's response, a rejection by the target, or the application's close, whichever comes first. The
+    /// application's first bytes are sent in the meantime.
     async fn answered(
         &self,
         stream: &mut Stream,
@@ -276,8 +277,8 @@ impl OpenRequest<'_> {
         }
     }
 
-    /// Withdraws a tunnel that its circuit's relay has refused. Unless the target confirms that it has not connected,
-    /// the flow ends: a relay's refusal does not prove that.
+    /// Withdraws a tunnel that its circuit's relay rejected. The flow ends unless the target confirms that it has not
+    /// connected, because a relay's rejection does not prove that.
     async fn withdrawn(&self, stream: &mut Stream, refusal: &Refusal) -> OpenError {
         let limit = sleep(&*self.context.node.clock, self.context.flow_wait());
         let reset = tokio::select! {
@@ -294,10 +295,11 @@ impl OpenRequest<'_> {
         }
     }
 
-    /// Asks relays in turn until one has admitted the tunnel and notified the target node: the circuit's own first, and
-    /// if that refuses, another circuit is tried where there is one. If a relay dies meanwhile, the next one is asked
-    /// for the same tunnel. Where the only relay refuses, one tunnel from time to time asks it; the others wait as if
-    /// they had been refused.
+    /// Asks relays in turn until one admits the tunnel and notifies the target node.
+    ///
+    /// The circuit's own relay is asked first. If it rejects the tunnel, another circuit is tried if there is one. If a
+    /// relay dies during the request, the next relay is asked for the same tunnel. If the only relay is in backoff, an
+    /// occasional tunnel tries it, and the others wait as if they had been rejected.
     async fn admit(
         &self,
         key: CircuitKey,
@@ -305,7 +307,8 @@ impl OpenRequest<'_> {
         tunnel: TunnelId,
         tried: &BTreeSet<CircuitId>,
     ) -> Answer {
-        // Without any session the tunnel waits as long as an open flow would; relays that answer get less time.
+        // Without any session, the tunnel waits as long as an open flow would. Once a relay has responded, a shorter
+        // timeout applies.
         let give_up = self.context.node.now().saturating_add(self.context.flow_wait());
         let mut answered_by: Option<MonotonicTime> = None;
         let mut last: Option<Refusal> = None;
@@ -340,8 +343,8 @@ impl OpenRequest<'_> {
         }
     }
 
-    /// A relay's answer, if it comes in time. The wait ends early when the relay stops carrying the circuit: it is
-    /// probably dead, and its session has not noticed yet.
+    /// Returns a relay's response if it arrives in time. The wait ends early if the relay stops carrying the circuit,
+    /// because the relay is then probably dead and its session has not noticed yet.
     async fn ask_while_carrying(
         &self,
         key: CircuitKey,
@@ -364,8 +367,8 @@ impl OpenRequest<'_> {
         }
     }
 
-    /// The refusal for a tunnel that may not ask the relay now. It has the code with which the relay has refused other
-    /// tunnels.
+    /// Builds the error for a tunnel that may not try the relay now. It reuses the code from the relay's earlier
+    /// rejections.
     fn held_back(&self, relay: NodeId) -> Refusal {
         let code = self.context.refuses(relay, self.link).unwrap_or(code::OTHER);
         let name = self.context.relay(relay).map_or_else(|| relay.to_string(), |view| view.name.to_string());
@@ -380,7 +383,7 @@ impl OpenRequest<'_> {
         self.context.socket.status(key).ok().and_then(|status| status.relay)
     }
 
-    /// A relay's answer, if it comes in time.
+    /// Returns a relay's response if it arrives in time.
     async fn ask(&self, relay: NodeId, tunnel: TunnelId) -> Option<Result<(), Refusal>> {
         let session = self.context.session(relay)?;
         let link = self.link;
@@ -400,7 +403,7 @@ impl OpenRequest<'_> {
         }
     }
 
-    /// The next relay to ask in this round, without those that are stale for the link (RP-35).
+    /// Returns the next relay to ask in this round, skipping relays that are stale for the link (RP-35).
     fn next(&self, key: CircuitKey, asked: &BTreeSet<NodeId>) -> Option<NodeId> {
         let context = self.context;
         let carrying = self.carrying(key);

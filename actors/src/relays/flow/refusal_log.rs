@@ -1,4 +1,5 @@
-//! Logs refused connections: the first of each kind at once, and later ones as a single line with their count.
+//! Rate-limits the logging of rejected connections. The first of each kind is logged immediately, and later ones are
+//! summarized in one line with a count.
 
 use std::{fmt::Display, sync::Arc};
 
@@ -9,7 +10,7 @@ use crate::{
     relays::{RelaysContext, flow_stats::FlowSide},
 };
 
-/// Counts and logs a refused connection; `about` says which link or node it concerns.
+/// Counts and logs a rejected connection. `about` names the link or node concerned.
 pub(super) fn refused(context: &Arc<RelaysContext>, side: FlowSide, code: Code, about: &dyn Display, reason: &str) {
     if !context.flows.refusals.count(side, code) {
         return;

@@ -1,4 +1,4 @@
-//! Streams on routed links, whose router chooses the target of each connection.
+//! Provides streams for routed links, where a router chooses the target of each connection.
 
 use std::{
     io,
@@ -30,7 +30,7 @@ use crate::{
     routed_link::{BoxFuture, LinkStream, RoutedFlow},
 };
 
-/// What the target's node sends once the target has accepted the connection.
+/// The byte that the target's node sends once the target has accepted the connection.
 const ACCEPTED: u8 = 1;
 
 /// Tells the consumer that the target has accepted its connection. Returns false if the consumer is gone.
@@ -41,7 +41,7 @@ pub(super) async fn confirm(stream: &mut Stream) -> bool {
     }
 }
 
-/// Either end of a stream that the target's node has confirmed.
+/// Wraps either end of a stream that the target's node has confirmed.
 pub(super) fn confirmed(flow: &FlowGuard, stream: Stream, guard: StreamGuard, purpose: Purpose) -> Box<dyn LinkStream> {
     let context = Arc::clone(&flow.context);
     let number = flow.number;
@@ -88,7 +88,7 @@ impl RoutedFlow for FlowGuard {
     }
 }
 
-/// A stream is either pumped, or read and written by this process.
+/// A stream that is either pumped to a socket, or read and written directly by this process.
 struct RoutedStream {
     context: Arc<RelaysContext>,
     /// The flow's number in the node's list.

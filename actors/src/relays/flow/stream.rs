@@ -1,4 +1,4 @@
-//! Both halves of a circuit's stream, and the frame that begins it.
+//! Wraps both halves of a circuit's stream, and reads and writes the frame that starts it.
 
 use postroad_cluster::{
     id::BackendId,
@@ -17,7 +17,8 @@ use postroad_transport::{
     flow::{Receiver, Sender},
 };
 
-/// Both halves of a stream that resets when it is dropped: quinn would end it as if all had been sent.
+/// Both halves of a stream. Dropping this resets the stream, whereas quinn would finish it as if all data had been
+/// sent.
 pub(super) struct Stream(Option<(Sender, Receiver)>);
 
 /// The first frame of a stream.
@@ -30,11 +31,11 @@ pub(super) enum FirstFrame {
     Lane(LaneFrame),
     /// The other end detaches the circuit's flows.
     Detach,
-    /// The other end of a detached flow asks for it.
+    /// The other end asks about a detached flow.
     Attach(AttachFrame),
     /// The other end opens a trunk.
     Trunk,
-    /// The other end sends its notices of credit.
+    /// The other end sends its credit notices.
     Credit,
 }
 
@@ -79,7 +80,7 @@ pub(super) enum Purpose {
     Connection,
     /// One connection to a backend of a replica, on which the target's node admits each request.
     Requests(BackendId),
-    /// Bytes that the target's node answers itself.
+    /// Test traffic that the target's node handles itself.
     Test(LinkTestKind),
 }
 
@@ -91,8 +92,8 @@ impl Purpose {
         }
     }
 
-    /// The purpose that the other end of this circuit understands. A node of format level 1 knows only connections, so
-    /// each connection to it carries one request.
+    /// Downgrades the purpose to one that the other end supports. A node at format level 1 supports only plain
+    /// connections, so each connection to it carries one request.
     pub(super) fn on(self, circuit: &Connection) -> Self {
         if self == Self::Requests(BackendId::MAIN) && circuit.level() == Level::FIRST { Self::Connection } else { self }
     }
@@ -100,9 +101,9 @@ impl Purpose {
 
 /// Why a stream did not open.
 pub(super) enum StreamError {
-    /// Nothing was written to it: the circuit had ended before.
+    /// The circuit ended before anything was written to the stream.
     Before(String),
-    /// The circuit ended while its first frame was being sent, which may have arrived.
+    /// The circuit ended while the first frame was being sent, so the frame may have arrived.
     During(String),
 }
 
@@ -111,7 +112,8 @@ impl Stream {
         Self(Some((send, receive)))
     }
 
-    /// Opens a stream that begins with `frame`. Where the other end has enough to do, this waits until `limit`.
+    /// Opens a stream that starts with `frame`. If the other end's stream limit is reached, this waits until `limit`
+    /// completes.
     pub(super) async fn open(
         circuit: &Connection,
         frame: &[u8],
@@ -120,7 +122,7 @@ impl Stream {
         Self::open_if(circuit, frame, limit, |_| true).await
     }
 
-    /// The same, unless `may_use` refuses the stream's number because a handover has begun.
+    /// Like `open`, but fails if `may_use` rejects the stream's number because a handover has started.
     pub(super) async fn open_if(
         circuit: &Connection,
         frame: &[u8],
@@ -147,7 +149,7 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Both halves, for as long as it is not over.
+    /// Returns both halves, unless the stream was ended or taken.
     pub(super) const fn halves(&mut self) -> Option<(&mut Sender, &mut Receiver)> {
         match &mut self.0 {
             Some((send, receive)) => Some((send, receive)),
@@ -155,7 +157,7 @@ impl Stream {
         }
     }
 
-    /// Takes both halves out: the caller is then responsible for their reset.
+    /// Takes both halves. The caller becomes responsible for resetting them.
     pub(super) const fn take(&mut self) -> Option<(Sender, Receiver)> {
         self.0.take()
     }
@@ -163,13 +165,13 @@ impl Stream {
     /// Resets both halves.
     pub(super) fn end(&mut self, code: ResetCode) {
         let Some((mut send, mut receive)) = self.0.take() else { return };
-        // Errors say that the stream has ended already.
+        // An error means that the stream has already ended.
         let _ = send.reset((code as u32).into());
         let _ = receive.stop((code as u32).into());
     }
 
-    /// Withdraws the tunnel and waits for the target's reset; `None` if the circuit ends before, or if the target sends
-    /// data.
+    /// Withdraws the tunnel and waits for the target's reset code. Returns `None` if the circuit ends first, or if the
+    /// target sends data.
     pub(super) async fn withdraw(&mut self) -> Option<ResetCode> {
         let (send, receive) = self.halves()?;
         // An error means that the target has already stopped the stream.
@@ -216,12 +218,12 @@ fn is_withdrawn(code: u64) -> bool {
     ResetCode::from_number(code) == ResetCode::Withdrawn
 }
 
-/// A frame behind its length.
+/// Prefixes a frame with its length.
 pub(super) fn framed(frame: &[u8]) -> Vec<u8> {
     [&(frame.len() as u32).to_be_bytes()[..], frame].concat()
 }
 
-/// The next frame of a stream. An error is the code to reset the stream with.
+/// Reads the next frame. On failure, returns the code to reset the stream with.
 pub(super) async fn read_frame(receive: &mut Receiver, bytes_max: usize) -> Result<Vec<u8>, ResetCode> {
     let mut length = [0; 4];
     read(receive, &mut length).await?;
@@ -234,7 +236,7 @@ pub(super) async fn read_frame(receive: &mut Receiver, bytes_max: usize) -> Resu
     Ok(bytes)
 }
 
-/// A reset may overtake the frame: a consumer that has withdrawn its tunnel gets the matching answer.
+/// A reset may overtake the frame, so a withdrawn tunnel must also get the matching reply here.
 async fn read(receive: &mut Receiver, bytes: &mut [u8]) -> Result<(), ResetCode> {
     if receive.read_exact(bytes).await.is_ok() {
         return Ok(());

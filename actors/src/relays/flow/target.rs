@@ -1,8 +1,8 @@
-//! The target's end of a flow: checks the grant in its first frame, waits for a relay's admission, and connects to the
-//! target.
+//! The target's end of a flow, which checks the grant in the first frame, waits for a relay's admission, and connects
+//! to the target.
 //!
-//! Every stream that the other node opens on a circuit arrives here. Its first frame says whether it is a flow's
-//! tunnel, and streams of other kinds are passed to their own modules.
+//! Every stream that the other node opens on a circuit arrives here. The first frame says whether the stream is a
+//! flow's tunnel. Other kinds of streams are passed to their own modules.
 
 use std::{fmt, io, sync::Arc};
 
@@ -44,8 +44,8 @@ use crate::{
     },
 };
 
-/// Serves the streams of a circuit until the circuit ends. A closing circuit refuses new streams, with a code that lets
-/// the consumer try another circuit.
+/// Serves a circuit's streams until the circuit ends. A closing circuit rejects new streams with a code that lets the
+/// consumer try another circuit.
 pub(crate) async fn serve(context: Arc<RelaysContext>, circuit: Arc<Circuit>) {
     tokio::select! {
         biased;
@@ -82,7 +82,7 @@ async fn next_stream(circuit: &Circuit, waiting: &Arc<Semaphore>) -> Option<(Own
     Some((permit, send, recv))
 }
 
-/// Records a refusal, and resets the stream with its code.
+/// Records a rejection, and resets the stream with its code.
 fn refuse(context: &Arc<RelaysContext>, stream: &mut Stream, code: ResetCode, about: &dyn fmt::Display, reason: &str) {
     refused(context, FlowSide::Target, code.code(), about, reason);
     stream.end(code);
@@ -159,7 +159,7 @@ async fn dispatch_stream(
     }
 }
 
-/// What an open flow keeps of its first frame.
+/// The fields of the first frame that an open flow retains.
 #[derive(Clone, Copy)]
 struct Tunnel {
     id: TunnelId,
@@ -179,7 +179,7 @@ async fn read_and_admit(
 ) -> Result<FirstFrame, ResetCode> {
     let (frame, purpose) = match stream.first().await? {
         FirstFrame::Open(frame, purpose) => (frame, purpose),
-        // Only the end that has dialled may close a circuit, and that is the node with the lower number.
+        // Only the dialing end, which is the node with the lower ID, may close a circuit.
         FirstFrame::Closing if consumer >= context.node.me => return Err(ResetCode::NotGranted),
         other => return Ok(other),
     };
@@ -198,7 +198,8 @@ async fn read_and_admit(
     Ok(FirstFrame::Open(frame, purpose))
 }
 
-/// Repeats [`check_grant`] until this node's snapshot has the route, or refuses it. The caller bounds the wait.
+/// Repeats [`check_grant`] until this node's snapshot either has the route or rules it out. The caller must apply a
+/// timeout.
 async fn await_live_route(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -> Result<(), ResetCode> {
     // A consumer that the snapshot does not list may just have been added, so it gets some time.
     let listed_by = context.node.now().saturating_add(NEW_CONSUMER_TIMEOUT);
@@ -245,7 +246,7 @@ fn check_grant(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -> 
     Ok(route)
 }
 
-/// The task of a flow. It serves the tunnel until that ends or is revoked.
+/// Runs a flow's tunnel until it ends or is revoked.
 async fn run(
     context: Arc<RelaysContext>,
     flow_guard: FlowGuard,
@@ -254,7 +255,7 @@ async fn run(
     counters: Arc<FlowCounters>,
 ) {
     let test = tunnel.purpose.test();
-    // This process answers transfers and tests itself, so they end with the worker and are not handed over.
+    // This process serves transfers and tests itself, so they end with the worker and are not handed over.
     if tunnel.link.carries_images() || test.is_some() {
         flow_guard.ends_in(Ending::Process);
     }
@@ -296,8 +297,8 @@ async fn carry(
 ) {
     let context = &flow.context;
     let tcp = if tunnel.link.leads_to_replica() {
-        // This refusal is not recorded. A replica that has just started may not listen yet, and the consumer tries
-        // again.
+        // This rejection is not recorded. A replica that has just started may not be listening yet, and the consumer
+        // retries.
         let Some(tcp) = connect_replica(context, tunnel).await else {
             return stream.end(ResetCode::TargetRefused);
         };
@@ -315,8 +316,8 @@ async fn carry(
     {
         return;
     }
-    // A tunnel for requests may not use the trunk. The ingress reuses a stream only while it reads that stream itself,
-    // which ends once a part of an answer comes over the trunk.
+    // A tunnel for requests may not use the trunk. The ingress can reuse a stream only while it reads the stream
+    // directly, which stops once part of a response arrives over the trunk.
     let may_use_trunk = tunnel.purpose == Purpose::Connection;
     let end =
         carrying::carry(context, flow.number, (tcp, Bytes::new()), (stream, guard), counters, may_use_trunk).await;
@@ -357,7 +358,7 @@ async fn serve_transfer(
     }
 }
 
-/// Connects to the target of a link that people have added, and notes the outcome for `status`.
+/// Connects to the target of a user-defined link, and records the outcome for `status`.
 pub(in crate::relays) async fn connect(
     context: &RelaysContext,
     link: LinkId,
@@ -372,7 +373,7 @@ pub(in crate::relays) async fn connect(
 
 /// Why the target was not reached.
 enum TargetError {
-    /// An error of the network port. Its text names the address already.
+    /// An error from the network port. Its message already includes the address.
     Network(io::Error),
     NoAddress(String),
     Silent(String),

@@ -1,4 +1,4 @@
-//! Opens and accepts the trunk of a circuit, on which its busy flows share a lane.
+//! Opens and accepts a circuit's trunk, which is a lane shared by the circuit's busy flows.
 
 use std::sync::Arc;
 
@@ -25,10 +25,10 @@ use crate::relays::{
     circuits::{Circuit, StreamGuard, Trunk},
 };
 
-/// The first format level whose nodes know trunks.
+/// The first format level that supports trunks.
 const SINCE: Level = Level::FIRST.next().next();
 
-/// The trunk that takes a flow's large read, if there is one. Otherwise the read counts towards opening one.
+/// Returns the trunk for a flow's large read, if there is one. Otherwise the read counts toward opening a trunk.
 pub(super) fn offer(
     context: &Arc<RelaysContext>,
     circuit: &Arc<Circuit>,
@@ -57,7 +57,7 @@ async fn run(context: Arc<RelaysContext>, circuit: Arc<Circuit>) {
     *trunk = Trunk { demand, ..Trunk::default() };
 }
 
-/// Nothing if no trunk was to be had.
+/// Returns `None` if the trunk could not be opened.
 async fn send(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) -> Option<()> {
     let _guard = circuit.reserve_stream()?;
     let timeout = || context.node.clock.timeout(LANE_OPEN_TIMEOUT);
@@ -74,7 +74,7 @@ async fn send(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) -> Option<()
     let halves = stream.take()?;
     lock(&circuit.trunk).outbox = Some(Arc::clone(&outbox));
     if !trunk::send(&outbox, (lane, context.node.settings.lane_after_bytes), halves, &**circuit).await {
-        // The circuit repairs what a relay loses, so either it has ended or the other node is faulty.
+        // The circuit resends whatever a relay loses, so either the circuit has ended or the other node is faulty.
         circuit.connection.close(CloseCode::Protocol, "the other end has not taken all that a trunk carried");
     }
     outbox.release();

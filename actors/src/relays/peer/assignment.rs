@@ -1,4 +1,4 @@
-//! Checks a pair's relays and circuits at its dialling end, and carries out what its assignment decides.
+//! Periodically checks a pair's relays and circuits at the dialing end, and applies the decisions of its assignment.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +41,7 @@ impl CheckState {
 
 type CircuitSummaries = BTreeMap<CircuitId, CircuitSummary>;
 
-/// A pair for as long as it is checked.
+/// The state of a pair's check loop. Dropping it discards the assignment.
 struct Pair {
     context: Arc<RelaysContext>,
     peer: NodeId,
@@ -54,8 +54,8 @@ impl Drop for Pair {
     }
 }
 
-/// Notifies the pair's actor when its relays or circuits have changed. This checks once a second for a while after any
-/// input of the assignment has changed, or one of its waits has ended. It sleeps otherwise.
+/// Notifies the pair's actor when its relays or circuits change. Checks run once per second for a while after an input
+/// of the assignment changes or one of its timers expires. Otherwise the task sleeps.
 pub(super) async fn run_checks(
     context: Arc<RelaysContext>,
     peer: NodeId,
@@ -74,14 +74,14 @@ pub(super) async fn run_checks(
         let recheck_wanted = context.circuits.recheck_wanted();
         let mut is_refused = false;
         let latest = context.node.now().saturating_add(LATE_ASSIGNMENT_PAUSE);
-        // One more than must agree, because the first may come before the answer to a probe.
+        // Run one more check than must agree, because the first may precede a probe's reply.
         for _ in 0..=SPREAD_CHECKS_STABLE {
             loop {
                 clock.sleep_until(next_check(context.node.now())).await;
                 if let Some(ranked) = pair.ranking.update(&context, peer) {
                     let _ = me.send(ranked);
                 }
-                // Failovers need no assignment, and new circuits would add to the load.
+                // Postpone checks during an overload. Failovers need no assignment, and new circuits would add load.
                 if clock.grace() < OVERLOADED_GRACE || context.node.now() >= latest {
                     break;
                 }
@@ -104,7 +104,7 @@ pub(super) async fn run_checks(
                 reported = Some(now);
             }
         }
-        // Nothing announces the end of a refusal's backoff, or that a relay has become stale.
+        // Keep polling in these cases, because nothing signals the end of a backoff or that a relay has become stale.
         if !is_refused && !is_revocation_pending(&context) {
             let due = pairs.with(peer, |assignment| assignment.next_due(context.node.now()));
             let wait_ended = async {
@@ -129,7 +129,7 @@ fn is_revocation_pending(context: &RelaysContext) -> bool {
     context.applied().into_values().any(|applied| context.revoked.look(|all| all.outstanding(applied, now).0 > 0))
 }
 
-/// All pairs are checked at the same moments, so that a node wakes up once for them, however many peers it has.
+/// Aligns the checks of all pairs, so that the node wakes up once for them regardless of the number of peers.
 const fn next_check(now: MonotonicTime) -> MonotonicTime {
     let interval = SPREAD_CHECK_INTERVAL.as_nanos() as u64;
     MonotonicTime((now.0 / interval + 1) * interval)
@@ -207,8 +207,8 @@ impl Pair {
         }
     }
 
-    /// Gives the assignment what a check has found, and makes the probes and moves that it asks for. Returns whether
-    /// there were any.
+    /// Passes a check's result to the assignment, and runs the probes and moves that it requests. Returns whether there
+    /// were any.
     async fn rebalance(&self, seen: Observation) -> bool {
         let context = &*self.context;
         let peer = self.peer;
@@ -225,7 +225,7 @@ impl Pair {
         }
         let moves = pairs.with(peer, |assignment| assignment.moves(context.node.now()));
         for (circuit, relay, reason) in moves.iter().copied() {
-            // The next check finds where the circuit is, and asks again.
+            // If the move fails, the next check sees where the circuit is and retries.
             if let Err(error) = context.socket.move_to(CircuitKey { peer, circuit }, relay, reason) {
                 tracing::debug!(%peer, %circuit, %relay, %error, "a circuit did not move");
             }

@@ -1,4 +1,4 @@
-//! Probes a relay from end to end before a pair's flows move there, and tells a transient condition from a failure.
+//! Probes a relay end to end before a pair's flows move to it, and distinguishes a transient condition from a failure.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use crate::{
     relays::{RelaysContext, circuits::current_relay},
 };
 
-/// Probes the relays one after the other. Returns `None` if other pairs hold all of the node's permits to probe for too
-/// long. The next check must not be delayed, because it may have a repair to make.
+/// Probes the relays in sequence. Returns `None` if other pairs hold all of the node's probe permits for too long. The
+/// next check must not be delayed, because it may need to make a repair.
 pub(super) async fn probe_all(
     context: &RelaysContext,
     peer: NodeId,
@@ -54,7 +54,8 @@ async fn probe(context: &RelaysContext, peer: NodeId, relay: NodeId) -> ProbeRes
     if is_answered(context, key, relay).await {
         return ProbeResult::Answered;
     }
-    // The relay is to blame only if the peer answers through another one, and the channel has outlasted both probes.
+    // The relay is at fault only if the peer responds through another relay, and the channel stayed up during both
+    // probes.
     let other = with_channel(key).as_ref().and_then(current_relay).filter(|other| *other != relay);
     match other {
         Some(other) if is_answered(context, key, other).await && with_channel(key).is_some() => ProbeResult::Failed,
@@ -62,7 +63,7 @@ async fn probe(context: &RelaysContext, peer: NodeId, relay: NodeId) -> ProbeRes
     }
 }
 
-/// Whether a probe that is sent from now on comes back in time.
+/// Whether a new probe gets a reply in time.
 async fn is_answered(context: &RelaysContext, key: CircuitKey, relay: NodeId) -> bool {
     let began = context.node.now();
     if context.socket.probe(key, relay).is_err() {

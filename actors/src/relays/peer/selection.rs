@@ -1,4 +1,4 @@
-//! Gives a pair the order of relays by which it selects its channels in a large pool.
+//! Supplies a pair with the relay ranking that it uses to select channels in a large pool.
 
 use postroad_cluster::{
     id::NodeId,
@@ -12,7 +12,7 @@ use postroad_transport::node_socket::CircuitKey;
 
 use crate::{addresses, ports::sleep, relays::RelaysContext};
 
-/// The order that a pair was given last.
+/// The ranking that was last sent to a pair.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranking {
     order: Vec<NodeId>,
@@ -29,12 +29,12 @@ impl Ranking {
         })
     }
 
-    /// The place of a relay in the order, from 1 on; 0 for all relays of a small pool.
+    /// Returns a relay's position in the ranking, starting at 1, or 0 for every relay in a small pool.
     pub(super) fn place(&self, relay: NodeId) -> usize {
         self.order.iter().position(|known| *known == relay).map_or(0, |place| place + 1)
     }
 
-    /// Whether a relay is so far down the order that it may lose its channel to the assigned ones and to better ones.
+    /// Whether a relay ranks so low that it may lose its channel to assigned or better relays.
     pub(super) fn leaves_out(&self, relay: NodeId) -> bool {
         self.place(relay) > SPARE_CHANNELS
     }
@@ -56,20 +56,20 @@ impl Ranking {
 }
 
 impl RelaysContext {
-    /// Tries the moves that have failed again at once (RP-17).
+    /// Retries all failed moves immediately (RP-17).
     pub fn retry_failed_moves(&self) {
         self.circuits.pairs.retry_failed(self.node.now());
         self.circuits.recheck();
     }
 
-    /// Gives a circuit that this node has dialled a channel through a relay, so that an operator can move it there.
-    /// Returns when the channel has proven itself, or after a timeout.
+    /// Opens a channel through `relay` for a circuit that this node dialed, so that an operator can move the circuit
+    /// there. Returns once a probe on the channel succeeds, or after a timeout.
     pub async fn open_channel(&self, key: CircuitKey, relay: NodeId) {
         self.circuits.pairs.trust(key.peer, relay);
         self.request_channel(key, relay).await;
     }
 
-    /// The same without ending the relay's probation.
+    /// Like [`Self::open_channel`], but does not end the relay's probation.
     pub(crate) async fn request_channel(&self, key: CircuitKey, relay: NodeId) {
         if let Some(peer) = addresses::peer(&self.node.registry, key.peer) {
             let _ = peer.send(Event::ChannelWanted { relay, circuit: key.circuit });

@@ -1,4 +1,5 @@
-//! Problems of which relays links can use: failed moves, nodes that depend on the control nodes, and protected hosts.
+//! Detects problems with relay assignment: failed moves, nodes that depend on the control nodes' relays, and link ends
+//! on protected hosts.
 
 use std::collections::BTreeMap;
 
@@ -44,11 +45,11 @@ fn failed_moves(status: &Status, input: &StatusInput<'_>, collector: &mut Proble
     }
 }
 
-// RP-15: a warning that is no alert. RP-62: the text is kept stable.
+// RP-15: this is a warning and raises no alert. RP-62: the text is kept stable.
 fn on_control_alone(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let ready =
         |local| status.relays.list.iter().filter(move |relay| relay.local == local && relay.state == RelayState::Ready);
-    // Without a ready relay off the control nodes, the pool's own problems say all.
+    // If no ready relay exists outside the control nodes, the pool's own problems already cover it.
     if ready(false).next().is_none() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Links for which a consumer cannot listen.
+//! Detects links whose consumer cannot open its listener.
 
 use postroad_cluster::{address::listen_address, id::NodeId, limits::REASON_BYTES_MAX, printable::shortened};
 
@@ -29,7 +29,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     let Some(agreed) = &input.agreed else { return };
     for (node, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {
         for (link, failure) in &report.failing_listeners {
-            // A node speaks only for the address that it has now.
+            // Accept a node's report only for its current listen address.
             let is_meant = |listen: &String| listen.split_whitespace().next() == Some(&failure.address);
             let link = agreed.links.get(link).filter(|record| record.spec.consumers.get(node).is_some_and(is_meant));
             if let Some(link) = link {
@@ -39,8 +39,8 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     }
 }
 
-/// Adds the problem of another node's listener. Its subject is the same as when that node reports the problem itself,
-/// so both ways lead to one alert.
+/// Adds a problem for another node's listener. It has the same subject as when that node reports the problem itself, so
+/// both produce a single alert.
 fn add_to_fleet(
     collector: &mut ProblemCollector<'_>,
     input: &StatusInput<'_>,

@@ -1,5 +1,5 @@
-//! Links that carry nothing. A node that knows the reports of all nodes finds those of the whole fleet, and any other
-//! node its own.
+//! Detects links that are down. A node that has every node's report checks the whole fleet, and any other node checks
+//! its own links.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ const CODE: &str = "LINK_DOWN";
 
 const BOTH_ENDS: &str = "Check that both run and reach a common relay: postroad status, on each";
 
-/// Why nothing passes between a consumer and the target of a link.
+/// Why no traffic passes between a consumer and the target of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Cause {
-    /// This node has fallen silent.
+    /// The given node has stopped reporting.
     Silent(NodeId),
-    /// No relay carries a circuit between them, with the reason where it is known.
+    /// There is no working circuit between the two nodes. Includes the reason if it is known.
     NoPath(Option<String>),
-    /// There is a circuit, and no relay carries it at present.
+    /// A circuit exists, but no relay currently carries it.
     NoRelay,
 }
 
@@ -53,26 +53,26 @@ fn cause_by_circuits(status: &Status, peer: NodeId, circuits: &[&Circuit]) -> Op
     circuits.iter().all(|circuit| circuit.stranded || circuit.relay.is_none()).then_some(Cause::NoRelay)
 }
 
-/// Both ends report their circuits, so that one end is enough to know that a link works.
+/// Both ends report their circuits, so one end's report is enough to show that a link works.
 fn cause_by_reports(input: &StatusInput<'_>, consumer: NodeId, target: NodeId) -> Option<Cause> {
     let report = |from: NodeId, to: NodeId| carries(input.reports.get(&from)?, to);
     match (report(consumer, target), report(target, consumer)) {
         (Some(true), _) | (_, Some(true)) => None,
         _ if input.is_silent(target) => Some(Cause::Silent(target)),
         _ if input.is_silent(consumer) => Some(Cause::Silent(consumer)),
-        // An ingress beside the target needs no circuit.
+        // An ingress on the target's node needs no circuit.
         (Some(false), Some(false)) if consumer != target => Some(Cause::NoPath(None)),
         _ => None,
     }
 }
 
-/// Whether a relay carries a circuit to this peer, by a node's report; nothing if that may have left it out.
+/// Whether a report shows a working circuit to this peer, or `None` if the report may have been truncated.
 fn carries(report: &FleetReport, peer: NodeId) -> Option<bool> {
     let carries = report.circuits.iter().any(|circuit| circuit.peer == peer && circuit.relay.is_some());
     (carries || report.circuits.len() < REPORT_CIRCUITS_MAX).then_some(carries)
 }
 
-/// One problem a link, whatever keeps each of its consumers from using it.
+/// Reports one problem per link, even if its consumers are down for different reasons.
 fn report(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>, link: &LinkEnds, down: &[(NodeId, Cause)]) {
     let Some((_, first)) = down.first() else { return };
     let whole = down.len() == link.consumers.len();

@@ -1,4 +1,4 @@
-//! Links that carry connections as far as their target node, which does not reach the target.
+//! Detects links whose connections reach the target node, but fail between that node and the target.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
             1 => "the last connection".to_owned(),
             count => format!("the last {count} connections"),
         };
-        // The reason may be another node's words.
+        // Sanitize the reason, because it may come from another node.
         let reason = cleaned(&failure.reason, REASON_BYTES_MAX);
         let message = format!("{which} of link {link} did not reach its target {address} from {node}: {reason}");
         let hint = format!(
@@ -39,7 +39,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     let Some(agreed) = &input.agreed else { return };
     for (node, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {
         for (link, failure) in &report.failing_targets {
-            // A node speaks only for the targets that are beside it now.
+            // Accept a node's report only for the routes that it currently serves.
             let link = agreed
                 .links
                 .get(link)

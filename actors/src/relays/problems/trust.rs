@@ -1,6 +1,7 @@
-//! Relays that trust none of the control nodes, because a snapshot has falsely revoked them (RP-51, RP-58).
+//! Detects relays that trust none of the control nodes because a snapshot falsely revoked them (RP-51, RP-58).
 //!
-//! Such a relay sends no reports. The control nodes know it by the reason for which it refuses their sessions.
+//! Such a relay sends no reports. The control nodes recognize it by the reason that it gives for rejecting their
+//! sessions.
 
 use postroad_cluster::{id::NodeId, relays::session::failure::SessionFailure};
 use postroad_core::level::Level;
@@ -11,10 +12,11 @@ use crate::{
     relays::status::{Relay, Session},
 };
 
-/// Reports up to level 3 have no field for this reason, so its words are part of the format.
+/// Reports up to level 3 have no field for this reason, so this exact text is part of the format.
 const REFUSED_AS_REVOKED: &str = "the relay refuses this node as revoked";
 
-/// What a node reports of a relay with which it has no session. Other reasons would change the report with every dial.
+/// Returns the reason that a node reports for a relay without a session. More specific reasons would change the report
+/// on every dial.
 pub(in crate::relays) fn reported_reason(last_error: Option<&str>) -> &'static str {
     if last_error.is_some_and(is_revoked) { REFUSED_AS_REVOKED } else { "no session is established" }
 }
@@ -35,7 +37,8 @@ pub(super) fn find(relays: &[Relay], input: &StatusInput<'_>, collector: &mut Pr
     }
 }
 
-/// Two control nodes of which one has revoked the other, as after `control recover`. Each dials the other's relay.
+/// Detects that one control node has revoked another, as happens after `control recover`. Each still dials the other's
+/// relay.
 pub(super) fn revoked_control(session: &Session, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let Some((state, error)) = input.agreed.as_ref().zip(session.last_error.as_deref()) else { return };
     let name = &session.name;

@@ -1,4 +1,4 @@
-//! UDP that does not get through, and on which side; and TCP that this relay does not accept.
+//! Detects blocked UDP and which side blocks it, and a local relay that cannot accept TCP.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +57,7 @@ fn is_closed(relay: NodeId, input: &StatusInput<'_>) -> bool {
     with_other_udp > 0 || with_no_other_relay > 1
 }
 
-/// What this node can tell from its own sessions.
+/// Reports the problems that this node can infer from its own sessions.
 fn own(sessions: &[&Session], collector: &mut ProblemCollector<'_>) {
     let over_tcp: Vec<&str> = sessions
         .iter()

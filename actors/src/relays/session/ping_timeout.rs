@@ -1,7 +1,7 @@
-//! The timeout that the pings of a session share.
+//! A timeout shared by all pings of a session.
 //!
-//! Pings overlap. While a relay's queue grows fast, the late answer to one is the only warning for those that are under
-//! way, so it lengthens their timeout too.
+//! Pings overlap. When a relay's queue is growing fast, a late reply to one ping is the only warning for those still in
+//! flight, so it extends their timeout too.
 
 use std::{
     sync::{Arc, Mutex},
@@ -23,8 +23,8 @@ impl PingTimeout {
         *lock(&self.0) = timeout;
     }
 
-    /// Completes when a ping that leaves now has taken too long. `grace` is what the node adds to its timeouts at the
-    /// moment. It makes up for the same queue as a longer timeout does, so the two do not add up.
+    /// Completes when a ping sent now has timed out. `grace` returns the node's current timeout extension. It
+    /// compensates for the same queue as the longer timeout, so the two are not added together.
     pub(super) async fn passed(&self, clock: &dyn Clock, grace: impl Fn() -> Duration) {
         let sent = clock.now();
         let first = *lock(&self.0);

@@ -1,5 +1,7 @@
-//! The registrations of a session, a few at a time. A node may serve thousands of links, and all at once would be more
-//! requests than a connection takes, so that the session's own pings would fail.
+//! Sends a session's registrations with limited concurrency.
+//!
+//! A node may serve thousands of links. Sending them all at once would exceed the connection's request limit, and the
+//! session's own pings would fail.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,17 +27,17 @@ pub(super) struct Registrations(Arc<Mutex<Queue>>);
 
 #[derive(Default)]
 struct Queue {
-    /// The newest request of each link that was not sent yet, with the number of its connection.
+    /// The newest unsent request for each link, with its connection ID.
     waiting: BTreeMap<LinkId, (u64, NodeRequest)>,
-    /// The links whose unregistration is under way, each with the number of its connection. Each request has a stream
-    /// of its own, so a registration could overtake it, and the relay would then forget an endpoint that it has confirmed.
+    /// The links with an unregistration in flight, each with its connection ID. Every request uses its own stream, so a
+    /// registration could overtake the unregistration, and the relay would then drop an endpoint that it had confirmed.
     unregistering: BTreeSet<(u64, LinkId)>,
     senders: usize,
 }
 
 impl Queue {
-    /// The next request; without one, the sender that asks ends. A request that waits for an unregistration is left to
-    /// the sender of that one.
+    /// Returns the next request. If there is none, the calling sender exits. A request that is blocked by an
+    /// unregistration is left to the sender of that unregistration.
     fn take(&mut self) -> Option<(u64, NodeRequest)> {
         let ready = self.waiting.iter().find(|(link, (number, _))| !self.unregistering.contains(&(*number, **link)));
         let Some((&link, _)) = ready else {
@@ -49,7 +51,7 @@ impl Queue {
         Some((number, request))
     }
 
-    /// Notes that a request was answered or given up.
+    /// Records that a request completed or was abandoned.
     fn finish(&mut self, number: u64, request: &NodeRequest) {
         if let NodeRequest::Unregister { link, .. } = request {
             self.unregistering.remove(&(number, *link));
@@ -58,7 +60,8 @@ impl Queue {
 }
 
 impl Registrations {
-    /// Has a link's endpoint registered or unregistered. The session gets the answer to a registration as an event.
+    /// Queues a request to register or unregister a link's endpoint. The session receives a registration's result as an
+    /// event.
     pub(super) fn send(&self, context: &Arc<RelaysContext>, number: u64, link: LinkId, request: NodeRequest, me: &Me) {
         let mut queue = lock(&self.0);
         queue.waiting.insert(link, (number, request));
@@ -81,7 +84,7 @@ async fn send_all(context: Arc<RelaysContext>, queue: Arc<Mutex<Queue>>, me: Me)
         // A grant may wait at the relay for its policy (RP-32).
         let answer = grants::present(&context, &connection, &mut request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await;
         lock(&queue).finish(number, &request);
-        // Losing the end of a registration does no harm: the relay also forgets it with the session.
+        // Losing an unregistration is harmless, because the relay also drops the registration when the session ends.
         let NodeRequest::Register { link, generation, .. } = request else { continue };
         let refusal = match answer {
             Ok(NodeResponse::Refused(refusal)) => Some(refusal),

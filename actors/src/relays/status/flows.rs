@@ -1,4 +1,4 @@
-//! Statistics of this node's flows: open and ended ones, refusals by reason, and stalls.
+//! Builds the flow statistics for `status`: open and ended flows, rejections by reason, and stalls.
 
 pub use postroad_api::status::relays::{Flows, Stall};
 use postroad_cluster::{histogram::Histogram, limits::STALL_BOUNDS_MS, relays::stall::StallCause};

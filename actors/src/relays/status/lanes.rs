@@ -1,4 +1,4 @@
-//! The lanes of this node's large flows.
+//! Builds the `status` section for the lanes of this node's large flows.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use postroad_runtime::locks::lock;
 
 use crate::{component::StatusInput, relays::RelaysContext};
 
-/// Paths in each list: nobody reads more, and consoles fetch them from every node.
+/// The maximum number of paths in each list. Longer lists would not be read, and consoles fetch them from every node.
 const PATHS_MAX: usize = 32;
 
 pub(super) fn lanes(context: &RelaysContext, input: &StatusInput<'_>) -> Lanes {

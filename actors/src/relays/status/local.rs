@@ -1,4 +1,4 @@
-//! This node's own sessions, circuits, links and relay service.
+//! Builds the `status` sections for this node's own sessions, circuits, links and relay service.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -30,7 +30,7 @@ pub struct LinkEnds {
     pub name: String,
     /// The node that connects to the target.
     pub target: NodeId,
-    /// The nodes that listen; on one of them, that one alone.
+    /// The nodes that listen. A consumer that knows only its own links lists just itself.
     pub consumers: Vec<NodeId>,
 }
 
@@ -77,7 +77,7 @@ pub(super) fn sessions(context: &RelaysContext) -> Vec<Session> {
     sessions.collect()
 }
 
-/// Replaces the numbers of nodes in a sentence by their names.
+/// Replaces the node IDs in a message with node names.
 fn named(input: &StatusInput<'_>, text: &str) -> String {
     let word = |word: &str| {
         let end = word.trim_end_matches([':', ',', '.']).len();
@@ -125,7 +125,7 @@ pub(super) fn circuits(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<
     circuits.collect()
 }
 
-/// Whether new flows open on a circuit, for any link of the pair, or why they do so on others first.
+/// Describes whether a circuit takes new flows for any of the pair's links, or why other circuits are preferred.
 pub fn opens(context: &RelaysContext, key: CircuitKey, status: &CircuitStatus) -> String {
     let Some(circuit) = context.circuits.get(key) else { return "it is not established yet".to_owned() };
     if circuit.is_closing() {
@@ -166,7 +166,7 @@ fn registered_at(sessions: &[Arc<session::Session>], input: &StatusInput<'_>, li
     sessions.iter().filter_map(holds).collect()
 }
 
-/// Where a link listens, and how that goes; the latter is unknown while its actor is not up.
+/// Returns a link's listen address and listener state. The state is unknown while the link's actor is down.
 fn own_listener(context: &RelaysContext, link: LinkId, view: &LinkView) -> (Option<String>, Option<Listener>) {
     let published = addresses::link(&context.node.registry, link).and_then(|handle| handle.published());
     (view.listen.clone(), published.map(|(state, _)| state.listener.clone()))
@@ -203,7 +203,7 @@ pub(super) fn links(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<Lin
                 .and_then(|router| router.shared_listener(*id)),
         )
     });
-    // Of the routed links only those are of interest on which this node accepts connections.
+    // Show a routed link only if this node accepts connections for it.
     let links =
         links.filter(|(id, known, shared)| !id.leads_to_replica() || known.listen.is_some() || shared.is_some());
     let links = links.map(|(id, known, shared)| {
@@ -277,7 +277,7 @@ pub(super) fn relay_service(context: &RelaysContext) -> Option<RelayService> {
     })
 }
 
-/// The ends of every link of the fleet where its state is known, else of this node's links.
+/// Returns the ends of every link in the fleet if the fleet's state is known, or of this node's links otherwise.
 pub(super) fn ends(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<LinkEnds> {
     if let Some(agreed) = input.agreed.as_ref()
         && input.knows_fleet()

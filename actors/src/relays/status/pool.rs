@@ -1,4 +1,4 @@
-//! The relays: ready or not, independent of each other or not, and which nodes reach them.
+//! Builds the `status` section for the relay pool: readiness, failure domain independence, and reachability.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ use crate::{addresses, component::StatusInput, relays::RelaysContext};
 /// A relay with this capability votes on the leases of workloads. The name is kept stable (RP-62).
 const FAILOVER_CAPABILITY: &str = "availability_lease_v2";
 
-/// The maximum of circuits that are listed: more than a person reads.
+/// The maximum number of circuits listed, which is more than anyone would read.
 const CIRCUITS_SHOWN: usize = 1_000;
 
 pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays {
@@ -41,7 +41,7 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
     let list = known.into_iter().map(|(id, relay)| {
         let mut reachable_from = BTreeMap::new();
         let mut unreachable_from = BTreeMap::new();
-        // A relay's own report says nothing of the path to it.
+        // A relay's own report says nothing about the network path to it.
         for (from, report) in input.reports.iter().filter(|(from, _)| **from != id) {
             match report.relays.get(&id) {
                 Some(Ok(round_trip_us)) => drop(reachable_from.insert(input.name(*from), *round_trip_us)),
@@ -50,7 +50,7 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
             }
         }
         let record = state.and_then(|state| state.nodes.get(&id));
-        // A node that does not know the reports of others goes by the agreed verdict, and by what it reaches itself.
+        // Without the other nodes' reports, use the recorded verdict and this node's own session.
         let is_dialled = || addresses::session(&context.node.registry, id).is_some();
         let missed_here =
             input.present.is_none() && (relay.is_unreachable || context.session(id).is_none() && is_dialled());
@@ -79,7 +79,7 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
     Relays { circuits: circuits(input), ..summed(list.collect()) }
 }
 
-/// Revocations that a relay has not applied, by its own reports to the leader and to nodes with a session.
+/// Counts the revocations that a relay has not applied, based on what it reported to the leader and on its sessions.
 fn outstanding(input: &StatusInput<'_>, relay: NodeId, revocations: &Revocations) -> Option<PendingRevocations> {
     input.present.as_ref()?;
     let applied = input.applied.get(&relay).copied().unwrap_or_default();
@@ -94,7 +94,7 @@ fn drain_view(input: &StatusInput<'_>, relay: NodeId, drain: &Drain) -> DrainVie
     DrainView { since: drain.since, ends: drain.ends, unheard, progress }
 }
 
-/// The fleet's circuits by the reports of the nodes that dial them, the busiest first.
+/// Lists the fleet's circuits, busiest first, from the reports of the nodes that dial them.
 fn circuits(input: &StatusInput<'_>) -> Vec<CircuitLoad> {
     let all = input.reports.iter().flat_map(|(from, report)| report.circuits.iter().map(|circuit| (*from, circuit)));
     let mut all: Vec<_> = all.filter(|(from, circuit)| *from < circuit.peer).collect();
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(relay("fra", RelayState::Draining, false, "a").describe_state(), "draining");
     }
 
-    // Independence is counted from domains; what is not configured is not counted.
+    // Independence is computed from failure domains, and unconfigured domains do not count.
     #[test]
     fn independence_is_counted_and_what_is_shared_is_named() {
         let ready = RelayState::Ready;
