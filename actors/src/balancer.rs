@@ -1,10 +1,10 @@
-//! The database balancer's actors: one decides, and one for each database node probes it. Connections are tasks that
-//! read the last decision.
+//! The actors of the database balancer. One actor makes the routing decisions, and each database node has an actor that
+//! probes it. Connections are plain tasks that read the latest decision.
 //!
 //! ```text
 //! balancer              standalone, or in a node's tree as `balancers/NAME-N`
-//! ├─ probers          ─ NODE-N     one for each node
-//! └─ database         decides; its tasks accept connections
+//! ├─ probers          ─ NODE-N     one per database node
+//! └─ database         makes routing decisions; its tasks accept connections
 //! ```
 
 mod addresses;
@@ -81,18 +81,18 @@ type Me = Handle<DatabaseBalancer, Report>;
 /// The nodes of a database cluster: addresses by id.
 pub type Nodes = BTreeMap<String, String>;
 
-/// How a host has configured a balancer, without the list of its nodes.
+/// A balancer's local configuration, excluding its node list.
 #[derive(Clone, Debug)]
 pub struct BalancerConfig {
-    /// Creates the probes of nodes.
+    /// Creates the probe for each database node.
     pub probes: Arc<dyn DatabaseProbes>,
-    /// The settings of its decisions.
+    /// The probe and routing settings.
     pub settings: Settings,
     /// The address of the write port.
     pub rw: SocketAddr,
     /// The address of the read port.
     pub ro: Option<SocketAddr>,
-    /// The local address of connections to the nodes.
+    /// The source address of connections to the database nodes.
     pub source: Option<IpAddr>,
     /// Whether a PROXY header tells the nodes who the client is.
     pub proxy_protocol: bool,
@@ -102,28 +102,28 @@ pub struct BalancerConfig {
     pub protocol: Protocol,
     /// The language of errors that clients get.
     pub language: Language,
-    /// The maximum of open connections.
+    /// The maximum number of open connections.
     pub capacity: usize,
-    /// How long a node may be stale before its read connections are closed; for ever if none.
+    /// How long a node may be stale before its read connections are closed. `None` means that they are never closed.
     #[doc(hidden)]
     pub stale_grace: Option<Duration>,
 }
 
-/// What a standalone balancer is started with.
+/// The options for starting a standalone balancer.
 #[derive(Debug)]
 pub struct Options {
     pub clock: Arc<dyn Clock>,
-    /// Random numbers.
+    /// The source of random numbers.
     pub entropy: Arc<dyn Entropy>,
-    /// Sockets.
+    /// The source of sockets.
     pub network: Arc<dyn Network>,
     pub config: BalancerConfig,
     pub nodes: Nodes,
-    /// The database for what a restart must not forget.
+    /// The store for state that must survive a restart.
     pub store: Option<NodeStore>,
 }
 
-/// What the actors and the connections of one balancer share.
+/// State shared by the actors and connections of one balancer.
 #[derive(Debug)]
 struct Shared {
     /// The path of its supervisor in the tree.
@@ -138,13 +138,13 @@ struct Shared {
     splicer: Splicer,
     frontends: Vec<Arc<Frontend>>,
     started: MonotonicTime,
-    /// Probers started so far, for unique ids.
+    /// The number of probers started so far, used to make their ids unique.
     probers: AtomicU64,
     intake: Intake,
     parcel_kind: String,
-    /// What the deciding actor begins with after a handover.
+    /// The initial state of the `database` actor after a handover.
     successor: Mutex<Option<DatabaseBalancer>>,
-    /// What the deciding actor has left for the next worker.
+    /// The state that the `database` actor saved for the next worker.
     last_word: Mutex<Option<Predecessor>>,
 }
 
@@ -178,7 +178,7 @@ impl Shared {
         })
     }
 
-    /// The behavior of a balancer that knows only what is on its disk and in its node's snapshot.
+    /// Creates the behavior from the persisted state and the node's snapshot, without any handover state.
     fn behavior(&self, nodes: Nodes) -> DatabaseBalancer {
         let memory = self.memory.as_ref().map(PersistentMemory::load).unwrap_or_default();
         let mut balancer = DatabaseBalancer::new(self.config.settings.clone(), nodes, memory);
@@ -186,7 +186,7 @@ impl Shared {
         balancer
     }
 
-    /// The path of the deciding actor in the tree.
+    /// Returns the path of the `database` actor, which makes the routing decisions.
     fn database(&self) -> String {
         format!("{}/database", self.path)
     }
@@ -196,13 +196,13 @@ impl Shared {
     }
 }
 
-/// A running balancer, alone or as a role of a node.
+/// A handle to a running balancer, either standalone or part of a node.
 #[derive(Debug)]
 pub struct BalancerHandle {
     shared: Arc<Shared>,
     registry: ActorRegistry,
-    /// The tree of a standalone balancer. An async lock, so that a caller may stop waiting for the end without dropping
-    /// the tree.
+    /// The actor tree of a standalone balancer. The lock is async so that a caller can stop waiting for the tree to
+    /// exit without dropping the tree.
     root: tokio::sync::Mutex<Option<ActorTree>>,
 }
 
@@ -226,10 +226,9 @@ impl fmt::Display for StartError {
 
 impl std::error::Error for StartError {}
 
-/// Starts a standalone balancer with the connections that the last worker has left at `handover`.
+/// Starts a standalone balancer and adopts the connections that the previous worker left in `handover`.
 ///
-/// # Errors
-/// See [`StartError`]. If a port cannot be opened, the connections stay there for another worker.
+/// # Errors See [`StartError`]. If a port cannot be opened, the connections stay in `handover` for another worker.
 pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<BalancerHandle, StartError> {
     let clock = Arc::clone(&options.clock);
     let network = Arc::clone(&options.network);
@@ -252,7 +251,7 @@ pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<Ba
 /// The balancer's actors, in the order in which they start.
 fn children(shared: &Arc<Shared>, nodes: Nodes) -> Vec<ChildSpec> {
     let of = Arc::clone(shared);
-    // A restarted balancer begins with the list that it had last.
+    // A restarted balancer starts with its most recent node list.
     let listed = Arc::new(Mutex::new(nodes));
     vec![
         ChildSpec::supervisor("probers", Restart::Permanent, |_| Vec::new()),
@@ -272,19 +271,19 @@ fn children(shared: &Arc<Shared>, nodes: Nodes) -> Vec<ChildSpec> {
 struct DatabaseHandler {
     shared: Arc<Shared>,
     listed: Arc<Mutex<Nodes>>,
-    /// The address and the child of each node's prober.
+    /// The address and the child id of each node's prober.
     probers: BTreeMap<String, (String, String)>,
 }
 
 impl DatabaseHandler {
-    /// Adds and removes probers until they are those of `nodes`.
+    /// Adds and removes probers to match `nodes`.
     fn watch(&mut self, nodes: Nodes, me: &Me) -> Result<(), AddError> {
         lock(&self.listed).clone_from(&nodes);
         let path = format!("{}/probers", self.shared.path);
         let supervisor = me.registry().and_then(|registry| SupervisorHandle::find(&registry, &path));
         let supervisor = supervisor.ok_or_else(|| SendError::Down { path: path.into() })?;
         self.probers.retain(|node, (address, _)| nodes.get(node) == Some(address));
-        // Those of an earlier incarnation go as well.
+        // This also removes probers left by an earlier incarnation of the actor.
         let stay: Vec<&String> = self.probers.values().map(|(_, child)| child).collect();
         for child in supervisor.children().iter().filter(|child| !stay.contains(child)) {
             supervisor.remove(child)?;
@@ -341,7 +340,7 @@ impl EffectHandler<DatabaseBalancer> for DatabaseHandler {
             Effect::Log { line } => tracing::info!("{line}"),
             Effect::Leave { predecessor } => *lock(&self.shared.last_word) = Some(*predecessor),
             Effect::Reply { reply, report } => {
-                // The caller may have given up.
+                // The caller may have stopped waiting.
                 me.reply(reply, *report);
             }
         }
@@ -403,10 +402,9 @@ impl BalancerHandle {
         &self.registry
     }
 
-    /// Replaces the list of nodes; no connection is dropped for it (DB-44).
+    /// Replaces the node list without closing any connection (DB-44).
     ///
-    /// # Errors
-    /// When the balancer has stopped.
+    /// # Errors Fails if the balancer has stopped.
     pub fn set_nodes(&self, nodes: Nodes) -> Result<(), SendError> {
         self.database().ok_or_else(|| self.down())?.send(Event::Nodes { nodes })
     }
@@ -428,10 +426,9 @@ impl BalancerHandle {
         published.map(|(database, _)| database.unagreed(self.shared.clock.now())).unwrap_or_default()
     }
 
-    /// The state of the balancer.
+    /// Returns the balancer's status.
     ///
-    /// # Errors
-    /// When the deciding actor does not answer.
+    /// # Errors Fails if the `database` actor does not reply.
     pub async fn status(&self) -> Result<BalancerStatus, AskError> {
         let database = self.database().ok_or_else(|| self.down())?;
         let report = database.ask(CALL_TIMEOUT, |reply| Event::Asked { reply }).await?;
@@ -444,7 +441,7 @@ impl BalancerHandle {
         Some(status::collect(&self.shared, database.report(self.shared.clock.now())))
     }
 
-    /// Waits until a standalone balancer has ended by itself, and returns how.
+    /// Waits until a standalone balancer exits on its own, and returns the reason.
     pub async fn ended(&self) -> Exit {
         match self.root.lock().await.as_mut() {
             Some(root) => root.ended().await,
@@ -452,7 +449,7 @@ impl BalancerHandle {
         }
     }
 
-    /// Stops accepting, then ends every connection.
+    /// Stops accepting connections, then closes all open connections.
     pub async fn stop(&self) {
         let root = self.root.lock().await.take();
         if let Some(mut root) = root {
@@ -461,7 +458,7 @@ impl BalancerHandle {
         self.end();
     }
 
-    /// Closes the ports for good and ends every connection.
+    /// Permanently closes the ports and resets all connections.
     fn end(&self) {
         for listener in &self.shared.frontends {
             listener.close();
@@ -469,7 +466,7 @@ impl BalancerHandle {
         self.shared.connections.abort();
     }
 
-    /// Ends a standalone balancer at once, as a crash would.
+    /// Stops a standalone balancer immediately, as a crash would.
     pub fn kill(&self) {
         self.registry.kill_all();
         self.end();

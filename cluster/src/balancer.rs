@@ -1,15 +1,15 @@
-//! The database balancer: to which node of a database cluster each connection is routed.
+//! The database balancer, which routes each client connection to a node of a database cluster.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | which node is the primary, which ones take reads, what is closed | [`database`] |
-//! | the client's real address, as the proxy in front reports it | [`proxy_header`] |
-//! | the error that a client gets when no node is available | [`client_error`] |
-//! | how a PostgreSQL client's request to cancel a query is recognized | [`cancel`] |
-//! | what the cluster agrees on, and what its nodes see and report of that | [`view`] |
-//! | how that changes | `rules` |
-//! | the highest epochs of database nodes | [`epochs`] |
-//! | every bound of it and its reason | [`limits`] |
+//! | Choosing the primary and the read replicas, and closing connections | [`database`] |
+//! | The PROXY header, which carries the client's real address | [`proxy_header`] |
+//! | The error that a client receives when no node is available | [`client_error`] |
+//! | Recognizing PostgreSQL cancel requests | [`cancel`] |
+//! | Balancer records, snapshot views and reports | [`view`] |
+//! | Adding, changing and removing balancers | `rules` |
+//! | The highest epochs of database nodes | [`epochs`] |
+//! | Limits and their reasons | [`limits`] |
 
 use std::collections::BTreeMap;
 
@@ -38,8 +38,8 @@ pub mod view;
 #[derive(Clone, Copy, Debug)]
 pub struct Balancer;
 
-/// What changes the cluster's database balancers. The log never holds this type: it has variants of `Action` for these
-/// changes, which are older than the list of capabilities.
+/// A change to the cluster's database balancers. This type is never written to the Raft log. The log stores these
+/// changes as variants of `Action`, which predate the list of capabilities.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerAction {
     /// `Action::BalancerAdd`
@@ -53,9 +53,9 @@ pub enum BalancerAction {
     #[serde(skip)]
     Set {
         name: Name,
-        /// What it becomes, as a whole.
+        /// The new spec, which replaces the old spec completely.
         spec: BalancerSpec,
-        /// The version of it that the proposer changed.
+        /// The version of the balancer that the change is based on.
         changed: Version,
     },
     /// `Action::BalancerRemove`
@@ -82,7 +82,7 @@ impl Capability for Balancer {
         }
     }
 
-    /// The balancers that the node runs. No other node learns the addresses of their databases.
+    /// Returns the balancers that the node runs. Other nodes do not learn the addresses of those databases.
     fn view(records: &Self::Records, node: NodeId, _cluster: &dyn ClusterInfo) -> Self::View {
         let own = records.iter().filter(|(_, record)| record.spec.on.contains(&node));
         let view = |record: &BalancerRecord| BalancerView {

@@ -1,5 +1,5 @@
-//! The standalone database balancer: its configuration, the real probes, the admin port, and its run from start to
-//! stop. [`configs`] has what is needed to run it as part of a node.
+//! The standalone database balancer: its configuration, the real probes, the admin port, and its lifecycle. [`configs`]
+//! contains the code that runs a balancer as part of a node.
 
 mod admin;
 pub mod config;
@@ -50,32 +50,30 @@ use crate::handover::SystemHandover;
 pub use admin::exposition;
 pub use keys::SCHEMA;
 
-/// Descriptors that are not for connections: the runtime, listeners, log, signals, and clients of the admin port.
+/// File descriptors reserved for the runtime, listeners, the log, signals and clients of the admin port.
 const DESCRIPTORS_OWN: u64 = 32;
-/// Descriptors of one node's probe: its connection, the driver's local port, and a name look-up.
+/// File descriptors reserved for each node's probe: its connection, the driver's local port and a name lookup.
 const DESCRIPTORS_PER_NODE: u64 = 6;
-/// The largest share of all descriptors for the network's pipes.
+/// The divisor for the share of file descriptors that the network's pipes may use.
 const DESCRIPTORS_PIPES_SHARE: u64 = 16;
 
-/// The monitoring account's password in the environment.
+/// Reads the monitoring account's password from the environment.
 fn password() -> Option<String> {
     std::env::var(PASSWORD_VARIABLE).ok().filter(|password| !password.is_empty())
 }
 
-/// Reads the configuration at `path` of a balancer with or without a list of nodes, with the password from the
-/// environment.
+/// Loads the balancer configuration at `path`, using the password from the environment. `list` says where the node list
+/// comes from.
 ///
-/// # Errors
-/// When it cannot be read or is wrong.
+/// # Errors Fails if the file is unreadable or invalid.
 pub fn load_with(path: &Path, list: NodeSource) -> Result<Config, Failure> {
     config::load(path, list, password())
 }
 
-/// Reads the configuration at `path` of a balancer with or without a list of nodes, and looks at the places where it would
-/// write. Nothing is created. A missing right is a warning, since the balancer may run as another user.
+/// Loads the balancer configuration at `path` and checks the paths that the balancer would write to, without creating
+/// anything. A missing permission is only a warning, because the balancer may run as a different user.
 ///
-/// # Errors
-/// When it cannot be read or is wrong, or the balancer could not start with it.
+/// # Errors Fails if the file is unreadable or invalid, or if the balancer could not start with it.
 pub fn check(path: &Path, list: NodeSource) -> Result<Config, Failure> {
     let mut config = load_with(path, list)?;
     if list == NodeSource::Cluster {
@@ -93,7 +91,7 @@ pub fn check(path: &Path, list: NodeSource) -> Result<Config, Failure> {
     Ok(config)
 }
 
-/// Whether a file could be written, or a directory with its parents.
+/// Checks that a file could be written, or that a directory could be created along with its parents.
 fn check_writable(place: &Path, is_directory: bool) -> io::Result<()> {
     let place = std::path::absolute(place)?;
     let found = match place.metadata() {
@@ -106,7 +104,7 @@ fn check_writable(place: &Path, is_directory: bool) -> io::Result<()> {
     Ok(access(found.unwrap_or(&place), Access::WRITE_OK)?)
 }
 
-/// The settings of a balancer on its host, for at most so many connections.
+/// Builds the configuration for the balancer's actors, with a limit of `capacity` connections.
 fn setup(config: Config, probes: SystemProbes, capacity: usize) -> BalancerConfig {
     BalancerConfig {
         protocol: config.probe.engine.protocol(),
@@ -123,10 +121,9 @@ fn setup(config: Config, probes: SystemProbes, capacity: usize) -> BalancerConfi
     }
 }
 
-/// Runs the balancer of the configuration at `path` in the foreground until a signal. `log` overrides its `log_file`.
+/// Runs the balancer configured at `path` in the foreground until it receives a signal. `log` overrides `log_file`.
 ///
-/// # Errors
-/// What kept it from starting, or why it ended by itself.
+/// # Errors Fails if the balancer cannot start or exits unexpectedly.
 pub fn run(path: &Path, log: Option<&PathBuf>) -> Result<(), Failure> {
     let config = load_with(path, NodeSource::Own)?;
     let file = log.or(config.log_file.as_ref());
@@ -137,13 +134,13 @@ pub fn run(path: &Path, log: Option<&PathBuf>) -> Result<(), Failure> {
     runtimes::run_balancer(live(path, config))
 }
 
-/// The maximum number of connections: the descriptors that this process may have, without those of probes, the admin
-/// port and pipes (DB-33).
+/// Returns the maximum number of connections. It is derived from the process's file descriptor limit, minus the
+/// descriptors reserved for probes, the admin port and pipes (DB-33).
 fn capacity(nodes: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
-    // The system's default limit is low, and each process may raise it.
+    // The default soft limit is low.
     if limit.current != limit.maximum {
-        // This cannot fail: every process may raise it up to its maximum.
+        // This cannot fail, because every process may raise its soft limit to the hard limit.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
     }
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::from(u32::MAX));
@@ -151,8 +148,8 @@ fn capacity(nodes: usize) -> usize {
     (descriptors.saturating_sub(kept) / 2).max(1) as usize
 }
 
-/// Opens the store for what a restart must not forget, and locks its directory. If no directory is configured and the
-/// default one cannot be used, this returns `None`, and the balancer runs without a store.
+/// Opens the store for persistent state and locks its directory. If no directory is configured and the default
+/// directory is unusable, this returns `None` and the balancer runs without a store.
 fn open_store(path: &Path, config: &Config) -> Result<Option<(DataDirectory, NodeStore)>, Failure> {
     let given = std::env::var("STATE_DIRECTORY").ok().filter(|given| !given.is_empty());
     let named = config.data.clone().or_else(|| given.as_deref().map(state_directory));
@@ -223,7 +220,7 @@ async fn live(path: &Path, config: Config) -> Result<(), Failure> {
     instruction.map(drop).map_err(failed)
 }
 
-/// Ends the process.
+/// Hands the connections over to the supervisor and exits the process.
 async fn hand_over(balancer: &BalancerHandle, handover: &SystemHandover) {
     let Detached { kept, reset } = balancer.detach().await;
     if let Err(error) = balancer.deposit(handover).await {
@@ -234,7 +231,8 @@ async fn hand_over(balancer: &BalancerHandle, handover: &SystemHandover) {
     worker::leave(kept, reset);
 }
 
-/// The file of a running balancer. Its list of nodes (DB-44) and the monitoring account's password change in place.
+/// The configuration file of a running balancer. The node list (DB-44) and the monitoring account's password are
+/// reloaded in place.
 struct StartedFile<'a> {
     path: &'a Path,
     started: &'a Config,

@@ -1,4 +1,4 @@
-//! The addresses of one database node: what its name last resolved to, and which of them answers.
+//! Tracks the addresses that a database node's name resolves to, and which of them responds.
 
 use std::{io, net::SocketAddr, sync::Mutex, time::Duration};
 
@@ -10,13 +10,13 @@ use postroad_transport::network::{Pending, race::race};
 /// Shared by the probes of one node, which may overlap.
 pub(super) struct Addresses {
     listed: String,
-    /// How long a probe waits for a better result when it already has a usable one. It waits this long for the resolver
-    /// if addresses are known, and for the preferred address if another address has refused.
+    /// How long a probe waits for a better result when it already has a usable one. This applies to the resolver if
+    /// addresses are already known, and to the preferred address if another address rejected the probe.
     grace: Duration,
-    /// For how many unanswered probes the other addresses are tried only after the address in use has failed. A change
-    /// of address closes the write connections, so a slow answer alone must not cause one.
+    /// The number of unanswered probes during which other addresses are tried only after the current address fails.
+    /// Changing the address closes the write connections, so a slow response alone must not trigger a change.
     patience: u64,
-    /// A look-up outlives the probe that began it, so that a resolver that hangs is asked once at a time.
+    /// A lookup outlives the probe that started it, so that a hung resolver has only one query in flight.
     lookup: tokio::sync::Mutex<Option<Pending<Vec<SocketAddr>>>>,
     known: Mutex<Known>,
 }
@@ -24,31 +24,30 @@ pub(super) struct Addresses {
 #[derive(Default)]
 struct Known {
     all: Vec<SocketAddr>,
-    /// The one that answered last.
+    /// The address that responded most recently.
     used: Option<SocketAddr>,
-    /// Probes that have begun since.
+    /// The number of probes started since that response.
     unanswered: u64,
     is_resolver_failing: bool,
 }
 
 impl Addresses {
-    /// The addresses of the `host:port` in `listed`. `remembered` is the address at which the node answered an earlier
-    /// run of the balancer.
+    /// Tracks the addresses of the `host:port` in `listed`. `remembered` is the address at which the node responded
+    /// during a previous run of the balancer.
     pub(super) fn new(listed: String, settings: &Settings, remembered: Option<SocketAddr>) -> Self {
         Self {
             listed,
             grace: Duration::from_millis(settings.timeout_ms) / LOOKUP_WAIT_SHARE,
-            // The last probe before the node would be excluded tries all.
+            // The last probe before the node would be excluded tries all addresses.
             patience: settings.unhealthy_after.saturating_sub(1).max(1),
             lookup: tokio::sync::Mutex::default(),
             known: Mutex::new(Known { all: remembered.into_iter().collect(), ..Known::default() }),
         }
     }
 
-    /// Looks the name up again. While the resolver fails or hangs, the last addresses stay.
+    /// Resolves the name again. If the resolver fails or hangs, the previous addresses are kept.
     ///
-    /// # Errors
-    /// The resolver's, if no address is known.
+    /// # Errors Returns the resolver's error if no address is known.
     pub(super) async fn refresh<P: Future<Output = ()>>(
         &self,
         resolve: impl FnOnce(&str) -> Pending<Vec<SocketAddr>>,
@@ -85,13 +84,13 @@ impl Addresses {
         Ok(())
     }
 
-    /// Makes an `attempt` at the address in use, and at the others if that fails or has been silent.
+    /// Runs `attempt` against the current address, and against the other addresses if the current one fails or has been
+    /// unresponsive.
     ///
-    /// A refusal at another address shows that the node is alive. But the account may be admitted only at the preferred one,
-    /// so that gets more time, and stays preferred.
+    /// A rejection from another address shows that the node is alive. However, the account may be allowed only at the
+    /// preferred address, so that address gets more time and stays preferred.
     ///
-    /// # Errors
-    /// As [`race`].
+    /// # Errors See [`race`].
     pub(super) async fn try_all<T, E, A, P>(
         &self,
         sleep: impl Fn(Duration) -> P,
@@ -134,7 +133,7 @@ impl Addresses {
         Ok(done)
     }
 
-    /// The order of attempts, and whether each waits for the failure of the one before.
+    /// Returns the order of attempts, and whether each attempt must wait for the previous one to fail.
     fn begin_probe(&self) -> (Vec<SocketAddr>, bool) {
         let mut known = lock(&self.known);
         let mut order = known.all.clone();
@@ -160,11 +159,11 @@ mod tests {
         Hangs,
     }
 
-    /// After how many milliseconds the ports 1 and 2 answer. `None` refuses.
+    /// The response delays of ports 1 and 2 in milliseconds. `None` refuses the connection.
     type Delays = [Option<u64>; 2];
 
     const FAST: Option<u64> = Some(1);
-    /// It answers after this time that the account is not admitted.
+    /// A port with this delay rejects the account.
     const DENIES: Option<u64> = Some(2);
     const LATE: Option<u64> = Some(300);
     const SLOW: Option<u64> = Some(900);
@@ -174,7 +173,7 @@ mod tests {
         SocketAddr::from(([10, 0, 0, 1], port))
     }
 
-    /// The port that answers one probe.
+    /// Runs one probe and returns the port that responded.
     async fn probe(addresses: &Addresses, resolver: Resolver, delays: Delays) -> Option<u16> {
         let resolve = |_: &str| -> Pending<Vec<SocketAddr>> {
             match resolver {

@@ -1,5 +1,5 @@
-//! PostgreSQL's cancel requests on the read port. Only the node that runs the query knows the request's key, and the
-//! balancer does not know which one that is, so all get the request (DB-47).
+//! Forwards PostgreSQL cancel requests that arrive on the read port. Only the node that runs the query knows the
+//! request's key. The balancer cannot tell which node that is, so it sends the request to all of them (DB-47).
 
 use std::{
     future::poll_fn,
@@ -39,8 +39,8 @@ pub(super) async fn read_beginning(client: &mut TcpStream, clock: &dyn Clock) ->
     Ok(bytes)
 }
 
-/// Sends `request` over the connections to all `nodes`. The client takes the end of its connection as the sign that the
-/// request has arrived, so that comes last.
+/// Sends `request` to all `nodes`. The client's connection is closed last, because the client treats the close as
+/// confirmation that the request arrived.
 pub(super) async fn forward(mut client: TcpStream, request: &[u8], nodes: Vec<Pending<TcpStream>>, clock: &dyn Clock) {
     let mut sending = JoinSet::new();
     for node in nodes {
@@ -48,11 +48,11 @@ pub(super) async fn forward(mut client: TcpStream, request: &[u8], nodes: Vec<Pe
     }
     tokio::select! {
         biased;
-        // A node that cannot be reached runs no query that could be cancelled from here.
+        // A query on an unreachable node cannot be canceled from here anyway.
         _ = sending.join_all() => {}
         () = sleep(clock, CONNECT_TIMEOUT) => {}
     }
-    // An error means that the client has gone.
+    // An error means that the client has disconnected.
     let _ = poll_fn(|context| client.write.poll_shutdown(context)).await;
 }
 
@@ -65,7 +65,7 @@ async fn send(connecting: Pending<TcpStream>, request: Vec<u8>) -> io::Result<()
             count => rest = &rest[count..],
         }
     }
-    // The node answers nothing, and closes once it has acted.
+    // The node sends no reply. It closes the connection after handling the request.
     read(&mut node, &mut [0]).await?;
     poll_fn(|context| node.write.poll_shutdown(context)).await
 }
@@ -81,7 +81,7 @@ async fn read(stream: &mut TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// The connection as it was before `bytes` were read from it.
+/// Puts `bytes` back, so that the next reads from the connection return them first.
 pub(super) fn unread(client: TcpStream, bytes: Vec<u8>) -> TcpStream {
     TcpStream { read: Box::new(Unread { bytes, rest: client.read }), ..client }
 }

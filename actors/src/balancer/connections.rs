@@ -1,5 +1,5 @@
-//! The open connections of the balancer: counted by the node that they are routed to, and closed when a write
-//! connection's node is no longer the primary. Connections read the last decision here, so that none waits for an
+//! The balancer's connection table. It counts open connections per database node, and closes write connections when
+//! their node stops being the primary. It also holds the latest routing decision, so that connections never wait for an
 //! actor.
 
 mod carried;
@@ -42,33 +42,33 @@ pub struct RoutedConnection {
     pub port: Port,
     /// The node that it was routed to.
     pub target: Arc<Target>,
-    /// The generation of that choice.
+    /// The routing generation of that choice.
     pub generation: u64,
 }
 
-/// A connection that was accepted.
+/// An accepted connection.
 #[derive(Default)]
 struct Open {
-    /// Distinguishes it from earlier ones in the same slot.
+    /// Distinguishes this connection from earlier connections in the same slot.
     serial: u64,
-    /// Its task, once that is known here.
+    /// The connection's task, once it has been registered.
     task: Option<AbortHandle>,
     bound: Option<RoutedConnection>,
     /// Whether bytes may flow to its node.
     confirmed: bool,
-    /// Whether to abort it as soon as its task is known.
+    /// Whether to abort the task as soon as it is registered.
     ending: bool,
-    /// Whether its client is being told that no node takes it.
+    /// Whether the client is being sent a "no node available" error.
     is_refused: bool,
 }
 
 impl Open {
-    /// Its route, if bytes may flow there.
+    /// Returns the connection's route once it has been confirmed.
     const fn flows(&self) -> Option<&RoutedConnection> {
         if self.confirmed { self.bound.as_ref() } else { None }
     }
 
-    /// Ends it, with a reset.
+    /// Resets the connection.
     fn end(&mut self) {
         self.ending = true;
         if let Some(task) = &self.task {
@@ -80,19 +80,20 @@ impl Open {
 #[derive(Default)]
 struct OfNode {
     counts: Counts,
-    /// Where its last connection went.
+    /// The address of the latest connection to the node.
     address: Option<SocketAddr>,
-    /// The number of the node's last answer to a probe, and the connections that were open when it came.
+    /// The sequence number of the node's latest probe response, and the number of connections that were open when it
+    /// arrived.
     answer: u64,
     counted: u64,
 }
 
-/// Connections in reusable slots, so that thousands of short ones are cheap.
+/// A slab of connections. Slots are reused, which keeps thousands of short connections cheap.
 #[derive(Default)]
 struct Slots {
     all: Vec<Option<Open>>,
     free: Vec<usize>,
-    /// Connections so far.
+    /// The total number of connections so far.
     last: u64,
 }
 
@@ -132,7 +133,7 @@ impl Slots {
     }
 }
 
-/// Whether bytes of a write connection may flow to another node than `but`.
+/// Whether this is a confirmed write connection to a node other than `but`.
 fn writes_elsewhere(open: &Open, but: Option<&str>) -> bool {
     open.flows().is_some_and(|bound| bound.port == Port::Rw && Some(bound.target.node.as_str()) != but)
 }
@@ -147,9 +148,9 @@ struct Inner {
     last_reader: Option<Arc<Target>>,
     rw: Totals,
     ro: Totals,
-    /// Whether write connections of the last worker wait for a decision.
+    /// Whether write connections inherited from the previous worker are paused until a routing decision.
     holds_writes: bool,
-    /// The connections for the next worker, from the moment at which they are handed over.
+    /// Collects the connections for the next worker once a handover has started.
     leaving: Option<Vec<(RoutedConnection, Splice)>>,
 }
 
@@ -205,7 +206,8 @@ pub struct Connections {
     inner: Mutex<Inner>,
     capacity: usize,
     freed: Notify,
-    /// Notified at each routing, when writes are closed, and when a table that is leaving has become empty.
+    /// Notified when the routing is updated, when write connections are closed, and when the table becomes empty during
+    /// a handover.
     changed: Notify,
 }
 
@@ -220,7 +222,7 @@ impl Connections {
         Self { capacity, ..Self::default() }
     }
 
-    /// The maximum of open connections.
+    /// The maximum number of open connections.
     pub const fn capacity(&self) -> usize {
         self.capacity
     }
@@ -240,7 +242,7 @@ impl Connections {
         self.changed.notify_waiters();
     }
 
-    /// Ends the write connections to all nodes but `but`, with a reset; returns how many.
+    /// Resets the write connections to all nodes except `but`, and returns their number.
     pub(super) fn close_writes(&self, but: Option<&str>) -> usize {
         let mut inner = lock(&self.inner);
         let old = inner.slots.all.iter_mut().flatten().filter(|open| writes_elsewhere(open, but));
@@ -250,7 +252,7 @@ impl Connections {
         closed
     }
 
-    /// Ends the read connections to a node, with a reset; returns how many.
+    /// Resets the read connections to a node, and returns their number.
     pub(super) fn close_reads(&self, node: &str) -> usize {
         let mut closed = 0;
         for open in lock(&self.inner).slots.all.iter_mut().flatten() {
@@ -262,7 +264,7 @@ impl Connections {
         closed
     }
 
-    /// The counters of each port: rw, ro.
+    /// Returns the counters of the write port and the read port, in that order.
     pub fn totals(&self) -> (Totals, Totals) {
         let inner = lock(&self.inner);
         (inner.rw, inner.ro)
@@ -286,12 +288,13 @@ impl Connections {
         inner.slots.iter().filter(|open| writes_elsewhere(open, primary)).count()
     }
 
-    /// The connections over which bytes may flow.
+    /// Returns the connections whose route has been confirmed.
     pub fn bound(&self) -> Vec<RoutedConnection> {
         lock(&self.inner).slots.iter().filter_map(Open::flows).cloned().collect()
     }
 
-    /// Where a read connection may be: at the nodes that get new ones, and at those that still have some.
+    /// Returns every address that may have a read connection: the nodes that receive new reads, and the nodes that
+    /// still have open ones.
     pub(super) fn read_addresses(&self) -> BTreeSet<SocketAddr> {
         let inner = lock(&self.inner);
         let routed = inner.routing.readers.iter().map(|reader| reader.target.address);
@@ -304,7 +307,7 @@ impl Connections {
         lock(&self.inner).routing.clone()
     }
 
-    /// Waits for room for another connection; `None` where there is room.
+    /// Returns a future that waits for a free slot, or `None` if a slot is already free.
     pub(super) fn wait_for_room(&self) -> Option<impl Future<Output = ()> + '_> {
         if self.has_room() {
             return None;
@@ -312,7 +315,7 @@ impl Connections {
         Some(async {
             loop {
                 let mut freed = pin!(self.freed.notified());
-                // Before the check, so that room freed right after it is not missed.
+                // Register before the check, so that a slot freed right after the check is not missed.
                 freed.as_mut().enable();
                 if self.has_room() {
                     return;
@@ -333,7 +336,7 @@ impl Connections {
     {
         let (number, serial) = lock(&self.inner).slots.add();
         let running = tokio::spawn(task(ConnectionGuard { table: Arc::clone(self), number }));
-        // One that has already ended has freed its slot, and another may be there.
+        // The task may already have finished, and another connection may have taken its slot.
         let mut inner = lock(&self.inner);
         let is_leaving = inner.leaving.is_some();
         if let Some(open) = inner.slots.get(number).filter(|open| open.serial == serial) {
@@ -344,7 +347,7 @@ impl Connections {
         }
     }
 
-    /// Ends every connection at once, with a reset: the balancer stops.
+    /// Resets every connection immediately. Called when the balancer stops.
     pub(super) fn abort(&self) {
         for open in lock(&self.inner).slots.all.iter_mut().flatten() {
             open.end();
@@ -359,8 +362,8 @@ pub(crate) struct ConnectionGuard {
 }
 
 impl ConnectionGuard {
-    /// Chooses a node that was not `tried`; the choice counts as open from now on, so that a burst spreads (DB-4). It
-    /// replaces an earlier choice.
+    /// Chooses a node that is not in `tried`, replacing any earlier choice. The connection counts toward that node's
+    /// load immediately, so that a burst is spread across nodes (DB-4).
     pub(super) fn choose(&self, port: Port, tried: &BTreeSet<String>) -> Result<Arc<Target>, RoutingError> {
         let mut guard = lock(&self.table.inner);
         let inner = &mut *guard;
@@ -396,8 +399,8 @@ impl ConnectionGuard {
         Ok(target)
     }
 
-    /// Returns whether the chosen node is still a valid target. If it is, the connection is from then on closed as soon
-    /// as that changes (DB-22).
+    /// Returns whether the chosen node is still a valid target. If so, the connection is registered to be closed as
+    /// soon as that changes (DB-22).
     pub(super) fn confirm(&self) -> bool {
         let mut guard = lock(&self.table.inner);
         let inner = &mut *guard;
@@ -414,7 +417,7 @@ impl ConnectionGuard {
         true
     }
 
-    /// Counts a refused connection.
+    /// Counts a rejected connection.
     pub(super) fn refuse(&self, port: Port) {
         let mut inner = lock(&self.table.inner);
         inner.totals(port).refused += 1;

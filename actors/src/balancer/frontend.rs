@@ -1,5 +1,5 @@
-//! One listening port of a balancer: opened at the start, or as soon as that succeeds, and kept through restarts of the
-//! actor.
+//! One listening port of a balancer. The port is opened at startup, or as soon as it becomes available, and stays open
+//! when the actor restarts.
 
 use std::{
     fmt, io,
@@ -22,10 +22,10 @@ pub(super) struct Frontend {
 }
 
 enum State {
-    /// Not open, and why not if it was tried.
+    /// Not open. Holds the error if an attempt to open it failed.
     Shut(Option<String>),
     Open(Arc<dyn TcpListener>),
-    /// Closed for good.
+    /// Permanently closed.
     Ended,
 }
 
@@ -40,7 +40,7 @@ impl Frontend {
         Self { port, wanted, state: Mutex::new(State::Shut(None)) }
     }
 
-    /// The listener, opened if it is not.
+    /// Returns the listener, opening it if necessary.
     pub(super) fn open(&self, network: &dyn Network) -> io::Result<Arc<dyn TcpListener>> {
         let mut state = lock(&self.state);
         match &*state {
@@ -56,7 +56,7 @@ impl Frontend {
         opened
     }
 
-    /// Waits until the listener can be opened: an address in use may become free.
+    /// Retries until the listener opens, because an address that is in use may become free.
     pub(super) async fn opened(&self, shared: &Shared) -> Arc<dyn TcpListener> {
         let mut logged = false;
         loop {
@@ -74,7 +74,7 @@ impl Frontend {
         }
     }
 
-    /// The address where it listens, or will.
+    /// Returns the bound address, or the configured address if the port is not open.
     pub(super) fn address(&self) -> SocketAddr {
         match &*lock(&self.state) {
             State::Open(listener) => listener.local_address().unwrap_or(self.wanted),
@@ -82,7 +82,7 @@ impl Frontend {
         }
     }
 
-    /// Why it could not be opened, while it is not.
+    /// Returns the last error if the port could not be opened.
     pub(super) fn failure(&self) -> Option<String> {
         match &*lock(&self.state) {
             State::Shut(failure) => failure.clone(),
@@ -90,7 +90,7 @@ impl Frontend {
         }
     }
 
-    /// Closes it for good.
+    /// Closes the port permanently.
     pub(super) fn close(&self) {
         *lock(&self.state) = State::Ended;
     }

@@ -1,7 +1,7 @@
-//! Passes a balancer's connections and what it knows to the next worker, and takes those of the last one.
+//! Hands a balancer's connections and state to the next worker, and takes them over from the previous worker.
 //!
-//! A balancer's parcels are its [`Predecessor`], followed by one for each connection. A path can stop between any two
-//! polls, so bytes flow until the deposit, and the balancer never defers a handover.
+//! A balancer deposits its [`Predecessor`] as the first parcel, followed by one parcel per connection. Forwarding can
+//! stop between any two polls, so data flows until the deposit and the balancer never defers a handover.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -21,17 +21,17 @@ use crate::{
     splice_parcel,
 };
 
-/// How often a handover looks whether every accepted client has reached its node. That takes one round trip.
+/// How often a handover checks whether every accepted client is connected to its node. Connecting takes one round trip.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How long the deciding actor has for its last answer. Applications wait meanwhile.
+/// How long the `database` actor has to return its final state. Applications are waiting during this time.
 const LAST_WORD_WITHIN: Duration = Duration::from_millis(500);
 
 /// The label of a connection's parcel.
 type Route = (Port, Target);
 
 impl Shared {
-    /// Takes over what the last worker has left of this balancer, before its actors start.
+    /// Takes over the state and connections that the previous worker left. Called before the balancer's actors start.
     pub(super) fn take_over(self: &Arc<Self>, handover: &dyn Handover, nodes: &Nodes) {
         let mut parcels = handover.take(&self.parcel_kind).into_iter();
         let Some(first) = parcels.next() else { return };
@@ -68,7 +68,7 @@ impl BalancerHandle {
         intake.close();
         let until = clock.now().saturating_add(FIRST_MESSAGE_WAIT + CONNECT_TIMEOUT);
         loop {
-            // Also before the first look, for a client that is being accepted on another thread.
+            // Sleep before the first check too, in case another thread is accepting a client.
             sleep(&**clock, LOOK_INTERVAL).await;
             let (carried, opening) = connections.carried_and_opening();
             if opening == 0 || clock.now() >= until {
@@ -82,12 +82,12 @@ impl BalancerHandle {
         self.shared.intake.open();
     }
 
-    /// Leaves every connection for the next worker. The balancer has to be stopped afterwards.
+    /// Deposits every connection for the next worker. The balancer must be stopped afterwards.
     ///
-    /// # Errors
-    /// Why some connections were not kept. They are reset.
+    /// # Errors Fails if some connections could not be deposited. Those connections are reset.
     pub async fn deposit(&self, handover: &dyn Handover) -> io::Result<()> {
-        // In this order: the answer shows that each connection which the predecessor's decision ends has been ended.
+        // The order matters. The actor's reply proves that every connection that its last decision closes has been
+        // closed.
         let predecessor = self.last_word().await;
         let connections = self.shared.connections.leave().await.into_iter();
         let mut parcels = vec![Parcel { bytes: codec::encode(&predecessor), connections: Vec::new() }];
@@ -97,8 +97,8 @@ impl BalancerHandle {
         handover.deposit(&self.shared.parcel_kind, parcels)
     }
 
-    /// The state of the deciding actor. If that does not answer, the successor gets the last routing alone, and probes
-    /// before it passes writes on.
+    /// Returns the final state of the `database` actor. If the actor does not reply, the successor gets only the last
+    /// routing and must probe before it forwards writes.
     async fn last_word(&self) -> Predecessor {
         if let Some(database) = self.database()
             && let Err(error) = database.ask(LAST_WORD_WITHIN, |reply| Event::Leaving { reply }).await

@@ -1,4 +1,4 @@
-//! Stores what a balancer must remember after a restart, as one value in its host's store.
+//! Persists the state that a balancer needs after a restart as a single value in the host's store.
 
 use postroad_cluster::balancer::database::memory::Memory;
 use postroad_core::codec;
@@ -17,7 +17,7 @@ impl PersistentMemory {
         Self { store, key: format!("balancer/{name}").into_bytes() }
     }
 
-    /// Reads the stored memory. If it cannot be read, the balancer serves with an empty one.
+    /// Loads the persisted state. If it cannot be read, the balancer starts with an empty state.
     pub(super) fn load(&self) -> Memory {
         let read = self.store.get(Table::Setting, &self.key).map_err(|error| error.to_string());
         let kept = read
@@ -29,7 +29,7 @@ impl PersistentMemory {
         .unwrap_or_default()
     }
 
-    /// Replaces the stored memory, without waiting for the disk.
+    /// Replaces the persisted state without waiting for the disk.
     pub(super) fn keep(&self, memory: &Memory) {
         let write = KeyWrite { table: Table::Setting, key: self.key.clone(), value: Some(codec::encode(memory)) };
         let done = |kept: Result<(), _>| {
@@ -37,7 +37,7 @@ impl PersistentMemory {
                 tracing::error!(%error, "cannot store the database epochs: a restart will forget them");
             }
         };
-        // An error is also told to `done`.
+        // Errors are also passed to `done`.
         let _ = self.store.write_then(vec![write], Box::new(done));
     }
 }

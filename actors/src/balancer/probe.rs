@@ -1,4 +1,4 @@
-//! The probe port: asks one node of a database cluster for its state.
+//! The port through which the balancer queries a database node for its state.
 
 use std::{
     fmt,
@@ -10,19 +10,20 @@ use std::{
 
 use postroad_cluster::balancer::database::evidence::{LeaderLock, ProbeResult};
 
-/// A running probe. It is cancelled, by dropping it, when it takes too long.
+/// A running probe. It is canceled by being dropped when it times out.
 pub type ProbeFuture<'a> = Pin<Box<dyn Future<Output = ProbeResult> + Send + 'a>>;
 
-/// A running question for a leader lock.
+/// A running leader lock query.
 pub type LockFuture<'a> = Pin<Box<dyn Future<Output = Option<LeaderLock>> + Send + 'a>>;
 
 /// The probe of one node.
 pub trait DatabaseProbe: Send + Sync + 'static {
-    /// Probes the node at `address` once; another probe may still be under way. The connection is kept for some further
-    /// probes, so that a node that accepts no more connections can still be probed.
+    /// Probes the node at `address` once. Another probe may still be in flight. The connection is reused for several
+    /// probes, so that a node can still be probed when it accepts no more connections.
     fn probe(&self, address: SocketAddr) -> ProbeFuture<'_>;
 
-    /// Asks Patroni beside the node at `address` for its leader lock; nothing where it is not configured.
+    /// Queries the Patroni agent of the node at `address` for the leader lock. Returns `None` if Patroni is not
+    /// configured.
     fn leader_lock(&self, _address: SocketAddr) -> LockFuture<'_> {
         Box::pin(ready(None))
     }
@@ -30,10 +31,10 @@ pub trait DatabaseProbe: Send + Sync + 'static {
 
 /// Creates probes.
 pub trait DatabaseProbes: Send + Sync + fmt::Debug + 'static {
-    /// The probe of the node with this id, not connected yet.
+    /// Creates an unconnected probe for the node with this id.
     fn of(&self, node: &str) -> Arc<dyn DatabaseProbe>;
 
-    /// Names the chosen primary. The position of a replica counts only transactions that this node has.
+    /// Sets the current primary. A replica's position counts only the transactions that the primary has.
     #[doc(hidden)]
     fn set_primary(&self, _node: &str) {}
 }

@@ -19,7 +19,7 @@ type Me = Handle<Prober>;
 
 /// Carries out a prober's effects.
 pub(super) struct ProberHandler {
-    /// The path of the deciding actor in the tree.
+    /// The path of the `database` actor.
     database: String,
     node: String,
     listed: String,
@@ -42,14 +42,15 @@ impl ProberHandler {
     fn tell(&self, outcome: Box<ProbeResult>, lock: Option<LeaderLock>, me: &Me) {
         let balancer = me.registry().and_then(|registry| registry.find::<DatabaseBalancer, Report>(&self.database));
         let event = database::Event::Probed { node: self.node.clone(), listed: self.listed.clone(), outcome, lock };
-        // A balancer that is busy or restarting gets the next one; evidence has an age limit.
+        // If the balancer is busy or restarting, it gets the next result instead. This is safe because evidence
+        // expires.
         if let Some(Err(error)) = balancer.map(|balancer| balancer.send(event)) {
             tracing::debug!(node = self.node, %error, "cannot report a probe's outcome to the balancer");
         }
     }
 }
 
-/// What a probe needs while it runs.
+/// The resources of a running probe.
 struct Probing {
     clock: Arc<dyn Clock>,
     network: Arc<dyn Network>,
@@ -57,7 +58,7 @@ struct Probing {
     port: Arc<dyn DatabaseProbe>,
 }
 
-/// The outcome of a probe, and what Patroni said.
+/// The result of a probe, and the leader lock state from Patroni.
 type Found = (Box<ProbeResult>, Option<LeaderLock>);
 
 impl Probing {

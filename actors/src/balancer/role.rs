@@ -1,8 +1,8 @@
-//! The database balancers of a node: the cluster assigns them, and this host's files configure them (DB-43).
+//! Runs the database balancers of a node (DB-43).
 //!
-//! A balancer runs on a node if it is both *assigned* by the node's snapshot and *configured* by a file of the host.
-//! "Role" in this module's name means that job of a node. A *database node* is a database server behind the balancer,
-//! and has a role of another kind: primary or secondary.
+//! A balancer runs on a node if it is both *assigned* by the node's snapshot and *configured* by a file on the host. In
+//! this module's name, "role" means that job of a node. It is unrelated to the role (primary or secondary) of a
+//! *database node*, which is a database server behind the balancer.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +42,7 @@ use crate::{
 /// The balancers of one node.
 pub struct Balancers {
     node: Arc<NodeContext>,
-    /// This host's configuration of each, by its name.
+    /// The local configuration of each balancer, by name.
     configs: BTreeMap<Name, BalancerConfig>,
     running: Mutex<BTreeMap<Name, Running>>,
     /// How many balancers have been started. It makes the ids of their supervisors unique.
@@ -64,7 +64,7 @@ impl fmt::Debug for Balancers {
 }
 
 impl Balancers {
-    /// Takes this host's configurations. No balancer runs until a snapshot assigns it.
+    /// Creates the component from the local configurations. No balancer runs until a snapshot assigns it.
     pub(crate) fn new(node: Arc<NodeContext>, configs: BTreeMap<Name, BalancerConfig>) -> Arc<Self> {
         Arc::new(Self { node, configs, running: Mutex::default(), started: AtomicU64::new(0) })
     }
@@ -84,7 +84,7 @@ impl Balancers {
             if !stays {
                 tracing::info!(balancer = %name, "balancer stopped: no longer assigned to this node");
                 running.handle.end();
-                // A supervisor that is down has ended its children.
+                // A supervisor that is down has already stopped its children.
                 let _ = supervisor.as_ref().map(|supervisor| supervisor.remove(&running.child));
             }
             stays
@@ -135,8 +135,8 @@ impl Balancers {
             let found = running.get(name);
             let standing = match (found, assigned.contains_key(name)) {
                 (Some(_), _) => BalancerState::Running,
-                // Its start has failed, or the node has yet to apply the snapshot. The error below says that it has not
-                // started.
+                // The balancer failed to start, or the node has not applied the snapshot yet. The error below reports
+                // that it has not started.
                 (None, true) if self.configs.contains_key(name) => BalancerState::Running,
                 (None, true) => BalancerState::NotConfigured,
                 (None, false) => BalancerState::NotListed,
@@ -168,8 +168,8 @@ impl Balancers {
         }
     }
 
-    /// Starts a balancer with the connections that the last worker has left. Returns its handle, and the id of its
-    /// supervisor.
+    /// Starts a balancer and adopts the connections that the previous worker left. Returns its handle and its
+    /// supervisor's id.
     fn start(
         &self,
         supervisor: Option<&SupervisorHandle>,
@@ -190,7 +190,7 @@ impl Balancers {
         shared.take_over(&*self.node.handover.port, &view.databases);
         let specs = children(&shared, view.databases.clone());
         let spec = ChildSpec::supervisor(&child, Restart::Permanent, move |_| specs.clone());
-        // Without its actors nobody would close the connections that it has taken over.
+        // Without the actors, nothing would ever close the adopted connections.
         supervisor.add(spec).inspect_err(|_| shared.connections.abort())?;
         // Only a standalone balancer owns a tree of actors. This one is part of the node's tree.
         let root = tokio::sync::Mutex::new(None);
@@ -198,8 +198,11 @@ impl Balancers {
     }
 }
 
-/// The most serious error of a running balancer: a port that is not open, then the lack of a primary, then a healthy
-/// database node that refuses a probe, so that a change of its role could go unnoticed.
+/// Returns the most serious error of a running balancer. In order of priority:
+///
+/// 1. A port is not open.
+/// 2. There is no primary.
+/// 3. A healthy database node rejects probes, so a change of its role could go unnoticed.
 fn describe_error(status: &BalancerStatus) -> Option<String> {
     let closed_port = status.ports.iter().find_map(|port| {
         let failure = port.failure.as_ref()?;
@@ -281,7 +284,7 @@ impl Component for Balancers {
     }
 }
 
-/// Problems that other nodes report of their balancers; `problems_here` has this node's own.
+/// Collects the balancer problems that other nodes report. `problems_here` covers this node.
 fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let Some(state) = &input.agreed else { return };
     for (id, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {

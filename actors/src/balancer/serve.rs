@@ -1,5 +1,5 @@
-//! One connection of the balancer: chooses a node, connects to it, confirms the choice and passes bytes, or tells the
-//! client why not. Also the loop that accepts connections.
+//! Accepts and serves the balancer's client connections. For each client, it chooses a database node, connects,
+//! confirms the choice and forwards bytes. If no node is available, it sends the client an error.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
@@ -23,14 +23,14 @@ use super::{
 };
 use crate::ports::sleep;
 
-/// Accepts connections for as long as the balancer lives. Without room it pauses: clients then wait in the kernel's
-/// queue, and descriptors are left for probes and the admin port (DB-33).
+/// Accepts connections for the lifetime of the balancer. At capacity it pauses, so that clients wait in the kernel's
+/// backlog and file descriptors remain for probes and the admin port (DB-33).
 pub(super) async fn accept(shared: Arc<Shared>, frontend: Arc<Frontend>) {
     let port = frontend.port;
     let listener = frontend.opened(&shared).await;
     let here = frontend.address();
-    // Wait briefly for the first routing decision. Clients may have been in the backlog since the last worker ended,
-    // and would otherwise be refused a moment before a primary is known.
+    // Wait briefly for the first routing decision. Clients may have been in the backlog since the previous worker
+    // exited, and would otherwise be rejected just before a primary is known.
     tokio::select! {
         biased;
         () = shared.connections.first_decision() => {}
@@ -62,16 +62,17 @@ pub(super) async fn accept(shared: Arc<Shared>, frontend: Arc<Frontend>) {
                 if should_log(&shared) {
                     tracing::warn!(port = port.as_str(), %error, "cannot accept a connection: accepting pauses");
                 }
-                // Without free descriptors, accept fails again at once: the pause avoids a busy loop.
+                // Without free file descriptors, accept fails again immediately. The pause avoids a busy loop.
                 sleep(&*shared.clock, ACCEPT_PAUSE).await;
             }
         }
     }
 }
 
-/// Serves one connection; `here` is the address that accepted it. What is needed only until both sides are connected is
-/// boxed, which keeps the tasks of tens of thousands of open connections small. A connection is closed by aborting its
-/// task: that resets both sides, so that the client sees a lost connection and reconnects (DB-23).
+/// Serves one connection that was accepted on the address `here`.
+///
+/// The setup future is boxed, which keeps the tasks of tens of thousands of open connections small. A connection is
+/// closed by aborting its task. That resets both sides, so the client sees a lost connection and reconnects (DB-23).
 fn serve(
     shared: Arc<Shared>,
     guard: ConnectionGuard,
@@ -86,7 +87,7 @@ fn serve(
     }
 }
 
-/// Connects a client to a node; `None` for a connection that was refused, or is served already.
+/// Connects a client to a node. Returns `None` if the connection was rejected or has already been handled.
 async fn open(
     shared: Arc<Shared>,
     guard: ConnectionGuard,
@@ -132,7 +133,7 @@ async fn open(
     Some(Carried::new(guard, shared.splicer.splice(client, node, first)))
 }
 
-/// Chooses a node and opens a connection to it; the next one where that fails (DB-6). The client has seen nothing yet.
+/// Chooses a node and connects to it, trying the next node on failure (DB-6). Nothing has been sent to the client yet.
 async fn connect(shared: &Shared, guard: &ConnectionGuard, port: Port) -> Result<TcpStream, RoutingError> {
     let mut tried = BTreeSet::new();
     for _ in 0..CONNECT_TRIES_MAX {

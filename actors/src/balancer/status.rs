@@ -4,13 +4,13 @@ pub use postroad_api::status::balancer::{BalancerStatus, NodeStatus, PortStatus}
 use postroad_cluster::balancer::database::{report::Report, settings::Port};
 
 use super::Shared;
-// Deprecated names that this module has had in a release.
+// Deprecated names that this module exported in a release.
 pub use crate::deprecated::in_balancer_status::*;
 
-/// Combines the deciding actor's `report` with the counters of the connections and the state of the ports.
+/// Combines the `database` actor's `report` with the connection counters and the state of the ports.
 ///
-/// An *epoch* belongs to the database, and grows with each of its elections. The *generation* is this balancer's own
-/// count of how often the destination of writes has changed.
+/// An *epoch* belongs to the database and increases with each election. The *generation* is this balancer's own count
+/// of changes to the write target.
 pub(super) fn collect(shared: &Shared, report: Report) -> BalancerStatus {
     let (rw, ro) = shared.connections.totals();
     let counts = shared.connections.counts();

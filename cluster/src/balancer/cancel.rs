@@ -1,18 +1,20 @@
-//! PostgreSQL's cancel request: the only message of a new connection, meant for the server of another connection.
+//! Recognizes PostgreSQL cancel requests. A client sends a cancel request as the only message on a new connection, and
+//! the request must reach the server that handles the client's original connection.
 
 use core::ops::RangeInclusive;
 
 use super::client_error::{BEGINNING_BYTES, CANCEL};
 
-/// Its length: 12 bytes and the key, which has 4, or up to 256 since version 3.2 of the protocol.
+/// Valid lengths of a cancel request: 12 bytes plus the key. The key is 4 bytes long, or up to 256 bytes since protocol
+/// version 3.2.
 const LENGTHS: RangeInclusive<usize> = 16..=268;
 
-/// What the first bytes of a connection are.
+/// The result of classifying the first bytes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beginning {
-    /// So many more are needed.
+    /// This many more bytes are needed.
     Incomplete(usize),
-    /// A whole cancel request.
+    /// A complete cancel request.
     Cancel,
     Other,
 }
@@ -20,7 +22,8 @@ pub enum Beginning {
 impl Beginning {
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
-        // A cancel request is short, so its length begins with zero. Any other client need not wait to be routed.
+        // A cancel request is short, so the first byte of its length is zero. Any other client can be routed
+        // immediately.
         if bytes.first().is_some_and(|first| *first != 0) {
             return Self::Other;
         }

@@ -1,16 +1,16 @@
-//! The error that a client gets when no node is available: a proper one of its own protocol, in place of the
-//! handshake (DB-6).
+//! Builds the error that a client receives when no database node is available. The error uses the client's own protocol
+//! and replaces the handshake (DB-6).
 //!
-//! MySQL's server speaks first, so its error is sent at once. PostgreSQL's client speaks first: its requests for
-//! encryption are declined, since there is no server to encrypt with, and its startup message is read to the end,
-//! since a connection that is closed with bytes unread is reset and the client would never see the error.
+//! In MySQL the server speaks first, so the error is sent immediately. In PostgreSQL the client speaks first. Its
+//! encryption requests are declined, because there is no server to encrypt with. Its startup message is then read to
+//! the end, because closing a connection with unread bytes resets it and the client would never see the error.
 
 use serde::{Deserialize, Serialize};
 
 use super::database::settings::{Language, Port, Protocol};
 use crate::limits::STARTUP_BYTES_MAX;
 
-/// MySQL's code: "no node available", the same number that other balancers use.
+/// The MySQL error code for "no node available". Other balancers use the same number.
 const MYSQL_CODE: u16 = 9_043;
 /// PostgreSQL's code: `cannot_connect_now`, which drivers treat as a reason to retry.
 const POSTGRES_CODE: &str = "57P03";
@@ -20,10 +20,10 @@ pub(super) const CANCEL: u32 = 80_877_102;
 const SSL: u32 = 80_877_103;
 const GSS_ENCRYPTION: u32 = 80_877_104;
 
-/// The length and the code at the start of every such message.
+/// The size of the length and code fields that start each of these messages.
 pub(super) const BEGINNING_BYTES: usize = 8;
 
-/// The message, for people.
+/// Returns the human-readable error message.
 #[must_use]
 pub const fn describe(port: Port, language: Language) -> &'static str {
     match (language, port) {
@@ -34,40 +34,40 @@ pub const fn describe(port: Port, language: Language) -> &'static str {
     }
 }
 
-/// What the caller is to do next.
+/// The caller's next action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// Write these bytes, then go on reading.
+    /// Write these bytes, then continue reading.
     Reply(Vec<u8>),
-    /// Go on reading.
+    /// Continue reading.
     Read,
-    /// Write these bytes, which may be none, end the connection, and read nothing more of it.
+    /// Write these bytes, if any, and close the connection without reading further.
     End(Vec<u8>),
 }
 
-/// One refusal in progress.
+/// The state machine that rejects one connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientError {
     protocol: Protocol,
     message: String,
-    /// Bytes of the client's current message that were read; at most [`BEGINNING_BYTES`] are kept.
+    /// The bytes read so far of the client's current message. At most [`BEGINNING_BYTES`] are kept.
     beginning: Vec<u8>,
-    /// Bytes of its startup message that are still to come.
+    /// The number of unread bytes in the startup message.
     rest: usize,
-    /// Whether it has requested TLS, and encryption by GSSAPI; each is declined once.
+    /// Whether the client has requested TLS and GSSAPI encryption, respectively. Each request is declined once.
     declined: [bool; 2],
     ended: bool,
 }
 
 impl ClientError {
-    /// The refusal of a connection to `port`.
+    /// Prepares to reject a connection to `port`.
     #[must_use]
     pub fn new(protocol: Protocol, port: Port, language: Language) -> Self {
         let message = describe(port, language).to_owned();
         Self { protocol, message, beginning: Vec::new(), rest: 0, declined: [false; 2], ended: false }
     }
 
-    /// The first step, before anything was read.
+    /// Returns the first step, before anything has been read.
     #[must_use]
     pub fn begin(&mut self) -> Step {
         match self.protocol {
@@ -76,7 +76,7 @@ impl ClientError {
         }
     }
 
-    /// How many bytes to read at most: no message is read beyond its end.
+    /// Returns the maximum number of bytes to read next, so that no read passes the end of a message.
     #[must_use]
     pub fn wanted(&self) -> usize {
         match () {
@@ -86,7 +86,7 @@ impl ClientError {
         }
     }
 
-    /// Handles what was read, at most [`ClientError::wanted`] bytes.
+    /// Processes the bytes that were read, which must not exceed [`ClientError::wanted`].
     #[must_use]
     pub fn take(&mut self, bytes: &[u8]) -> Step {
         if bytes.len() > self.wanted() {
@@ -102,7 +102,7 @@ impl ClientError {
         match code {
             SSL if length == BEGINNING_BYTES && !self.declined[0] => self.decline(0),
             GSS_ENCRYPTION if length == BEGINNING_BYTES && !self.declined[1] => self.decline(1),
-            // A cancel request has no answer in this protocol, and neither has a repeated request for encryption.
+            // The protocol defines no reply to a cancel request or to a repeated encryption request.
             SSL | GSS_ENCRYPTION | CANCEL => self.end(Vec::new()),
             _ if !(BEGINNING_BYTES..=STARTUP_BYTES_MAX).contains(&length) => self.end(Vec::new()),
             _ if length == BEGINNING_BYTES => self.end(postgres_error(&self.message)),
@@ -113,7 +113,7 @@ impl ClientError {
         }
     }
 
-    /// The length and code of the current message, once they were read.
+    /// Returns the length and code of the current message once both have been read.
     fn message(&self) -> Option<(usize, u32)> {
         let number = |bytes: &[u8]| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
         let bytes = &self.beginning;
@@ -131,12 +131,13 @@ impl ClientError {
     }
 }
 
-/// A packet in place of the server's greeting. No capabilities are negotiated yet, so it has no SQL state.
+/// Builds the error packet that replaces the server's greeting. It has no SQL state, because no capabilities have been
+/// negotiated yet.
 fn mysql_error(message: &str) -> Vec<u8> {
     let mut packet = vec![0xff];
     packet.extend(MYSQL_CODE.to_le_bytes());
     packet.extend(message.as_bytes());
-    // The length takes three bytes; the fourth is the packet's number.
+    // The length takes three bytes. The fourth byte is the sequence number.
     let mut bytes = (packet.len() as u32).to_le_bytes().to_vec();
     bytes.extend(packet);
     bytes

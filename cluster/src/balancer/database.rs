@@ -1,22 +1,22 @@
-//! The decisions of the database balancer: which node is the primary, which ones take reads, and which connections
-//! are closed.
+//! The behavior of the database balancer. It decides which node is the primary, which nodes receive reads, and which
+//! connections to close.
 //!
-//! In this module a *node* is a database server, and not a node of Postroad.
+//! In this module, a *node* is a database server, not a Postroad node.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | what a probe finds | [`evidence`] |
-//! | the configuration | [`settings`] |
-//! | which node is the primary, and why there is none | [`choice`] |
-//! | when write connections are closed | `closing` |
-//! | which nodes take reads, and why not | [`reads`] |
-//! | how far replicas are behind | [`lag`] |
-//! | what a restart does not forget | [`memory`] |
-//! | to which node one connection is routed | [`routing`] |
-//! | when a node is probed | [`prober`] |
-//! | events, effects and log lines | [`event`] |
-//! | what `status` shows | [`report`] |
-//! | how a new worker's balancer goes on from the last one | [`succession`] |
+//! | Probe results | [`evidence`] |
+//! | Configuration | [`settings`] |
+//! | Choosing the primary | [`choice`] |
+//! | Closing write connections | `closing` |
+//! | Choosing the nodes that receive reads | [`reads`] |
+//! | Replication lag | [`lag`] |
+//! | State that survives a restart | [`memory`] |
+//! | Routing a single connection | [`routing`] |
+//! | Scheduling probes | [`prober`] |
+//! | Events, effects and log lines | [`event`] |
+//! | The report that `status` shows | [`report`] |
+//! | Passing state to the next worker | [`succession`] |
 
 pub mod choice;
 mod closing;
@@ -56,34 +56,35 @@ use self::{
 /// The balancer's state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DatabaseBalancer {
-    /// The configuration.
+    /// The balancer's settings.
     pub settings: Settings,
-    /// The list of nodes: addresses by id.
+    /// The configured nodes, as a map from id to address.
     pub listed: BTreeMap<String, String>,
-    /// What is known of each.
+    /// The probe results for each node.
     pub evidence: BTreeMap<String, Evidence>,
     /// The primary's log positions over time.
     pub history: LogPositionHistory,
-    /// The last decision.
+    /// The latest routing decision.
     pub routing: Routing,
-    /// What is kept on disk.
+    /// The state that is persisted to disk.
     pub memory: Memory,
     /// The highest epochs that the balancers of the cluster have seen.
     pub agreed: KnownEpochs,
-    /// What was last logged of each node.
+    /// The last logged state of each node.
     pub(crate) said: BTreeMap<String, Said>,
-    /// Answers so far, to number them.
+    /// The number of probe responses so far, used to assign sequence numbers.
     pub(crate) answers: u64,
-    /// The number of each node's last answer.
+    /// The sequence number of each node's latest probe response.
     pub(crate) numbers: BTreeMap<String, u64>,
-    /// Nodes of the first list whose first probe has not finished. Until then only an old primary may be known.
+    /// Nodes from the initial list whose first probe has not finished. Until this set is empty, the only primary that
+    /// has responded may be an outdated one.
     pub(crate) unheard: BTreeSet<String>,
-    /// The primary whose evidence expired without any failed probe, which means that this balancer itself was stalled.
-    /// The write connections to it stay open until a probe shows its state.
+    /// The primary whose evidence expired without a failed probe, which means that this balancer itself was stalled.
+    /// Write connections to that node stay open until a probe reports its state.
     pub(crate) doubted: Option<String>,
 }
 
-/// What was last logged of a node.
+/// The last logged state of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Said {
     Aside(String),
@@ -91,11 +92,11 @@ pub(crate) enum Said {
 }
 
 impl DatabaseBalancer {
-    /// A balancer over the listed nodes, with what an earlier run of it has kept.
+    /// Creates a balancer for the listed nodes, using the state that a previous run persisted.
     #[must_use]
     pub fn new(settings: Settings, listed: BTreeMap<String, String>, memory: Memory) -> Self {
         let unheard = listed.keys().cloned().collect_set();
-        // Epochs of another database cluster mean nothing.
+        // Epochs from a different database cluster are meaningless here.
         let foreign = settings.cluster.is_some() && memory.cluster.is_some() && settings.cluster != memory.cluster;
         let memory = if foreign { Memory::default() } else { memory };
         let evidence = listed.iter().map(|(node, address)| {
@@ -119,14 +120,14 @@ impl DatabaseBalancer {
         }
     }
 
-    /// The input for a choice at `now`.
+    /// Returns the input for a routing decision at `now`.
     #[must_use]
     pub fn facts(&self, now: MonotonicTime) -> ChoiceInput<'_> {
         let cluster = self.settings.cluster.as_ref().or(self.memory.cluster.as_ref());
         ChoiceInput { now, settings: &self.settings, cluster, nodes: &self.evidence, history: &self.history }
     }
 
-    /// The primary, once every node of the first list has been probed.
+    /// Returns the primary once every node in the initial list has been probed.
     fn primary(&self, now: MonotonicTime) -> Result<Target, NoPrimary> {
         if self.unheard.is_empty() {
             return self.facts(now).primary();
@@ -134,7 +135,7 @@ impl DatabaseBalancer {
         Err(NoPrimary::Starting { nodes: self.unheard.iter().cloned().collect() })
     }
 
-    /// Applies another list. What is known of a node stays if its address does.
+    /// Applies a new node list. A node keeps its evidence if its address is unchanged.
     fn relist(&mut self, nodes: BTreeMap<String, String>) {
         let before = core::mem::replace(&mut self.listed, nodes);
         let mut known = core::mem::take(&mut self.evidence);
@@ -145,7 +146,7 @@ impl DatabaseBalancer {
         self.said.retain(|node, _| self.listed.contains_key(node));
         self.numbers.retain(|node, _| self.listed.contains_key(node));
         self.unheard.retain(|node| self.listed.contains_key(node));
-        // A list without any node of the database cluster is that of another one.
+        // If the new list has no node from the known database cluster, it describes a different cluster.
         let is_known = |evidence: &Evidence| {
             let answer = evidence.answer.as_ref().map(|(_, answer)| answer).or(evidence.remembered.as_ref());
             answer.is_some_and(|answer| answer.cluster == self.memory.cluster)
@@ -156,7 +157,7 @@ impl DatabaseBalancer {
         self.agree(self.agreed.clone());
     }
 
-    /// Takes in what other balancers have seen.
+    /// Applies the epochs that other balancers have seen.
     pub fn agree(&mut self, epochs: KnownEpochs) {
         if self.settings.cluster.is_none() && self.memory.cluster.is_none() {
             self.memory.cluster = epochs.values().find_map(|known| known.cluster.clone());
@@ -236,7 +237,7 @@ impl DatabaseBalancer {
                 self.answers += 1;
                 self.numbers.insert(node.to_owned(), self.answers);
             }
-            // A node that refuses the probe is alive, so its last answer stays valid (DB-14).
+            // A node that rejects the probe is alive, so its last response stays valid (DB-14).
             Err(failure) => {
                 if failure.cause.is_refusal() && evidence.answer.is_none() {
                     evidence.answer = evidence.remembered.take().map(|answer| (now, answer));
@@ -244,19 +245,19 @@ impl DatabaseBalancer {
                 match &mut evidence.answer {
                     Some((at, answer)) if failure.cause.is_refusal() => {
                         *at = now;
-                        // Applications would be refused too, so the node counts as full and gets no reads.
+                        // Applications would be rejected too, so the node counts as full and gets no reads.
                         if failure.cause.affects_applications() {
                             answer.connections = answer.connections_max;
                         }
-                        // The node was behind, and its old position cannot show whether it still is. So its lag becomes
-                        // unknown.
+                        // The node was lagging, and its old position does not show whether it has caught up, so its lag
+                        // becomes unknown.
                         if is_behind {
                             answer.position = None;
                         }
                         evidence.failures = 0;
-                        // A node that keeps the probe waiting may hang, and a failover without epochs may replace it.
-                        // So after several waits its role is only assumed. Galera is exempt, since all its nodes are
-                        // primaries.
+                        // A node that keeps the probe waiting may be hung, and a failover without epochs may replace
+                        // it. After several waits, its role is therefore only assumed. Galera is exempt, because all of
+                        // its nodes are primaries.
                         evidence.waits += u64::from(failure.cause == ProbeErrorKind::Busy && answer.galera.is_none());
                         evidence.assumed |= !known || evidence.waits >= self.settings.unhealthy_after;
                     }
@@ -276,14 +277,14 @@ impl DatabaseBalancer {
         }
     }
 
-    /// Logs what has changed with each node since its last log line.
+    /// Logs each node's changes since its last log line.
     fn say(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         for node in self.listed.keys() {
             let standing = self.facts(now).healthy(node);
             let before = self.said.get(node);
             let (says, lines) = match standing {
                 Err(choice::NodeExclusion::NeverProbed) => continue,
-                // The first failures of a node that never answered are logged at once.
+                // If a node has never responded, its first failure is logged immediately.
                 Err(why) => {
                     let same = matches!(before, Some(Said::Aside(code)) if code == why.code());
                     let says = Said::Aside(why.code().to_owned());
@@ -292,7 +293,7 @@ impl DatabaseBalancer {
                 Ok(answer) => {
                     let failure = self.evidence.get(node).and_then(|evidence| evidence.failure.as_ref());
                     let refusal = failure.filter(|failure| failure.cause.is_refusal());
-                    // Only a whole answer ends a refusal.
+                    // Only a complete response clears the rejection.
                     let refused = matches!(before, Some(Said::Healthy { refuses: true, .. }));
                     let refuses = refusal.is_some() || (refused && failure.is_some());
                     let role = answer.role;
@@ -309,7 +310,7 @@ impl DatabaseBalancer {
         }
     }
 
-    /// Decides again, and returns whether writes are routed elsewhere now, or no longer.
+    /// Recomputes the routing. Returns whether the write target changed, appeared or disappeared.
     fn decide(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) -> bool {
         self.say(now, effects);
         let write = self.primary(now);
@@ -361,7 +362,7 @@ impl DatabaseBalancer {
         }
     }
 
-    /// The state for `status`.
+    /// Builds the report that `status` shows.
     #[must_use]
     pub fn report(&self, now: MonotonicTime) -> Report {
         let facts = self.facts(now);
@@ -385,12 +386,12 @@ impl DatabaseBalancer {
     }
 }
 
-/// What identifies a primary: the node, its address and its epoch.
+/// Returns the identity of the primary: its node, address and epoch.
 fn place(write: &Result<Target, NoPrimary>) -> Option<&Target> {
     write.as_ref().ok()
 }
 
-/// The log lines about a healthy node of which `before` was last logged.
+/// Returns the log lines for a healthy node whose last logged state is `before`.
 fn changes(node: &str, before: Option<&Said>, answer: &ProbeAnswer, refusal: Option<&ProbeError>) -> Vec<LogEvent> {
     let node = node.to_owned();
     let role = answer.role;
@@ -424,7 +425,7 @@ impl Behavior for DatabaseBalancer {
             Event::Started => {
                 effects.push(Effect::SetProbedNodes { nodes: self.listed.clone() });
                 effects.push(Effect::Route { routing: Box::new(self.routing.clone()) });
-                // A successor begins with evidence, which must expire in time.
+                // After a handover, the balancer starts with inherited evidence, which must still expire on time.
                 if self.answers > 0 {
                     self.expired(now, effects);
                 }
@@ -434,7 +435,7 @@ impl Behavior for DatabaseBalancer {
                     self.relist(nodes.clone());
                     let line = LogEvent::Nodes { nodes: nodes.keys().cloned().collect() };
                     effects.extend([Effect::Log { line }, Effect::SetProbedNodes { nodes }]);
-                    // A reload drops no connection (DB-44): only the result of a probe does.
+                    // A reload never closes connections (DB-44). Only a probe result does.
                     self.decide(now, effects);
                 }
             }

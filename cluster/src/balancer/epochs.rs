@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 /// The highest epoch that a database node has had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownEpoch {
-    /// Its address in the list then; at another one it is another node.
+    /// The node's listed address at the time. The same id at a different address counts as a different node.
     pub listed: String,
-    /// The database cluster that the epoch is of, where an engine has such a thing.
+    /// The database cluster that the epoch belongs to, if the engine has a cluster identifier.
     pub cluster: Option<String>,
     pub epoch: u64,
 }
 
-/// Such epochs by the node's id.
+/// The highest known epochs by node id.
 pub type KnownEpochs = BTreeMap<String, KnownEpoch>;
 
 impl KnownEpoch {
-    /// Whether it says more than what is `known` of the same node.
+    /// Whether this record adds information to the `known` record for the same node.
     #[must_use]
     pub fn is_news(&self, known: Option<&Self>) -> bool {
         known.is_none_or(|known| {

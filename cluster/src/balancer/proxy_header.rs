@@ -1,6 +1,6 @@
-//! The PROXY protocol's version 2 header: the real client of a connection, as reported by the proxy in front.
+//! Parses and encodes PROXY protocol version 2 headers, in which a proxy reports the real client of a connection.
 //!
-//! Nothing is guessed (DB-32): a header is either understood to its last byte or refused, and it is read only from
+//! The parser never guesses (DB-32). A header is either completely valid or rejected, and headers are read only from
 //! trusted addresses.
 
 mod source;
@@ -32,15 +32,15 @@ const TCP_OVER_V4: u8 = 0x11;
 const TCP_OVER_V6: u8 = 0x21;
 const UNIX_STREAM: u8 = 0x31;
 
-/// The type of a TLV that holds a checksum (CRC32C) over the header, with zeros in its own place.
+/// The TLV type of the header's CRC32C checksum, which is computed with the checksum field set to zero.
 const CHECKSUM: u8 = 0x03;
 
 /// The content of a header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Header {
-    /// The connection is the sender's own, or the header has no address: the client is the socket's peer.
+    /// The sender opened the connection for itself, or the header has no address. The client is the socket's peer.
     Local,
-    /// The connection was made for a client.
+    /// The connection was opened on behalf of a client.
     Proxied {
         /// The client's address.
         source: SocketAddr,
@@ -59,7 +59,8 @@ impl Header {
         }
     }
 
-    /// The header's bytes, for one write. If only one of the two addresses is IPv4, it is written as a mapped IPv6 one.
+    /// Encodes the header so that it can be sent in one write. If only one address is IPv4, it is encoded as an
+    /// IPv4-mapped IPv6 address.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = SIGNATURE.to_vec();
@@ -81,7 +82,7 @@ impl Header {
     }
 }
 
-/// The address itself, where a socket of both families shows IPv4 as IPv6.
+/// Returns the canonical IP address. A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
 fn plain(address: SocketAddr) -> IpAddr {
     address.ip().to_canonical()
 }
@@ -93,28 +94,28 @@ fn mapped(address: IpAddr) -> Ipv6Addr {
     }
 }
 
-/// Why a header was refused. The connection is closed.
+/// Why a header was rejected. The connection is then closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProxyHeaderError {
-    /// The bytes are no header at all.
+    /// The connection does not start with a header.
     Missing,
-    /// It did not arrive completely in time.
+    /// The complete header did not arrive in time.
     Late,
-    /// The connection ended within it.
+    /// The connection ended in the middle of the header.
     Ended,
-    /// It is a header of version 1.
+    /// The header uses version 1.
     VersionOne,
-    /// Its version does not exist.
+    /// The version is unknown.
     Version(u8),
-    /// Its command does not exist.
+    /// The command is unknown.
     Command(u8),
-    /// Its address family does not exist for streams.
+    /// The address family is not valid for streams.
     Family(u8),
-    /// It is too short for the addresses of its family.
+    /// The header is too short for the addresses of its family.
     Length(u16),
-    /// What follows the addresses does not fit the header's length.
+    /// The extensions after the addresses do not match the header's length.
     Extension,
-    /// Its checksum does not fit its content.
+    /// The checksum is wrong.
     Checksum,
 }
 
@@ -137,27 +138,26 @@ impl fmt::Display for ProxyHeaderError {
     }
 }
 
-/// Reads a header as its bytes arrive. It asks for as many as it needs, so that none of the client's are read with
-/// it.
+/// An incremental header parser. It requests only the bytes that it needs, so that no client data is consumed with the
+/// header.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parser {
     bytes: Vec<u8>,
 }
 
 impl Parser {
-    /// How many more bytes are needed for the next decision; never 0 before the end. At most
-    /// [`PROXY_HEADER_BYTES_MAX`] in all.
+    /// Returns how many more bytes the parser needs to make progress. This is never 0 before the header ends, and the
+    /// total is at most [`PROXY_HEADER_BYTES_MAX`].
     #[must_use]
     pub fn wanted(&self) -> usize {
         let whole = if self.bytes.len() < FIXED_BYTES { FIXED_BYTES } else { FIXED_BYTES + self.length() };
         whole.saturating_sub(self.bytes.len())
     }
 
-    /// Handles at most [`Parser::wanted`] bytes; more are refused as an extension that does not fit, since they are
-    /// not the header's. `None` while more bytes are needed.
+    /// Consumes at most [`Parser::wanted`] bytes, and returns `None` while more are needed. Extra bytes do not belong
+    /// to the header and are rejected as a malformed extension.
     ///
-    /// # Errors
-    /// As soon as the bytes cannot become a header that is understood.
+    /// # Errors Fails as soon as the bytes can no longer form a valid header.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Option<Header>, ProxyHeaderError> {
         if bytes.len() > self.wanted() {
             return Err(ProxyHeaderError::Extension);
@@ -174,7 +174,7 @@ impl Parser {
         usize::from(u16::from_be_bytes([self.bytes[14], self.bytes[15]]))
     }
 
-    /// Checks that what was read so far can become a header.
+    /// Checks that the bytes read so far are the prefix of a valid header.
     fn check_beginning(&self) -> Result<(), ProxyHeaderError> {
         let bytes = &self.bytes;
         let signature = bytes.len().min(SIGNATURE.len());
@@ -182,7 +182,7 @@ impl Parser {
             let known = bytes.len().min(VERSION_1.len());
             return match bytes[..known] == VERSION_1[..known] {
                 true if known == VERSION_1.len() => Err(ProxyHeaderError::VersionOne),
-                // One more byte shows whether it is a header of version 1.
+                // More bytes are needed to tell whether this is a version 1 header.
                 true => Ok(()),
                 false => Err(ProxyHeaderError::Missing),
             };
@@ -212,7 +212,7 @@ impl Parser {
         Ok(())
     }
 
-    /// Reads a whole header whose beginning was checked.
+    /// Parses a complete header whose prefix has been checked.
     fn read(&self) -> Result<Header, ProxyHeaderError> {
         if self.bytes[12] == LOCAL {
             return Ok(Header::Local);
@@ -222,14 +222,14 @@ impl Parser {
             TCP_OVER_V4 => (v4(block), V4_BYTES),
             TCP_OVER_V6 => (v6(block), V6_BYTES),
             UNIX_STREAM => (Header::Local, PROXY_HEADER_UNIX_BYTES),
-            // With an unknown family the end of its addresses is unknown too.
+            // With an unspecified family, the end of the addresses is unknown too.
             _ => return Ok(Header::Local),
         };
         self.check_extensions(FIXED_BYTES + addresses)?;
         Ok(header)
     }
 
-    /// Every TLV must lie within the header, and a checksum must be right; all others are ignored.
+    /// Checks that every TLV fits in the header and that a checksum is correct. Other TLVs are ignored.
     fn check_extensions(&self, mut at: usize) -> Result<(), ProxyHeaderError> {
         let bytes = &self.bytes;
         while at < bytes.len() {
@@ -273,7 +273,8 @@ fn v6(block: &[u8]) -> Header {
     }
 }
 
-/// The checksum of RFC 3309 over `bytes` with zeros in the given place. Headers are rare and short, so no table.
+/// Computes the RFC 3309 checksum of `bytes`, treating the range `zeros` as zero. Headers are rare and short, so a
+/// lookup table is not needed.
 fn crc32c(bytes: &[u8], zeros: &std::ops::Range<usize>) -> u32 {
     let mut crc = u32::MAX;
     for (at, byte) in bytes.iter().enumerate() {

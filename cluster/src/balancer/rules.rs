@@ -1,5 +1,5 @@
-//! Database balancers: created, changed and removed. The cluster agrees on the database nodes that they route to and
-//! on the nodes that run them.
+//! Validates and applies the commands that add, change and remove database balancers. The cluster state records each
+//! balancer's database nodes and the nodes that run it.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(super) fn add(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     if let Some(known) = records.get(&name) {
-        // A retry after a lost answer gets the same answer.
+        // Adding is idempotent, so a retry after a lost reply succeeds.
         if known.spec == spec {
             return Ok(Applied::Unchanged);
         }
@@ -87,12 +87,12 @@ pub(super) fn remove(records: &mut Records, name: &Name) -> Result<Applied, Refu
     }
 }
 
-/// Refuses to remove a node that runs a balancer.
+/// Rejects the removal of a node that runs a balancer.
 pub(super) fn check_removal(records: &Records, node: NodeId, name: &Name) -> Result<(), Refusal> {
     let Some((balancer, record)) = records.iter().find(|(_, record)| record.spec.on.contains(&node)) else {
         return Ok(());
     };
-    // The last node that runs it cannot just be taken off.
+    // A balancer cannot be taken off its last node, so that case needs a different hint.
     let hint = if record.spec.on.len() > 1 {
         format!("Take it off first: postroad balancer set {balancer} --off {name}")
     } else {
@@ -148,7 +148,7 @@ fn check_spec(records: &Records, name: &Name, spec: &BalancerSpec, cluster: &dyn
     spec.on.iter().try_for_each(|node| cluster.check_role(*node, Role::Node))
 }
 
-/// Whether all balancers together, with this one as `spec`, stay within what the state and a node may hold.
+/// Checks that the cluster-wide and per-node limits still hold if this balancer gets `spec`.
 fn check_room(records: &Records, name: &Name, spec: &BalancerSpec) -> Result<(), Refusal> {
     let others = || records.iter().filter(|(other, _)| *other != name).map(|(_, record)| &record.spec);
     let databases = others().map(|other| other.databases.len()).sum::<usize>() + spec.databases.len();
@@ -177,7 +177,7 @@ fn describe(spec: &BalancerSpec, cluster: &dyn ClusterInfo) -> String {
     format!("to {}{more} on {}", names.join(", "), on.join(", "))
 }
 
-/// Whether the records fit each other and the state.
+/// Checks that the records are consistent with each other and with the cluster state.
 pub(super) fn check(records: &Records, cluster: &dyn ClusterInfo) -> Result<(), String> {
     holds(records.len() <= BALANCERS_MAX, || "there are too many balancers".to_owned())?;
     for (name, record) in records {

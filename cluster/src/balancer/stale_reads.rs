@@ -1,4 +1,4 @@
-//! Decides when the read connections of a node are closed because its rows stay too old.
+//! Decides when to close the read connections to a database node that keeps serving outdated rows.
 
 use core::{mem, time::Duration};
 use std::collections::BTreeMap;
@@ -7,14 +7,14 @@ use postroad_core::time::MonotonicTime;
 
 use super::database::{DatabaseBalancer, reads::ReadExclusion};
 
-/// Since when each node has been stale without a break.
+/// Tracks how long each node has been continuously stale.
 #[derive(Debug, Default)]
 pub struct StaleReads {
     since: BTreeMap<String, MonotonicTime>,
 }
 
 impl StaleReads {
-    /// Looks at every node, and returns those that have been stale at each look for `grace`, with the reason.
+    /// Checks every node. Returns the nodes that have been stale on every check for `grace`, each with the reason.
     pub fn find_overdue(
         &mut self,
         now: MonotonicTime,

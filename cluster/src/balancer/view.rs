@@ -1,4 +1,5 @@
-//! A database balancer of the cluster: as it is agreed, and as the nodes that run it see and report it.
+//! The types that describe a database balancer: its record in the cluster state, its view in a node's snapshot, and the
+//! node's report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,13 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, Version};
 
-/// The database nodes that a balancer routes to, and the nodes that run it. Ports, the monitoring account and
-/// everything that needs a restart are in a file of each node.
+/// The database nodes that a balancer routes to, and the nodes that run it. Ports, the monitoring account and all
+/// settings that need a restart are in a local file on each node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerSpec {
     /// The nodes of the database cluster: `host:port` by id (DB-43).
     pub databases: BTreeMap<String, String>,
-    /// The nodes of this cluster that run the balancer, each for itself.
+    /// The Postroad nodes that run the balancer. Each runs an independent instance.
     pub on: BTreeSet<NodeId>,
 }
 
@@ -44,10 +45,11 @@ impl Message for BalancerView {
 /// The state of a database balancer on a node that runs it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerReport {
-    /// The entry that its list of nodes is from; `None` while it does not run.
+    /// The log entry that the node list comes from, or `None` if the balancer is not running.
     pub changed: Option<Version>,
     /// The database node that takes writes.
     pub primary: Option<String>,
-    /// What is wrong, in a sentence; at most [`super::limits::ERROR_CHARACTERS_MAX`].
+    /// A one-sentence description of the current problem, at most [`super::limits::ERROR_CHARACTERS_MAX`] characters
+    /// long.
     pub error: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What the admin port of a database balancer answers: its status and its metrics (DB-41, DB-46).
+//! Serves a database balancer's status and metrics on its admin port (DB-41, DB-46).
 
 use std::{fmt::Write, sync::Arc};
 
@@ -9,10 +9,10 @@ use postroad_actors::balancer::{
 use postroad_cluster::refusal::Kind;
 use postroad_host::{api::admin::AdminListener, output::errors::Failure};
 
-/// The balancer, or why there is none: as a role of a node it may start and stop.
+/// The balancer, or the reason why it is not running. A balancer that is part of a node can start and stop at any time.
 type Found = Result<Arc<BalancerHandle>, Failure>;
 
-/// Answers for the balancer that `find` returns, until it is dropped.
+/// Serves the balancer that `find` returns, until this future is dropped.
 pub(super) async fn serve(listener: AdminListener, find: impl Fn() -> Found + Clone + Send + Sync + 'static) {
     listener.serve(move || status(find()), exposition).await;
 }
@@ -21,10 +21,10 @@ async fn status(found: Found) -> Result<BalancerStatus, Failure> {
     found?.status().await.map_err(|error| Failure::new(Kind::Unreachable, error.code(), error.to_string()))
 }
 
-/// A metric of a node, if it has a value.
+/// Extracts a per-node metric, if it has a value.
 type OfNode = fn(&NodeStatus) -> Option<f64>;
 
-/// The metrics in the text format of Prometheus.
+/// Renders the metrics in the Prometheus text format.
 pub fn exposition(status: &BalancerStatus) -> String {
     let mut text = String::new();
     let mut figure = |name: &str, kind: &str, says: &str, rows: &[(String, f64)]| {

@@ -1,4 +1,4 @@
-//! The configuration of a database balancer: one TOML file, checked as a whole before anything starts (DB-40).
+//! Loads a database balancer's TOML configuration file. The entire file is validated before anything starts (DB-40).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,21 +36,21 @@ use super::{
 /// The variable that holds the monitoring account's password.
 pub const PASSWORD_VARIABLE: &str = "POSTROAD_PROXY_PASSWORD";
 
-/// How to get a valid file.
+/// The command that prints a valid example file.
 const EXAMPLE: &str = "postroad balancer example";
 
 /// Where the list of nodes comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeSource {
-    /// The file: the balancer runs without a cluster.
+    /// The list is in the file, because the balancer runs standalone.
     Own,
-    /// The cluster: the balancer is a role of a node (DB-43).
+    /// The list is in the cluster state, because the balancer is part of a node (DB-43).
     Cluster,
-    /// Either; the list is not read.
+    /// Either source is allowed, and the list is not used.
     Either,
 }
 
-/// What a file sets, by section and key. Some of them are secret, so they are never shown.
+/// The values that a file sets, by section and key. Some are secret, so values are never printed.
 #[derive(Clone, Default, PartialEq)]
 struct Set(BTreeMap<(&'static str, &'static str), Value>);
 
@@ -60,43 +60,43 @@ impl std::fmt::Debug for Set {
     }
 }
 
-/// The whole configuration of a balancer.
+/// The complete configuration of a balancer.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where writes are accepted.
+    /// The address of the write port.
     pub rw: SocketAddr,
-    /// Where reads are accepted.
+    /// The address of the read port.
     pub ro: Option<SocketAddr>,
     /// The address of status and metrics.
     pub admin: SocketAddr,
     /// The language of errors for clients.
     pub language: Language,
-    /// The log file; standard error if none.
+    /// The log file, or `None` for standard error.
     pub log_file: Option<PathBuf>,
-    /// The directory for what a restart must not forget, if the file names one.
+    /// The directory for persistent state, if the file sets one.
     pub data: Option<PathBuf>,
-    /// The local address of connections to the nodes.
+    /// The source address of connections to the database nodes.
     pub source: Option<IpAddr>,
-    /// Whether connections begin with a PROXY header.
+    /// Whether connections to the database nodes start with a PROXY header.
     pub proxy_protocol: bool,
-    /// The sources that send such a header.
+    /// The clients that must send a PROXY header.
     pub proxy_protocol_from: TrustedSources,
     /// Addresses of the nodes by id.
     pub nodes: BTreeMap<String, String>,
-    /// The settings of the decision.
+    /// The probe and routing settings.
     pub settings: Settings,
     /// How nodes are probed.
     pub probe: ProbeSettings,
-    /// Unusual findings that are no error.
+    /// Warnings about settings that are valid but unusual.
     pub warnings: Vec<String>,
-    /// How long a node may be stale before its read connections are closed; for ever if none.
+    /// How long a node may be stale before its read connections are closed. `None` means that they are never closed.
     pub(super) stale_grace: Option<Duration>,
-    /// What the file sets, by section and key, for comparison when it is reloaded.
+    /// The values that the file sets, kept for comparison on reload.
     set: Set,
 }
 
 impl Config {
-    /// The keys that `other` sets to something else, without those of lists.
+    /// Returns the keys whose values differ in `other`. Lists are not compared.
     pub fn changed_keys(&self, other: &Self) -> Vec<String> {
         let ours = &self.set.0;
         let others = &other.set.0;
@@ -106,10 +106,9 @@ impl Config {
     }
 }
 
-/// Reads the file at `path`; `password` is the environment's.
+/// Loads the file at `path`. `password` is the password from the environment.
 ///
-/// # Errors
-/// `CONFIG_UNREADABLE`, or `CONFIG_INVALID` with every error.
+/// # Errors Returns `CONFIG_UNREADABLE`, or `CONFIG_INVALID` with every error in the file.
 pub fn load(path: &Path, list: NodeSource, password: Option<String>) -> Result<Config, Failure> {
     let text = read(path)?;
     let open_to_others = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0);
@@ -126,10 +125,10 @@ pub fn load(path: &Path, list: NodeSource, password: Option<String>) -> Result<C
     Ok(config)
 }
 
-/// The admin port in the file at `path`. No other file is opened, since whoever asks for the status may not read them.
+/// Reads the admin address from the file at `path`. No other file is opened, because the user who requests the status
+/// may not have permission to read it.
 ///
-/// # Errors
-/// As [`load`].
+/// # Errors See [`load`].
 pub fn admin_address(path: &Path) -> Result<SocketAddr, Failure> {
     let text = read(path)?;
     let Content { values, errors, .. } = file::read(&SCHEMA, path, &text);
@@ -183,7 +182,7 @@ impl Reader<'_> {
         self.text(section, name)?.parse().ok()
     }
 
-    /// A path, relative to the file's folder.
+    /// Returns a path setting, resolved relative to the file's directory.
     fn path(&self, section: &str, name: &str) -> Option<PathBuf> {
         Some(self.path.parent().unwrap_or(Path::new("")).join(self.text(section, name)?))
     }
@@ -202,7 +201,7 @@ impl Reader<'_> {
         self.parsed(section, name)
     }
 
-    /// Errors of the list of nodes: missing, too long, or present where the cluster has it.
+    /// Returns an error if the node list is missing, is too long, or is present although the cluster manages it.
     fn misplaced_nodes(&self, list: NodeSource, count: usize) -> Option<ConfigError> {
         let end = self.text.trim_end().len();
         let at = self.text.find("[nodes]").filter(|_| list == NodeSource::Cluster).unwrap_or(end);
@@ -223,7 +222,7 @@ impl Reader<'_> {
         Some(ConfigError::new(Location::in_file(self.path, self.text, &(at..at)), message, reason))
     }
 
-    /// Required keys that are missing, and keys that do not fit together.
+    /// Returns errors for missing required keys and for inconsistent keys.
     fn missing(&self) -> Vec<ConfigError> {
         let end = self.text.trim_end().len();
         let complaint = |sentence: &str, reason: &str| {
@@ -273,7 +272,7 @@ impl Reader<'_> {
         }
     }
 
-    /// What the keys `mode` and `authorities` say.
+    /// Builds the TLS settings from the keys named by `mode` and `authorities`.
     fn tls(&self, mode: &str, authorities: &str) -> Result<Tls, Failure> {
         let Some(ca) = self.path("monitor", authorities) else {
             return Ok(match self.text("monitor", mode).as_deref() {
@@ -291,7 +290,7 @@ impl Reader<'_> {
 
     fn patroni(&self) -> Result<Option<Patroni>, Failure> {
         let tls = self.tls("tls_patroni", "tls_ca_patroni")?;
-        // An agent that hangs must not make the whole probe a miss.
+        // A hung agent must not make the entire probe time out.
         let timeout = Duration::from_millis(self.number("monitor", "timeout_ms") / 2);
         Ok(self.parsed("monitor", "patroni_port").map(|port| Patroni { port, timeout, tls }))
     }
@@ -316,7 +315,7 @@ impl Reader<'_> {
         })
     }
 
-    /// The password in the environment counts first, then the one in the configuration, then its file.
+    /// Picks the password from the environment, the configuration or the password file, in that order.
     fn password(&self, environment: Option<String>) -> Result<Password, Failure> {
         if let Some(text) = environment.or_else(|| self.text("monitor", "password")) {
             return Ok(Password::Text(text));
@@ -324,7 +323,7 @@ impl Reader<'_> {
         let Some(path) = self.path("monitor", "password_file") else { return Ok(Password::None) };
         match input::read_secret(&path) {
             Ok(_) if path.is_file() => Ok(Password::File(path)),
-            // A pipe can be read once.
+            // A pipe can be read only once.
             Ok(text) => Ok(Password::Text(text)),
             Err(error) => {
                 let message = format!("could not read monitor.password_file {}: {error}", path.display());

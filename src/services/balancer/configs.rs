@@ -1,5 +1,5 @@
-//! The database balancers of a node, as its configuration names their files: `[balancers] NAME = FILE`. The cluster has
-//! their lists of nodes (DB-43).
+//! Loads the configuration files of a node's database balancers, which are listed as `[balancers] NAME = FILE`. The
+//! lists of database nodes come from the cluster (DB-43).
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
 
@@ -17,10 +17,11 @@ use super::{
     setup,
 };
 
-/// The share of a node's descriptors that its balancers may use together; the rest is for flows and everything else.
+/// The divisor for the share of a node's file descriptors that its balancers may use together. The rest is for flows
+/// and everything else.
 const DESCRIPTORS_SHARE: u64 = 2;
 
-/// The files of a node's balancers, read and checked.
+/// The validated configurations of a node's balancers.
 pub struct BalancerConfigs(BTreeMap<Name, Config>);
 
 /// The addresses on which a balancer listens, each with its key.
@@ -30,10 +31,11 @@ fn addresses(name: &Name, config: &Config) -> Vec<(String, SocketAddr)> {
 }
 
 impl BalancerConfigs {
-    /// Reads the files. A password is in the file, or else in the environment, which is the same for all.
+    /// Loads the files. A balancer whose file sets no password uses the password from the environment, which all
+    /// balancers share.
     ///
-    /// # Errors
-    /// When one cannot be read or is wrong, two have the same address, or there are too many.
+    /// # Errors Fails if a file is unreadable or invalid, if an address is used twice, or if there are too many
+    /// balancers.
     pub fn load(files: &BTreeMap<Name, PathBuf>) -> Result<Self, Failure> {
         if files.len() > BALANCERS_PER_NODE_MAX {
             let message =
@@ -48,7 +50,7 @@ impl BalancerConfigs {
                 config.probe.password = password().map_or(Password::None, Password::Text);
             }
             for (what, address) in addresses(name, &config) {
-                // Port 0 is a different port each time.
+                // Port 0 is assigned a different port each time, so it never conflicts.
                 if address.port() > 0
                     && let Some(other) = taken.insert(address, what.clone())
                 {
@@ -68,27 +70,27 @@ impl BalancerConfigs {
         Ok(Self(roles))
     }
 
-    /// Unusual findings that are no error.
+    /// Returns warnings about settings that are valid but unusual.
     pub fn warnings(&self) -> impl Iterator<Item = &String> {
         self.0.values().flat_map(|config| &config.warnings)
     }
 
-    /// The addresses on which they listen, each with its key.
+    /// Returns the listen addresses of all balancers, each with its key.
     pub fn addresses(&self) -> impl Iterator<Item = (String, SocketAddr)> {
         self.0.iter().flat_map(|(name, config)| addresses(name, config))
     }
 
-    /// What the node's actors need from each.
+    /// Builds each balancer's configuration for the node's actors.
     pub fn for_node(&self) -> BTreeMap<Name, BalancerConfig> {
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::from(u32::MAX));
-        // A connection takes two.
+        // Each connection uses two file descriptors.
         let each = (descriptors / DESCRIPTORS_SHARE / 2 / self.0.len().max(1) as u64).max(1) as usize;
         let setup = |config: &Config| setup(config.clone(), SystemProbes::new(config.probe.clone()), each);
         self.0.iter().map(|(name, config)| (name.clone(), setup(config))).collect_map()
     }
 
-    /// Serves the admin port of each, whether the cluster has assigned it to this node or not yet. If one is in use,
-    /// the node runs without that status and those metrics.
+    /// Serves each balancer's admin port, even if the cluster has not assigned the balancer to this node yet. If a port
+    /// is in use, the node runs without that balancer's status and metrics.
     pub async fn serve(&self, node: &Arc<NodeHandle>) -> Vec<tokio::task::JoinHandle<()>> {
         let mut serving = Vec::new();
         for (name, config) in &self.0 {

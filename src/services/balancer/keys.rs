@@ -1,4 +1,4 @@
-//! Every key of the balancer's configuration as data: what it is, its default, its bounds and the reason for them.
+//! The schema of the balancer's configuration file. Each key has a description, a default, bounds and a rationale.
 
 use postroad_cluster::balancer::{
     database::settings::check_node_id,
@@ -31,7 +31,7 @@ const fn number(range: &core::ops::RangeInclusive<u64>) -> Kind {
     Kind::Number { min: *range.start(), max: *range.end() }
 }
 
-/// A key from its parts.
+/// A shorthand constructor for the table below.
 const fn key(
     section: &'static str,
     name: &'static str,

@@ -1,18 +1,18 @@
-//! The real probe: a connection to one node that serves some probes, and the queries of each engine.
+//! The real database probe. It keeps a connection to each node for several probes and runs the engine's queries on it.
 //!
-//! | what | where |
+//! | Topic | File |
 //! |---|---|
-//! | the queries for PostgreSQL | `probe/postgres.rs` |
-//! | the queries for MariaDB and MySQL | `probe/mariadb.rs` |
-//! | which of the primary's transactions their replicas have | `probe/gtids.rs`, `probe/primary_log.rs` |
+//! | PostgreSQL queries | `probe/postgres.rs` |
+//! | MariaDB and MySQL queries | `probe/mariadb.rs` |
+//! | Comparing a replica's transactions with the primary's | `probe/gtids.rs`, `probe/primary_log.rs` |
 //! | Patroni's leader lock | `probe/patroni.rs` |
-//! | a probe that the configuration defines | `probe/custom.rs` |
-//! | rows and their columns | `probe/row.rs` |
-//! | how nodes are probed | `probe/settings.rs` |
-//! | connections: TCP, TLS, the drivers | `probe/connect.rs`, `probe/tls.rs`, `probe/session.rs` |
-//! | the login in MySQL's protocol | `probe/mysql_login.rs` |
-//! | the pause after a refused login | `probe/refusal.rs` |
-//! | a node that makes the probe wait | `probe/busy.rs` |
+//! | Probes defined in the configuration | `probe/custom.rs` |
+//! | Result rows and columns | `probe/row.rs` |
+//! | Probe settings | `probe/settings.rs` |
+//! | TCP, TLS and the database drivers | `probe/connect.rs`, `probe/tls.rs`, `probe/session.rs` |
+//! | The MySQL login | `probe/mysql_login.rs` |
+//! | Backoff after a rejected login | `probe/refusal.rs` |
+//! | Detecting a busy node | `probe/busy.rs` |
 
 mod busy;
 mod connect;
@@ -66,8 +66,8 @@ impl SystemProbes {
         Self { settings: Arc::new(Mutex::new(Arc::new(settings))), primary_log: Arc::default() }
     }
 
-    /// Uses another password from now on, for new connections; returns whether it is another one. Nodes that have
-    /// refused a login are asked again at once, also with the same one.
+    /// Sets the password for new connections, and returns whether it changed. Nodes that rejected a login are retried
+    /// immediately, even if the password is the same.
     pub fn set_password(&self, password: Password) -> bool {
         let mut settings = lock(&self.settings);
         let changed = settings.password != password;
@@ -107,20 +107,20 @@ struct PatientProbe {
 struct SystemProbe {
     node: String,
     probes: SystemProbes,
-    /// The connection of the last probe, unless that failed or is still under way.
+    /// The connection of the last probe, unless that probe failed or is still running.
     kept: Mutex<Option<Kept>>,
     refusal: Mutex<Option<Refusal>>,
-    /// Whether Patroni's last answer came with TLS.
+    /// Whether Patroni's last response used TLS.
     has_patroni_tls: AtomicBool,
 }
 
-/// A connection between two probes.
+/// An idle connection that is kept for the next probe.
 struct Kept {
     address: SocketAddr,
     session: Session,
-    /// Probes that it has answered.
+    /// The number of probes that have used the connection.
     answered: u32,
-    /// With which settings it was opened.
+    /// The settings that the connection was opened with.
     settings: Arc<ProbeSettings>,
 }
 
@@ -160,16 +160,17 @@ impl DatabaseProbe for PatientProbe {
 }
 
 impl SystemProbe {
-    /// Runs one probe. `standing` is the last refusal of a login, as long as it is too early to try another.
+    /// Runs one probe. `standing` is the last login rejection, if it is still too early to retry the login.
     async fn run(&self, login: Login, standing: Option<ProbeError>) -> ProbeResult {
         let address = login.address;
         let settings = Arc::clone(&login.settings);
-        // The connection is taken out, so that a cancelled probe drops it, and a concurrent probe opens its own.
+        // Take the connection out, so that a canceled probe drops it and a concurrent probe opens its own.
         let mut kept = lock(&self.kept).take_if(|kept| kept.address == address);
         let fresh = |kept: &Kept| kept.answered < PROBES_PER_CONNECTION && Arc::ptr_eq(&kept.settings, &settings);
         if let Some(old) = kept.take_if(|kept| standing.is_some() || fresh(kept)) {
             match self.ask(old, &login, standing).await {
-                // A restarted server has closed it; then a new connection shows whether it runs.
+                // The server may have restarted and closed the connection. A new connection shows whether it is
+                // running.
                 Err(failure) if failure.cause == ProbeErrorKind::Connection => {}
                 outcome => return outcome,
             }
@@ -177,7 +178,7 @@ impl SystemProbe {
             let listening = connect::check_listening(settings.source, address).await;
             return Err(listening.inspect_err(|failure| self.note(&login, failure)).err().unwrap_or(refused));
         }
-        // A server that hangs may still serve its old connections.
+        // A hung server may still serve its old connections, so open a new one.
         match Session::open(&login).await {
             Ok(session) => {
                 let outcome = self.ask(Kept { address, session, answered: 0, settings }, &login, None).await;
@@ -196,18 +197,20 @@ impl SystemProbe {
         }
     }
 
-    /// Probes over a connection, and keeps it. `refused` is why no new one could be opened.
+    /// Runs the probe on a connection and keeps the connection. `refused` is the reason why a new connection could not
+    /// be opened.
     async fn ask(&self, mut kept: Kept, login: &Login, refused: Option<ProbeError>) -> ProbeResult {
         let mut outcome = query(self, &mut kept.session, &kept.settings, kept.address).await;
         match &mut outcome {
-            // The answer has room for one refusal. A missing right explains more than the refused login, so it wins.
-            // The exception is a refusal that hits applications too, since a full server must lose its reads.
+            // The response holds only one rejection. A missing privilege is more informative than a rejected login, so
+            // it takes precedence. The exception is a rejection that also affects applications, because a full server
+            // must stop receiving reads.
             Ok(answer) => match refused {
                 Some(full) if full.cause.affects_applications() => answer.refused = Some(full),
                 refused => answer.refused = answer.refused.take().or(refused),
             },
             Err(failure) if failure.cause.is_refusal() && kept.settings.engine.protocol() == Protocol::Mysql => {}
-            // PostgreSQL logs each failed query, so a pause follows as after a login.
+            // PostgreSQL logs every failed query, so back off as after a rejected login.
             Err(failure) => {
                 self.note(login, failure);
                 return outcome;

@@ -1,4 +1,5 @@
-//! Connections over which bytes flow: how they leave the table for the next worker, and enter that worker's table.
+//! Established connections during a handover: removes them from the old worker's table and adopts them into the new
+//! worker's table.
 
 use std::{mem, sync::Arc};
 
@@ -12,12 +13,12 @@ use postroad_transport::splice::Splice;
 
 use super::{ConnectionGuard, Connections, Inner, Open, RoutedConnection};
 
-/// A connection with its slot in the table. During a handover, dropping this keeps the connection for the next worker
-/// instead of resetting it. So a handover can abort the tasks just as a failover does, and costs a connection nothing
-/// before it begins.
+/// An established connection and its slot in the table. During a handover, dropping this value saves the connection for
+/// the next worker instead of resetting it. A handover can therefore abort the tasks just as a failover does, and adds
+/// no cost to a connection before it starts.
 pub(crate) struct Carried {
     guard: ConnectionGuard,
-    /// `None` once the path has ended.
+    /// `None` once the connection has ended.
     splice: Option<Splice>,
 }
 
@@ -26,7 +27,7 @@ impl Carried {
         Self { guard, splice: Some(splice) }
     }
 
-    /// Passes bytes until the connection ends.
+    /// Forwards bytes until the connection ends.
     pub(crate) async fn run(&mut self, port: Port) {
         if let Some(splice) = &mut self.splice {
             let end = splice.await.end;
@@ -67,12 +68,13 @@ impl Connections {
         self.until(|inner| is_decided(&inner.routing)).await;
     }
 
-    /// Keeps the write connections that are adopted from now on from passing bytes, until writes are next closed.
+    /// Pauses the write connections that are adopted from now on, until the next call to `close_writes`.
     pub(crate) fn hold_writes(&self) {
         lock(&self.inner).holds_writes = true;
     }
 
-    /// Lists and runs a connection of the last worker. From here on it is closed like any other (DB-22).
+    /// Registers and runs a connection from the previous worker. From now on, it is closed under the same rules as any
+    /// other connection (DB-22).
     pub(crate) fn adopt(self: &Arc<Self>, port: Port, target: Target, splice: Splice) {
         self.spawn(|guard| {
             let mut inner = lock(&self.inner);
@@ -96,14 +98,14 @@ impl Connections {
         });
     }
 
-    /// How many connections have reached their node, and how many are on their way there.
+    /// Returns the number of established connections and the number that are still connecting to a node.
     pub(crate) fn carried_and_opening(&self) -> (usize, usize) {
         let inner = lock(&self.inner);
         let count = |is_of: fn(&Open) -> bool| inner.slots.iter().filter(|open| !open.ending && is_of(open)).count();
         (count(|open| open.confirmed), count(|open| !open.confirmed && !open.is_refused))
     }
 
-    /// Ends every task, and returns the connections that have reached their node. The others are reset.
+    /// Aborts every task and returns the established connections. The other connections are reset.
     pub(crate) async fn leave(&self) -> Vec<(RoutedConnection, Splice)> {
         let tasks: Vec<_> = {
             let mut inner = lock(&self.inner);
@@ -113,7 +115,7 @@ impl Connections {
         for task in &tasks {
             task.abort();
         }
-        // An aborted task ends at its next turn, whatever it waits for.
+        // An aborted task ends the next time it is scheduled, regardless of what it is waiting for.
         self.until(|inner| inner.slots.len() == 0).await;
         lock(&self.inner).leaving.as_mut().map(mem::take).unwrap_or_default()
     }

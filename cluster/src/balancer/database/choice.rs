@@ -1,4 +1,5 @@
-//! Which nodes are healthy and which one is the primary, as pure functions of the evidence, each with its reason.
+//! Determines which database nodes are healthy and which one is the primary. These are pure functions of the probe
+//! evidence, and every negative result includes a reason.
 
 use core::{fmt, net::SocketAddr};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,56 +14,56 @@ use super::{
 };
 pub use crate::deprecated::in_balancer_database_choice::*;
 
-/// The whole input of a choice. Earlier choices and the order of events are not part of it.
+/// The complete input of a routing decision. Earlier decisions and the order of events play no part.
 #[derive(Clone, Copy, Debug)]
 pub struct ChoiceInput<'a> {
-    /// When the choice is made.
+    /// The time of the decision.
     pub now: MonotonicTime,
-    /// The configuration.
+    /// The balancer's settings.
     pub settings: &'a Settings,
     /// The database cluster that the nodes belong to, if it is configured or known.
     pub cluster: Option<&'a String>,
-    /// What is known of each node.
+    /// The probe results for each node.
     pub nodes: &'a BTreeMap<String, Evidence>,
     /// The primary's log positions over time.
     pub history: &'a LogPositionHistory,
 }
 
-/// Why a node is excluded, whatever its role.
+/// Why a node is excluded, regardless of its role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeExclusion {
-    /// No probe has come back yet.
+    /// No probe has finished yet.
     NeverProbed,
-    /// So many probes in a row have failed.
+    /// This many consecutive probes have failed.
     Unreachable {
         failures: u64,
         /// The last failure.
         failure: Option<ProbeError>,
     },
-    /// Its last answer is too old.
+    /// The node's last response is too old.
     Stale {
-        /// How old, in milliseconds.
+        /// The age of the response in milliseconds.
         age_ms: u64,
     },
-    /// Another node answers at its address.
+    /// A different node responds at this node's address.
     OtherIdentity {
-        /// The identity that it announces.
+        /// The identity that the responding node reports.
         announced: String,
     },
-    /// Its address leads to the same server as that of another node.
+    /// The node's address points to the same server as another node's address.
     SameServer {
         /// The other node.
         node: String,
     },
-    /// It belongs to another database cluster than the configured one.
+    /// The node does not belong to the configured database cluster.
     OtherCluster {
-        /// The cluster that it announces.
+        /// The cluster that the node reports.
         announced: String,
     },
 }
 
 impl NodeExclusion {
-    /// A stable name, equal for all causes that are the same to an operator.
+    /// Returns a stable code. Causes that mean the same to an operator share a code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -102,39 +103,41 @@ impl fmt::Display for NodeExclusion {
 /// Why there is no primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NoPrimary {
-    /// Some nodes have not been probed yet, with or without success: one of them may be newer than the others.
+    /// The first probe of some nodes has not finished. One of those nodes may have a newer epoch than the others.
     Starting { nodes: Vec<String> },
     /// No node is healthy.
     NobodyHealthy,
-    /// No healthy node reports that it is one.
+    /// No healthy node reports that it is the primary.
     NobodyAnnounces,
-    /// Those that report it do not accept writes.
+    /// The nodes that report the primary role do not accept writes.
     ReadOnly { nodes: Vec<String> },
-    /// Those that accept writes do not have Patroni's leader lock.
+    /// The writable nodes do not hold Patroni's leader lock.
     NoLock {
-        /// Which nodes, each with why not.
+        /// The nodes, each with the reason.
         nodes: Vec<(String, String)>,
     },
-    /// Those that report it have an older epoch than another node has had: an isolated old primary.
+    /// The nodes that report the primary role have an older epoch than another node once had. This indicates an
+    /// isolated former primary.
     Older {
         nodes: Vec<String>,
         /// The highest epoch that any node has ever had.
         epoch: u64,
-        /// Who has had it.
+        /// The nodes that had that epoch.
         newest: Vec<String>,
     },
-    /// Several report it in one epoch.
+    /// Several nodes report the primary role in the same epoch.
     Ambiguous { nodes: Vec<String> },
     /// The nodes belong to several database clusters.
     Clusters {
         /// The cluster of each node.
         nodes: Vec<(String, String)>,
     },
-    /// Those that accept writes replicate from another server.
+    /// The writable nodes replicate from another server.
     Replicating { nodes: Vec<String> },
-    /// The one that accepts writes is outside any cluster, and the list has others.
+    /// The writable node is standalone, but the list has other nodes.
     Outside { node: String },
-    /// Those that accept writes replicate, and some nodes do not answer: one of them may be the primary, and come back.
+    /// The writable nodes are replicas, and some nodes are unreachable. An unreachable node may be the primary and may
+    /// come back.
     SourceLost { lost: Vec<String>, nodes: Vec<String> },
 }
 
@@ -194,20 +197,19 @@ impl fmt::Display for NoPrimary {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     pub node: String,
-    /// The address at which it answered.
+    /// The address at which the node responded.
     pub address: SocketAddr,
     pub epoch: u64,
 }
 
 impl<'a> ChoiceInput<'a> {
-    /// The node's answer, if it is valid.
+    /// Returns the node's probe response if the node is healthy.
     ///
-    /// # Errors
-    /// Why the node is excluded (DB-10, DB-11, DB-14).
+    /// # Errors Returns the reason why the node is excluded (DB-10, DB-11, DB-14).
     pub fn healthy(&self, node: &str) -> Result<&'a ProbeAnswer, NodeExclusion> {
         let answer = self.known(node)?;
         let Some(server) = &answer.server else { return Ok(answer) };
-        // The first id stands for the server, so that no primary competes with itself.
+        // If several ids point to one server, only the first id counts, so that a primary does not compete with itself.
         let same = |other: &String| self.known(other).is_ok_and(|other| other.server.as_ref() == Some(server));
         match self.nodes.keys().take_while(|other| *other != node).find(|other| same(other)) {
             Some(other) => Err(NodeExclusion::SameServer { node: other.clone() }),
@@ -215,7 +217,7 @@ impl<'a> ChoiceInput<'a> {
         }
     }
 
-    /// The node's answer, if it is valid by itself.
+    /// Returns the node's probe response if it is valid, without checking for duplicates of the server.
     pub(super) fn known(&self, node: &str) -> Result<&'a ProbeAnswer, NodeExclusion> {
         let Some(evidence) = self.nodes.get(node) else { return Err(NodeExclusion::NeverProbed) };
         let Some((at, answer)) = &evidence.answer else {
@@ -236,7 +238,7 @@ impl<'a> ChoiceInput<'a> {
         self.check_identity(node, answer).map(|()| answer)
     }
 
-    /// Whether an answer is one of `node`, and of the right database cluster.
+    /// Checks that a response comes from `node` and from the expected database cluster.
     pub(super) fn check_identity(&self, node: &str, answer: &ProbeAnswer) -> Result<(), NodeExclusion> {
         if let Some(announced) = answer.identity.as_ref().filter(|identity| *identity != node) {
             return Err(NodeExclusion::OtherIdentity { announced: announced.clone() });
@@ -247,14 +249,14 @@ impl<'a> ChoiceInput<'a> {
         Ok(())
     }
 
-    /// Whether the node's role is only known from before it was lost.
+    /// Whether the node's role is only an assumption based on an old response.
     pub(super) fn is_assumed(&self, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|evidence| evidence.assumed)
     }
 
-    /// The highest epoch that the node has ever had. The reports of other balancers count only while the node does not
-    /// answer this one. The node knows its epoch best, and a compromised balancer could otherwise exclude every primary
-    /// for ever.
+    /// Returns the highest epoch that the node has ever had. Reports from other balancers count only while the node
+    /// does not respond to this balancer. The node is the best source for its own epoch, and a compromised balancer
+    /// could otherwise exclude every primary forever.
     fn epoch_max(&self, node: &str) -> u64 {
         let Some(evidence) = self.nodes.get(node) else { return 0 };
         let answers = self.known(node).is_ok() && !evidence.assumed;
@@ -265,11 +267,10 @@ impl<'a> ChoiceInput<'a> {
         self.nodes.keys().filter_map(|node| Some((node, self.healthy(node).ok()?)))
     }
 
-    /// The primary (DB-2): the healthy node that announces the role, accepts writes and has the highest epoch that
-    /// any node of the list has ever had.
+    /// Returns the primary (DB-2). This is the healthy node that reports the primary role, accepts writes, and has the
+    /// highest epoch that any listed node has ever had.
     ///
-    /// # Errors
-    /// Why there is none.
+    /// # Errors Returns the reason why there is no primary.
     pub fn primary(&self) -> Result<Target, NoPrimary> {
         let clusters: BTreeSet<&String> =
             self.all_healthy().filter_map(|(_, answer)| answer.cluster.as_ref()).collect_set();
@@ -294,7 +295,7 @@ impl<'a> ChoiceInput<'a> {
                 [] if !lost.is_empty() => Err(NoPrimary::SourceLost { lost, nodes: names(&replicating) }),
                 [] => Err(NoPrimary::Replicating { nodes: names(&replicating) }),
                 [(node, answer)] if self.nodes.len() == 1 => Ok(target(node, answer)),
-                // It may be a replica that is stopped for the moment, whose data would diverge.
+                // The node may be a temporarily stopped replica, and writes would make its data diverge.
                 [(node, _)] => Err(NoPrimary::Outside { node: node.clone() }),
                 _ => Err(NoPrimary::Ambiguous { nodes: names(&single) }),
             };
@@ -304,7 +305,8 @@ impl<'a> ChoiceInput<'a> {
             return Err(NoPrimary::ReadOnly { nodes: names(&announcing) });
         }
         let (writable, epoch) = if self.settings.leader_lock {
-            // The lock decides, whatever epochs others have had. Just after a failover two may seem to have it.
+            // The lock takes precedence over the epochs that other nodes once had. Just after a failover, two nodes may
+            // appear to hold it.
             let holders = self.lock_holders(&writable)?;
             let newest = holders.iter().map(|(_, answer)| answer.epoch).max();
             (holders, newest)
@@ -313,7 +315,7 @@ impl<'a> ChoiceInput<'a> {
         };
         let epoch = epoch.unwrap_or_default();
         let mut newest: Vec<_> = writable.iter().copied().filter(|(_, answer)| answer.epoch >= epoch).collect();
-        // What a node says now counts more than what another was before it was lost.
+        // A role that a node currently reports takes precedence over an assumed role.
         if newest.iter().any(|(node, _)| !self.is_assumed(node)) {
             newest.retain(|(node, _)| !self.is_assumed(node));
         }
@@ -327,7 +329,7 @@ impl<'a> ChoiceInput<'a> {
         }
     }
 
-    /// Those of the nodes that have Patroni's leader lock.
+    /// Returns the writable nodes that hold Patroni's leader lock.
     fn lock_holders(
         &self,
         writable: &[(&'a String, &'a ProbeAnswer)],
@@ -345,16 +347,17 @@ impl<'a> ChoiceInput<'a> {
     }
 }
 
-/// The node that gets the writes, if all are connected members of one Galera cluster. Every balancer takes the first id, so
-/// that no two transactions meet on different nodes. A donor may be blocked, so it comes last.
+/// Picks the node that receives writes if all nodes are connected members of one Galera cluster. Every balancer picks
+/// the first id, so that transactions on different nodes cannot conflict. A donor may be blocked, so it is the last
+/// choice.
 fn galera_writer(nodes: &[(&String, &ProbeAnswer)]) -> Option<Target> {
     let members: Vec<_> = nodes.iter().map(|(_, answer)| answer.galera.as_ref()).collect::<Option<_>>()?;
     let first = members.iter().position(|member| member.unsynced.is_none()).unwrap_or(0);
     let (node, answer) = nodes.get(first)?;
     let count = nodes.len() as u64;
-    // Parts of a cluster that were bootstrapped separately have the same id, so only their sizes distinguish them. An
-    // arbitrator makes a part look whole, so the writer itself must also count a majority. It need not count all
-    // members, because its answer may be from before a join.
+    // Partitions that were bootstrapped separately share the cluster id, so only their sizes distinguish them. An
+    // arbitrator can make a partition look complete, so the writer itself must also see a majority. It need not see all
+    // members, because its response may predate a join.
     let is_one = members.windows(2).all(|pair| pair[0].cluster == pair[1].cluster)
         && members.iter().any(|member| member.size >= count)
         && members[first].size > count / 2;

@@ -1,4 +1,5 @@
-//! When write connections are closed: after the result of a probe, and never only because this balancer was stalled.
+//! Decides when to close write connections. A probe result or a new primary can close them, but a stall of the balancer
+//! alone never does.
 
 use postroad_core::time::MonotonicTime;
 
@@ -17,8 +18,8 @@ impl DatabaseBalancer {
         }
     }
 
-    /// Whether the latest probe, of `node`, has settled what became of the primary while this balancer was stalled.
-    /// `was_starting` says that some first probes were outstanding before it.
+    /// Whether the latest probe, which checked `node`, established the primary's state after this balancer was stalled.
+    /// `was_starting` is true if some initial probes were still outstanding before that probe.
     pub(super) fn is_doubt_settled(&self, node: &str, was_starting: bool) -> bool {
         if !self.unheard.is_empty() {
             return false;
@@ -29,9 +30,9 @@ impl DatabaseBalancer {
             && (evidence.failures == 0 || evidence.failures >= self.settings.unhealthy_after)
     }
 
-    /// Decides again after some evidence has expired. Failed probes would have excluded the node sooner, so this
-    /// balancer may have been stalled. If no primary is left, the write connections therefore stay open until a probe
-    /// settles that.
+    /// Recomputes the routing after evidence has expired. Failed probes would have excluded the node sooner, so this
+    /// balancer may have been stalled. If no primary is left, write connections therefore stay open until a probe
+    /// establishes the primary's state.
     pub(super) fn expired(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let before = self.routed_primary();
         if !self.decide(now, effects) {
@@ -48,9 +49,9 @@ impl DatabaseBalancer {
         self.routing.write.as_ref().ok().map(|target| target.node.clone())
     }
 
-    /// Closes the write connections to the former primary `before`, unless its evidence has only expired and there is
-    /// no new primary. After a stall, the result of a probe may arrive before the expiry timer, and must not close more
-    /// than that timer would.
+    /// Closes the write connections to the former primary `before`, unless its evidence merely expired and there is no
+    /// new primary. After a stall, a probe result may arrive before the expiry timer fires, and it must not close more
+    /// connections than the timer would.
     pub(super) fn leave_primary(&mut self, now: MonotonicTime, before: Option<String>, effects: &mut Vec<Effect>) {
         let is_stale = |node: &String| matches!(self.facts(now).known(node), Err(NodeExclusion::Stale { .. }));
         if self.routing.write.is_err() && before.as_ref().is_some_and(is_stale) {

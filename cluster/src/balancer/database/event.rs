@@ -1,4 +1,4 @@
-//! The balancer's events, effects, and log lines.
+//! The events, effects and log lines of the database balancer's behavior.
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -19,66 +19,66 @@ use super::{
 };
 use crate::balancer::epochs::KnownEpochs;
 
-/// What happens to the balancer.
+/// An input to the balancer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The balancer starts.
     Started,
-    /// The new list of nodes: addresses by id.
+    /// The node list changed.
     Nodes {
-        /// The list.
+        /// The new list, as a map from id to address.
         nodes: BTreeMap<String, String>,
     },
-    /// A probe came back.
+    /// A probe finished.
     Probed {
         node: String,
-        /// The address that the list had for it then.
+        /// The node's listed address at the time of the probe.
         listed: String,
         /// The result.
         outcome: Box<ProbeResult>,
-        /// What Patroni said of the node's leader lock, if it was asked.
+        /// The state of the leader lock, if Patroni was queried.
         lock: Option<LeaderLock>,
     },
     /// Some evidence may have become too old.
     EvidenceExpired,
     /// The balancers of the cluster have seen these epochs.
     Agreed {
-        /// The highest of each node.
+        /// The highest epoch of each node.
         epochs: KnownEpochs,
     },
     /// A request for the state.
     Asked {
-        /// Where the answer goes.
+        /// Identifies the request to reply to.
         reply: ReplyId,
     },
     /// The worker is about to hand the balancer's connections over.
     Leaving {
-        /// Where the answer goes, once [`Effect::Leave`] is done.
+        /// Identifies the request to reply to after [`Effect::Leave`] has been performed.
         reply: ReplyId,
     },
 }
 
-/// What the balancer's actor is to do.
+/// An action for the balancer's actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Probe these nodes and no others: addresses by id.
+    /// Probe exactly these nodes.
     SetProbedNodes {
-        /// The list.
+        /// A map from node id to address.
         nodes: BTreeMap<String, String>,
     },
-    /// Keep this on disk, for the next run.
+    /// Persist this state for the next run.
     Remember {
-        /// What is to be kept.
+        /// The state to persist.
         memory: Box<Memory>,
     },
-    /// New connections are routed by this.
+    /// Use this routing for new connections.
     Route {
         /// The decision.
         routing: Box<Routing>,
     },
     /// Close the open write connections to all nodes but this one.
     CloseWrites {
-        /// The node whose connections stay.
+        /// The node whose connections stay open.
         but: Option<String>,
         /// Why the others are closed.
         why: String,
@@ -87,14 +87,14 @@ pub enum Effect {
     ExpireAt { at: MonotonicTime },
     /// Write a line to the log (DB-42).
     Log { line: LogEvent },
-    /// Answer a request for the state.
+    /// Reply to a status request.
     Reply {
-        /// Where the answer goes.
+        /// Identifies the request to reply to.
         reply: ReplyId,
         /// The state.
         report: Box<Report>,
     },
-    /// Keep this for the next worker.
+    /// Save this state for the next worker.
     Leave { predecessor: Box<Predecessor> },
 }
 
@@ -121,7 +121,7 @@ impl postroad_core::behavior::Event for Event {
     }
 }
 
-/// A line of the log.
+/// A log message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogEvent {
     /// A node is healthy again.
@@ -133,35 +133,35 @@ pub enum LogEvent {
     },
     /// A node is excluded.
     Aside { node: String, why: NodeExclusion },
-    /// A healthy node has begun to refuse the monitoring account.
+    /// A healthy node started rejecting the monitoring account.
     Refuses { node: String, failure: ProbeError },
-    /// A node reports another role.
+    /// A node's role changed.
     Role {
         node: String,
-        /// The role before.
+        /// The previous role.
         from: Role,
-        /// The role now.
+        /// The new role.
         to: Role,
     },
-    /// A node has another epoch.
+    /// A node's epoch changed.
     Epoch {
         node: String,
-        /// The epoch before.
+        /// The previous epoch.
         from: u64,
-        /// The epoch now.
+        /// The new epoch.
         to: u64,
     },
     /// Writes are routed to this node from now on.
     Primary {
         /// The destination.
         target: Target,
-        /// The generation of the choice.
+        /// The routing generation.
         generation: u64,
     },
-    /// Writes are refused from now on.
+    /// Writes are rejected from now on.
     NoPrimary {
         why: NoPrimary,
-        /// The generation of the choice.
+        /// The routing generation.
         generation: u64,
     },
     /// The list of nodes has changed.
@@ -169,7 +169,7 @@ pub enum LogEvent {
 }
 
 impl LogEvent {
-    /// Whether an operator should check.
+    /// Whether the message needs an operator's attention.
     #[must_use]
     pub const fn is_warning(&self) -> bool {
         matches!(self, Self::Aside { .. } | Self::Refuses { .. } | Self::NoPrimary { .. })

@@ -1,4 +1,4 @@
-//! What a probe finds out about a node: its answer, or the cause for which there was none.
+//! Probe results and errors, and the evidence that the balancer accumulates from them for each database node.
 
 use core::{fmt, net::SocketAddr};
 
@@ -10,16 +10,16 @@ use crate::balancer::limits::PROBE_ERROR_CHARACTERS_MAX;
 /// The role that a node reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// It accepts the writes of its cluster.
+    /// The node accepts the writes of its cluster.
     Primary,
-    /// It follows a primary.
+    /// The node replicates from a primary.
     Secondary,
-    /// It is a server outside any cluster: no node can follow it (DB-8).
+    /// A standalone server that no node can replicate from (DB-8).
     None,
 }
 
 impl Role {
-    /// The role in one word.
+    /// Returns the name of the role.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -30,13 +30,13 @@ impl Role {
     }
 }
 
-/// The position of a node's log: what a primary has written, what a secondary has replayed.
+/// A position in the replication log: the last write on a primary, or the last replayed change on a secondary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// Grows with every change, and means the same on every node of one cluster: bytes of the log in PostgreSQL, the
-    /// number of the last transaction in MariaDB.
+    /// Increases with every change and is comparable across the nodes of a cluster. It is a byte offset in the log for
+    /// PostgreSQL, and the number of the last transaction for MariaDB.
     pub sequence: u64,
-    /// The file of the primary's log and the bytes in it, where `sequence` counts no bytes.
+    /// The primary's log file and the byte offset in it, for engines whose `sequence` does not count bytes.
     pub file: Option<(u64, u64)>,
 }
 
@@ -48,56 +48,56 @@ impl Position {
     }
 }
 
-/// The answer to one probe.
+/// A node's response to one probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeAnswer {
-    /// The address that was reached; connections go to the same.
+    /// The address that the probe reached. Client connections use the same address.
     pub address: SocketAddr,
-    /// The identity that the node announces, to be compared with its id in the configuration (DB-11). None where
-    /// servers have no name of their own: in PostgreSQL `cluster_name` is often the same on all of them.
+    /// The identity that the node reports, which is compared with its configured id (DB-11). It is `None` if the
+    /// engine's servers have no unique name. In PostgreSQL, `cluster_name` is often the same on all servers.
     pub identity: Option<String>,
-    /// What distinguishes the running server from all others, where an engine has such a thing. Two ids with the same
-    /// one lead to the same server.
+    /// A unique identifier of the running server, if the engine has one. Two node ids with the same value point to the
+    /// same server.
     pub server: Option<String>,
-    /// The database cluster that it reports to belong to: PostgreSQL's `system_identifier`. None where an engine has
-    /// no such thing.
+    /// The database cluster that the node belongs to, such as PostgreSQL's `system_identifier`. It is `None` if the
+    /// engine has no cluster identifier.
     pub cluster: Option<String>,
     /// The role that it reports.
     pub role: Role,
     /// Whether it accepts writes.
     pub writable: bool,
-    /// The term of its role: PostgreSQL's timeline, in MariaDB what the configured query answers.
+    /// The election term of the role: the timeline in PostgreSQL, or the result of the configured query in MariaDB.
     pub epoch: u64,
-    /// Connections that are open to it, from any client.
+    /// The number of open connections from all clients.
     pub connections: u64,
     pub connections_max: u64,
-    /// Sessions that run a command now, of all accounts, without the probe's own (DB-12).
+    /// The number of sessions that are running a command, across all accounts and excluding the probe (DB-12).
     pub active: u64,
-    /// The position of its log; none where the node does not report it.
+    /// The node's log position, if it reports one.
     pub position: Option<Position>,
-    /// The replicas that stream from it, as it sees them: identities, or addresses where an engine lists no identity
-    /// (DB-8).
+    /// The replicas that the node lists as streaming from it. They are given by identity, or by address if the engine
+    /// lists no identity (DB-8).
     pub replicas: Vec<Replica>,
-    /// The name by which it streams from another server now, which several may have.
+    /// The name under which the node currently streams from another server. Several nodes may share a name.
     pub streams_as: Option<String>,
-    /// What the node refused the monitoring account: a new connection, where an older one still got this answer, or a
-    /// part of the answer.
+    /// Set if the node denied the monitoring account part of the response, or rejected a new connection while an older
+    /// connection still returned this response.
     pub refused: Option<ProbeError>,
-    /// The server's version, for people.
+    /// The server's version, for display.
     pub version: String,
     #[serde(default, with = "Since::<2>")]
     pub gaps: Gaps,
-    /// Its place in a Galera cluster, whose nodes all report that they are primaries.
+    /// The node's Galera membership. All nodes of a Galera cluster report that they are primaries.
     #[serde(default, with = "Since::<2>")]
     pub galera: Option<Galera>,
 }
 
-/// What an answer lacks.
+/// The information that is missing from a probe response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gaps {
-    /// The monitoring account may not see who streams from the node, or from whom the node streams.
+    /// The monitoring account is not allowed to see the node's replicas or its replication source.
     pub streams: bool,
-    /// The query for the epoch failed. Only a node that is no primary answers without it.
+    /// The epoch query failed. Only a node that is not a primary can return a response without an epoch.
     pub epoch: bool,
     /// The node does not number its transactions, so it has no position.
     pub gtids: bool,
@@ -110,24 +110,25 @@ pub struct Galera {
     pub cluster: String,
     /// The number of members that the node is connected with, itself included.
     pub size: u64,
-    /// Its state, unless it is a synced member of the primary component.
+    /// The node's state, unless the node is a synced member of the primary component.
     pub unsynced: Option<String>,
 }
 
 /// A replica in a primary's list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Replica {
-    /// By the identity that it announces.
+    /// Identified by the identity that the replica reports.
     Identity(String),
-    /// By the address that it connects from.
+    /// Identified by the address that the replica connects from.
     Address(core::net::IpAddr),
-    /// By the name that it streams by: its id, or one that several may have.
+    /// Identified by its streaming name, which is either its id or a name that several replicas share.
     Name(String),
 }
 
 impl Replica {
-    /// Whether this entry in the list of a primary at `epoch` stands for `node`, which gave `answer`. Several replicas
-    /// may stream under one name, so the epoch is compared too: one that follows an old primary has an older epoch.
+    /// Whether this entry, listed by a primary at `epoch`, refers to `node`, whose response is `answer`. Several
+    /// replicas may stream under one name, so the epoch is compared too. A replica that follows a former primary has an
+    /// older epoch.
     #[must_use]
     pub fn is(&self, node: &str, answer: &ProbeAnswer, epoch: u64) -> bool {
         match self {
@@ -142,61 +143,62 @@ impl Replica {
     }
 }
 
-/// Why a probe has no answer (DB-13).
+/// Why a probe failed (DB-13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeErrorKind {
-    /// The node's name resolves to no address.
+    /// The node's name does not resolve.
     Name,
-    /// Nothing listens there, or a firewall refuses.
+    /// Nothing listens at the address, or a firewall refused the connection.
     Refused,
-    /// The local address that connections are to come from cannot be used.
+    /// The configured source address cannot be used.
     Source,
     /// The account or its password is wrong.
     Authentication,
-    /// The node offers no TLS, or none that the probe accepts.
+    /// The node does not offer TLS that the probe accepts.
     Tls,
-    /// The node closed the connection in the handshake.
+    /// The node closed the connection during the handshake.
     HandshakeClosed,
-    /// The node has no connection left: it is saturated, not dead (DB-14).
+    /// The node has reached its connection limit. It is saturated, not dead (DB-14).
     Saturated,
-    /// The whole probe took too long.
+    /// The probe timed out.
     Timeout,
-    /// Its answer does not match the probe's query.
+    /// The response does not match the probe's query.
     Answer,
     /// The connection broke.
     Connection,
-    /// The account is expired, locked or at its limit, or may not connect.
+    /// The account is expired, locked, at its limit, or not allowed to connect.
     Account,
-    /// The account lacks a right that the probe needs.
+    /// The account is missing a privilege that the probe needs.
     Rights,
-    /// The node answered a query with another error.
+    /// A query failed with some other error.
     Query,
-    /// The node greeted, and then took the PROXY header for a login.
+    /// The node sent its greeting and then interpreted the PROXY header as a login.
     Header,
-    /// The node answers a handshake, and makes the probe wait, as a pooler does whose pool is full or paused (DB-14).
+    /// The node responds to a handshake but keeps the probe waiting, like a pooler whose pool is full or paused
+    /// (DB-14).
     Busy,
-    /// The node takes no new sessions for the probe's database or from this address, whatever their account.
+    /// The node rejects new sessions for the probe's database or from this address, regardless of the account.
     Closed,
-    /// The node is closed to all applications, and has ended their sessions.
+    /// The node is closed to all applications and has terminated their sessions.
     Offline,
 }
 
 impl ProbeErrorKind {
-    /// Whether the node itself answered, though the monitor has trouble with it: then it is alive, and applications may
-    /// well be served.
+    /// Whether the node itself responded, even though the probe failed. Such a node is alive and may still serve
+    /// applications.
     #[must_use]
     pub const fn is_refusal(self) -> bool {
         self.affects_applications()
             || matches!(self, Self::Authentication | Self::Tls | Self::Account | Self::Rights | Self::Query)
     }
 
-    /// Whether the node is alive, but new sessions of applications would probably fare like the probe.
+    /// Whether the node is alive, but new application sessions would probably fail in the same way as the probe.
     #[must_use]
     pub const fn affects_applications(self) -> bool {
         matches!(self, Self::Saturated | Self::Busy | Self::Closed)
     }
 
-    /// A stable name.
+    /// Returns a stable error code.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -215,7 +217,7 @@ impl ProbeErrorKind {
         }
     }
 
-    /// What it means and what to do, without the node's own message.
+    /// Explains the error and how to fix it, without the node's own message.
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {
@@ -250,16 +252,16 @@ impl ProbeErrorKind {
     }
 }
 
-/// A probe without an answer.
+/// A failed probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeError {
     pub cause: ProbeErrorKind,
-    /// The message of the node or of the system; may be empty.
+    /// The error message from the node or the operating system. It may be empty.
     pub detail: String,
 }
 
 impl ProbeError {
-    /// A failure with the node's own message, cut to the length of a line.
+    /// Creates an error with the node's own message, truncated to one line.
     #[must_use]
     pub fn new(cause: ProbeErrorKind, detail: impl fmt::Display) -> Self {
         let detail = detail.to_string().replace(['\n', '\r'], " ");
@@ -277,38 +279,39 @@ impl fmt::Display for ProbeError {
 /// The result of one probe.
 pub type ProbeResult = Result<ProbeAnswer, ProbeError>;
 
-/// What Patroni's agent beside a node says of its leader lock, which decides who takes writes.
+/// The state of the leader lock according to the node's Patroni agent. The lock decides which node receives writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaderLock {
-    /// The node has it.
+    /// The node holds the lock.
     Held,
-    /// The node does not have it.
+    /// The node does not hold the lock.
     NotHeld,
-    /// The agent does not answer: it no longer renews the lock, and another node may soon get it.
+    /// The agent is unreachable. It is no longer renewing the lock, so another node may acquire the lock soon.
     Unknown {
-        /// Why, for people.
+        /// A human-readable reason.
         why: String,
     },
-    /// The node does not have it, and its tag `noloadbalance` keeps reads away.
+    /// The node does not hold the lock, and its `noloadbalance` tag excludes it from reads.
     NoLoadBalance,
 }
 
-/// What is known of a node's leader lock.
+/// The accumulated results of a node's leader lock queries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockEvidence {
-    /// Whether the node had it when its agent last said so.
+    /// Whether the node held the lock according to its agent's last report.
     held: bool,
-    /// How many queries in a row have since got no answer, or an answer from an agent that has just started.
+    /// The number of consecutive queries since then that got no response, or a response from an agent that had just
+    /// started.
     missed: u64,
-    /// Why there is no answer.
+    /// Why the last query got no response.
     why: Option<String>,
-    /// Whether the node had the tag `noloadbalance` when its agent last answered.
+    /// Whether the node had the `noloadbalance` tag in its agent's last response.
     #[serde(default, with = "Since::<2>")]
     pub(super) no_load_balance: bool,
 }
 
 impl LockEvidence {
-    /// Records the agent's latest answer. An agent that was away must first find out whether the lock is still its own,
+    /// Records the agent's latest response. An agent that was down must first find out whether it still holds the lock,
     /// so its "not held" counts only as one more miss.
     pub fn update(&mut self, lock: LeaderLock) {
         let no_load_balance = lock == LeaderLock::NoLoadBalance;
@@ -325,10 +328,10 @@ impl LockEvidence {
         }
     }
 
-    /// Whether the node has the lock, as far as fewer misses than `unhealthy_after` leave that known.
+    /// Checks that the node holds the lock. The last known state is trusted until `unhealthy_after` queries have been
+    /// missed.
     ///
-    /// # Errors
-    /// Why not, for people, to follow the node's name.
+    /// # Errors Returns a human-readable reason, worded to follow the node's name.
     pub fn check(&self, unhealthy_after: u64) -> Result<(), String> {
         match &self.why {
             _ if self.held && self.missed < unhealthy_after => Ok(()),
@@ -338,27 +341,27 @@ impl LockEvidence {
     }
 }
 
-/// All that is known of one node.
+/// Everything that the balancer knows about one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// The last answer and when it came.
+    /// The latest response and the time when it arrived.
     pub answer: Option<(MonotonicTime, ProbeAnswer)>,
-    /// Failed probes in a row since.
+    /// The number of consecutive failed probes since that response.
     pub failures: u64,
     /// The last failure, until a probe succeeds.
     pub failure: Option<ProbeError>,
-    /// Its leader lock, where Patroni is asked for it.
+    /// The state of the leader lock, if Patroni is queried.
     pub lock: LockEvidence,
-    /// The highest epoch that this balancer has ever seen it have.
+    /// The highest epoch that this balancer has seen on the node.
     pub epoch_max: u64,
-    /// The highest epoch that other balancers of the cluster say it has had.
+    /// The highest epoch that the cluster's other balancers have reported for the node.
     pub epoch_told: u64,
-    /// What it was when an earlier run of the balancer last knew it; until it answers this one.
+    /// The node's last known state from a previous run of the balancer. It is cleared when the node responds.
     pub remembered: Option<ProbeAnswer>,
-    /// Whether the answer is from before the node was lost: it is back and refuses the monitoring account, and may have
-    /// become something else meanwhile.
+    /// Whether the response may be outdated, for example because the node was unreachable and now rejects the
+    /// monitoring account. Its role may have changed in the meantime.
     pub assumed: bool,
-    /// Probes that it has made wait since its last answer.
+    /// The number of probes that the node has kept waiting since its last response.
     #[serde(default, with = "Since::<3>")]
     pub waits: u64,
 }

@@ -1,4 +1,4 @@
-//! How far replicas are behind, from a history of the primary's positions that the balancer keeps itself (DB-15).
+//! Computes replication lag from the balancer's own history of the primary's log positions (DB-15).
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 use super::evidence::Position;
 use crate::balancer::limits::POSITIONS_MAX;
 
-/// A position of the primary and when it was first seen there.
+/// A log position of the primary and the time when it was first seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Seen {
     at: MonotonicTime,
     sequence: u64,
-    /// Bytes of the log up to it, counted from the start of the history.
+    /// The log size in bytes up to this position, counted from the start of the history.
     bytes: u64,
 }
 
 /// The primary's log positions, and when each was seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPositionHistory {
-    /// By rising time and sequence.
+    /// Ordered by increasing time and sequence.
     seen: VecDeque<Seen>,
-    /// The file of the last position, and its node: the files of two nodes are unrelated.
+    /// The log file of the last position, and the node it came from. Log files on different nodes are unrelated.
     file: Option<(u64, u64)>,
     node: String,
 }
@@ -31,15 +31,15 @@ pub struct LogPositionHistory {
 /// How far a replica is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lag {
-    /// Bytes of the log that it has not replayed.
+    /// The number of log bytes that the replica has not replayed.
     pub bytes: u64,
-    /// For how long the primary has been beyond what it has replayed.
+    /// How long the primary has been ahead of the replica's position.
     pub duration: Duration,
 }
 
 impl LogPositionHistory {
-    /// The primary `node` was seen at `position`. A position below the last one means another timeline, on which what
-    /// lies beyond it never happened.
+    /// Records that the primary `node` was seen at `position`. A position lower than the previous one indicates a new
+    /// timeline, on which the later positions never existed.
     pub fn record(&mut self, now: MonotonicTime, node: &str, position: Position) {
         if self.node != node {
             node.clone_into(&mut self.node);
@@ -53,7 +53,8 @@ impl LogPositionHistory {
         let bytes = match (position.file, self.file) {
             (None, _) => position.sequence,
             (Some((file, offset)), Some((last_file, last_offset))) => {
-                // Of a file that was skipped in between, the rest is unknown; it is less than one probe's writes.
+                // After a rotation, the size of the rest of the previous file is unknown. It is less than the writes of
+                // one probe period.
                 let from = if file == last_file { last_offset } else { 0 };
                 last.map_or(0, |last| last.bytes).saturating_add(offset.saturating_sub(from))
             }
@@ -78,8 +79,8 @@ impl LogPositionHistory {
         });
     }
 
-    /// The lag of a replica that has replayed up to `replayed`. Positions beyond `ceiling` do not count: without a
-    /// primary, no replica can replay what only the lost one had written.
+    /// Returns the lag of a replica that has replayed up to `replayed`. Positions beyond `ceiling` are ignored, because
+    /// no replica can replay changes that exist only on a lost primary.
     #[must_use]
     pub fn lag(&self, now: MonotonicTime, replayed: Position, ceiling: u64) -> Lag {
         let counted = || self.seen.iter().filter(|seen| seen.sequence <= ceiling);
@@ -112,8 +113,8 @@ mod tests {
         history
     }
 
-    // With an idle primary no replica is behind, however long it idles.
-    // DB-15 takes three tests: the formula (here); a replica that stops; an idle primary.
+    // While the primary is idle, replicas have no lag, however long that lasts. DB-15 takes three tests: the formula
+    // (here); a replica that stops; an idle primary.
     #[test]
     fn lag_grows_from_when_the_primary_was_first_beyond() {
         let history = history(&[(1, 100), (2, 200), (3, 200), (4, 200), (5, 300)]);
@@ -122,7 +123,7 @@ mod tests {
             let lag = history.lag(at(30), Position::bytes(replayed), u64::MAX);
             assert_eq!(lag, Lag { bytes, duration: Duration::from_secs(seconds) }, "replayed {replayed}");
         }
-        // Never negative, also when the replica was probed after the primary.
+        // Lag is never negative, even if the replica was probed after the primary.
         assert_eq!(history.lag(at(30), Position::bytes(999), u64::MAX), Lag::default());
         assert_eq!(LogPositionHistory::default().lag(at(30), Position::bytes(1), u64::MAX), Lag::default());
     }
@@ -142,7 +143,7 @@ mod tests {
         assert_eq!(history.lag(at(9), Position::bytes(120), u64::MAX).duration, Duration::from_secs(5));
     }
 
-    // Transactions are not bytes: those come from the primary's files.
+    // Transaction numbers do not measure bytes, so the byte count comes from the primary's log files.
     #[test]
     fn bytes_of_files_are_added_up_over_rotations() {
         let mut history = LogPositionHistory::default();

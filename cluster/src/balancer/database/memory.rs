@@ -1,5 +1,5 @@
-//! What a balancer keeps of its nodes on disk, so that a restart forgets no epoch, and knows a primary that refuses the
-//! monitoring account.
+//! The node state that a balancer persists to disk. After a restart, the balancer still knows every epoch and can
+//! recognize a primary that rejects the monitoring account.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::evidence::{Evidence, Gaps, ProbeAnswer, Role};
 
-/// What is kept of the listed nodes.
+/// The persisted state of the listed nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// The database cluster that they belong to, where an engine has such a thing.
+    /// The database cluster that the nodes belong to, if the engine has a cluster identifier.
     pub cluster: Option<String>,
-    /// Each node that has ever answered, by id.
+    /// Every node that has ever responded, by id.
     pub nodes: BTreeMap<String, NodeMemory>,
 }
 
@@ -22,36 +22,37 @@ impl Message for Memory {
     const NAME: &'static str = "balancer's memory of its nodes";
 }
 
-/// What is kept of one node.
+/// The persisted state of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeMemory {
-    /// Its address in the list; at another one it is another node.
+    /// The node's listed address. The same id at a different address counts as a different node.
     pub listed: String,
     /// The highest epoch that it has ever had.
     pub epoch_max: u64,
-    /// Where it last answered.
+    /// The address at which the node last responded.
     pub address: SocketAddr,
-    /// Its role then.
+    /// The role in its last response.
     pub role: Role,
-    /// Whether it accepted writes then.
+    /// Whether it accepted writes in its last response.
     pub writable: bool,
-    /// Its epoch then.
+    /// The epoch in its last response.
     pub epoch: u64,
 }
 
 impl NodeMemory {
-    /// What is to be kept of a node; nothing of one that has never answered. `is_chosen` says whether it gets the writes.
+    /// Returns the state to persist for a node, or `None` if the node has never responded. `is_chosen` is true if the
+    /// node receives writes.
     #[must_use]
     pub fn new(listed: &str, evidence: &Evidence, is_chosen: bool) -> Option<Self> {
         let answer = evidence.answer.as_ref().map(|(_, answer)| answer).or(evidence.remembered.as_ref())?;
         let ProbeAnswer { address, role, writable, epoch, .. } = *answer;
-        // Of Galera's nodes only one is kept as a primary, or they would be rivals after a restart.
+        // Only one Galera node is stored as a primary. Otherwise they would compete for the role after a restart.
         let role = if answer.galera.is_some() && !is_chosen { Role::Secondary } else { role };
         let writable = writable && (role != Role::Secondary || answer.galera.is_none());
         Some(Self { listed: listed.to_owned(), epoch_max: evidence.epoch_max, address, role, writable, epoch })
     }
 
-    /// What a balancer of that database cluster knows of the node when it starts.
+    /// Returns the evidence that a balancer for `cluster` starts with for this node.
     #[must_use]
     pub fn evidence(&self, cluster: Option<&String>) -> Evidence {
         let answer = ProbeAnswer {
@@ -62,7 +63,7 @@ impl NodeMemory {
             role: self.role,
             writable: self.writable,
             epoch: self.epoch,
-            // Without figures it gets no reads.
+            // Without connection counts, the node gets no reads.
             connections: 0,
             connections_max: 0,
             active: 0,

@@ -1,5 +1,5 @@
-//! When a database node is probed: once a period, even if the last probe has not returned. So N missed probes always
-//! take N periods (DB-10).
+//! Schedules the probes of one database node. A probe starts every period even if the previous probe has not finished,
+//! so N missed probes always take N periods (DB-10).
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -20,51 +20,52 @@ use crate::balancer::limits::PROBE_EARLY_SHARE;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Prober {
     pub node: String,
-    /// Its address in the list.
+    /// The node's listed address.
     pub listed: String,
-    /// Milliseconds from the beginning of a probe to that of the next.
+    /// The interval between the starts of consecutive probes, in milliseconds.
     pub period_ms: u64,
-    /// Milliseconds that a whole probe may take.
+    /// The timeout of a probe in milliseconds.
     pub timeout_ms: u64,
-    /// Probes that may be under way at once: as many as exclude the node if none comes back. More would tell nothing new.
+    /// The maximum number of concurrent probes. It equals the number of failures that exclude the node, because more
+    /// probes would add no information.
     pub at_once: u64,
-    /// Probes so far, which is the number of the last one.
+    /// The number of probes started so far, which is also the number of the latest probe.
     pub probes: u64,
-    /// The numbers of those that are under way.
+    /// The numbers of the probes in flight.
     pub under_way: BTreeSet<u64>,
 }
 
-/// What happens to a prober.
+/// An input to the prober.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The prober starts.
     Started,
     /// The next probe is due.
     Due,
-    /// A probe came back.
+    /// A probe finished.
     Answered {
-        /// Its number.
+        /// The number of the probe.
         probe: u64,
         /// The result.
         outcome: Box<ProbeResult>,
-        /// What Patroni said, if it was asked.
+        /// The state of the leader lock, if Patroni was queried.
         lock: Option<LeaderLock>,
     },
     /// A probe has timed out.
     Expired {
-        /// Its number.
+        /// The number of the probe.
         probe: u64,
     },
 }
 
-/// What the prober's actor is to do.
+/// An action for the prober's actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Probe; send [`Event::Expired`] if that takes longer.
+    /// Start a probe, and send [`Event::Expired`] if it times out.
     Probe {
         /// The number of the probe.
         probe: u64,
-        /// How long it may take, in milliseconds.
+        /// The timeout in milliseconds.
         within_ms: u64,
     },
     /// Send [`Event::Due`] at this time.
@@ -73,7 +74,7 @@ pub enum Effect {
     Tell {
         /// The result of the probe.
         outcome: Box<ProbeResult>,
-        /// What Patroni said.
+        /// The state of the leader lock according to Patroni.
         lock: Option<LeaderLock>,
     },
 }
@@ -94,7 +95,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Prober {
-    /// A prober of `node` at its address in the list.
+    /// Creates a prober for `node` at its listed address.
     #[must_use]
     pub const fn new(node: String, listed: String, settings: &Settings) -> Self {
         let Settings { period_ms, timeout_ms, unhealthy_after, .. } = *settings;
@@ -111,7 +112,7 @@ impl Prober {
         effects.push(Effect::DueAt { at: now.saturating_add(period.saturating_sub(period / PROBE_EARLY_SHARE)) });
     }
 
-    /// What a probe found out is out of date once a later one has come back.
+    /// Reports a probe's result, unless a later probe has already finished and made it obsolete.
     fn end(&mut self, probe: u64, outcome: Box<ProbeResult>, lock: Option<LeaderLock>, effects: &mut Vec<Effect>) {
         if self.under_way.contains(&probe) {
             self.under_way = self.under_way.split_off(&(probe + 1));
@@ -170,7 +171,7 @@ mod tests {
             let event = if probe == 1 { Event::Started } else { Event::Due };
             assert_eq!(on(&mut prober, at_ms, event), [Effect::Probe { probe, within_ms: 2_000 }, due]);
         }
-        // As many as exclude a node are under way.
+        // The maximum number of probes is already in flight.
         assert_eq!(on(&mut prober, 2_000, Event::Due), [Effect::DueAt { at: time(2_980) }]);
         let expired = Err(ProbeError::new(ProbeErrorKind::Timeout, "2000 ms"));
         let told = [Effect::Tell { outcome: Box::new(expired), lock: None }];

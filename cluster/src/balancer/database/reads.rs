@@ -1,4 +1,5 @@
-//! Which nodes take reads, as a pure function of the evidence, and why the others do not.
+//! Determines which database nodes receive reads and why the others do not. The result is a pure function of the probe
+//! evidence.
 
 use core::fmt;
 
@@ -11,7 +12,7 @@ use super::{
     lag::Lag,
 };
 
-/// Why a node takes no reads.
+/// Why a node receives no reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadExclusion {
     /// It is excluded.
@@ -24,22 +25,22 @@ pub enum ReadExclusion {
     NotStreaming { primary: String },
     /// It is too far behind.
     Behind { lag: Lag },
-    /// It does not report its position, so that no limit can be applied.
+    /// It does not report its position, so the lag limits cannot be checked.
     LagUnknown,
     /// It has too few connections left.
     Full {
-        /// Connections that are open.
+        /// The number of open connections.
         connections: u64,
-        /// Its own maximum.
+        /// The node's connection limit.
         connections_max: u64,
     },
-    /// It is outside the cluster that the others form.
+    /// It is a standalone server, not part of the other nodes' cluster.
     Outside,
     /// It has no position, because MySQL's GTIDs are off.
     NoGtids,
-    /// Patroni has the tag `noloadbalance` for it.
+    /// It has Patroni's `noloadbalance` tag.
     NoLoadBalance,
-    /// It is a node of Galera in this state.
+    /// It is a Galera node that is not synced.
     Unsynced { state: String },
 }
 
@@ -69,8 +70,8 @@ impl fmt::Display for ReadExclusion {
 }
 
 impl<'a> ChoiceInput<'a> {
-    /// The position up to which replicas are compared: all of the primary's history, or without a primary what the
-    /// foremost replica has replayed.
+    /// Returns the highest position that counts toward lag. With a primary, the entire history counts. Without one, the
+    /// limit is the position of the most advanced replica.
     fn ceiling(&self, primary: Option<&Target>) -> u64 {
         if primary.is_some() {
             return u64::MAX;
@@ -83,7 +84,7 @@ impl<'a> ChoiceInput<'a> {
             .unwrap_or_default()
     }
 
-    /// How far `node` is behind; none where it is no secondary, or has no position in the primary's log.
+    /// Returns the lag of `node`, or `None` if it is not a secondary or has no position in the primary's log.
     #[must_use]
     pub fn lag(&self, node: &str, primary: Option<&Target>) -> Option<Lag> {
         let answer = self.healthy(node).ok().filter(|answer| answer.role == Role::Secondary)?;
@@ -95,10 +96,9 @@ impl<'a> ChoiceInput<'a> {
         Some(self.history.lag(self.now, answer.position?, self.ceiling(primary)))
     }
 
-    /// Whether `node` takes reads (DB-3).
+    /// Checks whether `node` receives reads (DB-3).
     ///
-    /// # Errors
-    /// Why it does not.
+    /// # Errors Returns the reason why the node is excluded from reads.
     pub fn check_reads(&self, node: &str, primary: Option<&Target>) -> Result<&'a ProbeAnswer, ReadExclusion> {
         let answer = self.healthy(node).map_err(ReadExclusion::Aside)?;
         let chosen = primary.is_some_and(|primary| primary.node == node);
@@ -122,7 +122,7 @@ impl<'a> ChoiceInput<'a> {
         Ok(answer)
     }
 
-    /// Whether the answer is from a node of the primary's Galera cluster. Without a primary any cluster counts.
+    /// Whether the response comes from a member of the primary's Galera cluster. Without a primary, any cluster counts.
     fn is_galera_peer(&self, answer: &ProbeAnswer, primary: Option<&Target>) -> bool {
         let Some(galera) = &answer.galera else { return false };
         let Some(primary) = primary.filter(|primary| !self.is_assumed(&primary.node)) else { return true };
@@ -130,8 +130,8 @@ impl<'a> ChoiceInput<'a> {
         theirs.is_some_and(|theirs| theirs.cluster == galera.cluster)
     }
 
-    /// Whether the primary, which answered `leads`, lists `node`, or lists a replica through which `node` streams (DB-8).
-    /// A list that the monitoring account may not see excludes nobody.
+    /// Whether `node` streams from the primary, directly or through other replicas (DB-8). `leads` is the primary's
+    /// response. A replica list that the monitoring account cannot see excludes no node.
     fn streams(&self, node: &str, answer: &ProbeAnswer, leads: &'a ProbeAnswer) -> bool {
         let lists = |source: &ProbeAnswer, node: &str, answer: &ProbeAnswer| {
             source.gaps.streams || source.replicas.iter().any(|replica| replica.is(node, answer, leads.epoch))
@@ -159,7 +159,7 @@ impl<'a> ChoiceInput<'a> {
         if self.nodes.get(node).is_some_and(|evidence| evidence.lock.no_load_balance) {
             return Err(ReadExclusion::NoLoadBalance);
         }
-        // Without a primary that answers this cannot be checked, and reads go on.
+        // Streaming cannot be checked without a responding primary, so reads continue.
         if let Some(primary) = primary.filter(|primary| !self.is_assumed(&primary.node))
             && let Some((_, leads)) = self.nodes.get(&primary.node).and_then(|evidence| evidence.answer.as_ref())
             && !self.streams(node, answer, leads)
@@ -169,7 +169,8 @@ impl<'a> ChoiceInput<'a> {
         self.check_lag(node, answer, primary)
     }
 
-    /// Why the rows of a node that answers may be too old. A node that is only full, or has just lost its stream, is not stale.
+    /// Returns the reason why a responding node may serve outdated rows. A node that is merely full or has just lost
+    /// its stream is not stale.
     pub(crate) fn staleness(&self, node: &str, primary: Option<&Target>) -> Option<ReadExclusion> {
         let answer = self.healthy(node).ok()?;
         let is_other_chosen = primary.is_some_and(|primary| primary.node != node);
@@ -204,8 +205,9 @@ impl<'a> ChoiceInput<'a> {
     }
 }
 
-/// Whether a standby of PostgreSQL has gone further on an old timeline than the primary has on the new one. Its position
-/// then counts changes that the primary never had. Without `pg_monitor`, a standby's timeline is known too late for this.
+/// Whether a PostgreSQL standby has advanced further on an old timeline than the primary has on the new timeline. The
+/// standby's position then includes changes that the primary never had. Without `pg_monitor`, a standby's timeline
+/// becomes known too late for this check.
 fn has_diverged(standby: &ProbeAnswer, primary: &ProbeAnswer) -> bool {
     let has_timeline = standby.cluster.is_some() && !standby.gaps.streams;
     has_timeline && standby.epoch < primary.epoch && standby.position > primary.position

@@ -1,4 +1,4 @@
-//! The balancer's state for people, scripts and metrics (DB-41).
+//! The balancer's status report, used by commands, scripts and metrics (DB-41).
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use super::{
     evidence::Role,
 };
 
-/// The state of the balancer's decisions at one moment.
+/// A snapshot of the balancer's routing decisions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The generation of the current choice of a primary.
@@ -16,20 +16,20 @@ pub struct Report {
     pub primary: Option<Target>,
     /// Why there is no primary.
     pub no_primary: Option<String>,
-    /// The nodes that are primaries of one epoch, so that none is chosen.
+    /// Nodes that claim the primary role in the same epoch, in which case none is chosen.
     pub ambiguous: Vec<String>,
     /// Each node of the list, by id.
     pub nodes: Vec<NodeReport>,
 }
 
-/// One node.
+/// The status of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     /// Its id.
     pub node: String,
-    /// Its address in the list.
+    /// Its listed address.
     pub address: String,
-    /// The role that it reports; none while its state is unknown.
+    /// The role that it reports, or `None` while its state is unknown.
     pub role: Option<Role>,
     /// Whether it accepts writes.
     pub writable: bool,
@@ -37,32 +37,32 @@ pub struct NodeReport {
     pub healthy: bool,
     /// Why it is excluded.
     pub aside: Option<String>,
-    /// Connections that are open to it.
+    /// The number of open connections to it.
     pub connections: u64,
     pub connections_max: u64,
-    /// Sessions that run a command.
+    /// The number of sessions that are running a command.
     pub active: u64,
-    /// Bytes that it is behind, if it is a secondary that reports its position.
+    /// The lag in bytes, if the node is a secondary that reports its position.
     pub lag_bytes: Option<u64>,
-    /// Milliseconds that it is behind.
+    /// The lag in milliseconds.
     pub lag_ms: Option<u64>,
     /// Whether it gets reads.
     pub reads: bool,
-    /// Why it does not.
+    /// Why it gets no reads.
     pub no_reads: Option<String>,
     pub version: Option<String>,
-    /// Failed probes in a row.
+    /// The number of consecutive failed probes.
     pub failures: u64,
     /// The last probe's error.
     pub probe_error: Option<String>,
-    /// The stable name of that error's cause.
+    /// The stable code of that error.
     pub probe_error_code: Option<String>,
-    /// Milliseconds since its last answer.
+    /// Milliseconds since its last response.
     pub answered_ms_ago: Option<u64>,
 }
 
 impl NodeReport {
-    /// The state of a node from `facts` and the chosen primary.
+    /// Builds a node's status from `facts` and the chosen primary.
     #[must_use]
     pub fn new(facts: &ChoiceInput<'_>, node: &str, address: &str, primary: Option<&Target>) -> Self {
         let evidence = facts.nodes.get(node);
@@ -95,7 +95,8 @@ impl NodeReport {
         }
     }
 
-    /// What the node refuses the monitor while it counts as healthy. A change of its role may then go unnoticed.
+    /// Returns the error with which a healthy node rejects the monitoring account. While this lasts, a change of the
+    /// node's role may go unnoticed.
     #[must_use]
     pub fn refusal(&self) -> Option<&str> {
         if self.healthy && self.failures == 0 { self.probe_error.as_deref() } else { None }

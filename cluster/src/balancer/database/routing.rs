@@ -1,4 +1,4 @@
-//! Where one new connection is routed, given the last decision and the open connections.
+//! Picks the database node for a new connection, based on the latest routing decision and the open connections.
 
 use core::fmt;
 use std::collections::BTreeSet;
@@ -10,10 +10,10 @@ use super::{
     settings::Port,
 };
 
-/// The last decision, for connections to read. It is replaced as a whole.
+/// The latest routing decision. Connections read it, and the balancer replaces it atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
-    /// Grows each time that writes are routed elsewhere or stop (DB-22).
+    /// Incremented whenever the write target changes or writes stop (DB-22).
     pub generation: u64,
     /// The destination of writes.
     pub write: Result<Target, NoPrimary>,
@@ -21,7 +21,7 @@ pub struct Routing {
     pub readers: Vec<ReadTarget>,
     /// The weight of an active session, relative to an open connection.
     pub active_weight: u64,
-    /// Connections of a node that reads leave free.
+    /// The number of connection slots that reads must leave free on each node.
     pub connection_reserve: u64,
 }
 
@@ -42,12 +42,13 @@ impl Default for Routing {
 pub struct ReadTarget {
     /// The node.
     pub target: Target,
-    /// Sessions that ran a command at its last answer.
+    /// The number of active sessions in the node's last response.
     pub active: u64,
-    /// Connections that were open then.
+    /// The number of open connections in that response.
     pub connections: u64,
     pub connections_max: u64,
-    /// The number of that answer. It distinguishes the connections that were opened since from those that it counted.
+    /// The sequence number of that response. It separates the connections that the response counted from those opened
+    /// later.
     pub answer: u64,
 }
 
@@ -56,7 +57,7 @@ pub struct ReadTarget {
 pub struct Load {
     /// Connections through both ports.
     pub open: u64,
-    /// Those of them that the node's last answer cannot have counted.
+    /// How many of them were opened after the node's last response.
     pub since: u64,
 }
 
@@ -67,7 +68,7 @@ pub enum RoutingError {
     Write(NoPrimary),
     /// No node takes reads, and there is no primary to fall back to.
     Read(NoPrimary),
-    /// Every node that could be chosen was tried.
+    /// Every eligible node has been tried.
     Tried(Port),
 }
 
@@ -84,7 +85,7 @@ impl fmt::Display for RoutingError {
 }
 
 impl ReadTarget {
-    /// The score of a node for reads; the lowest wins (DB-4, DB-7).
+    /// Returns the node's load score for reads. The lowest score wins (DB-4, DB-7).
     #[must_use]
     pub const fn score(&self, load: Load, active_weight: u64) -> u64 {
         load.open.saturating_add(active_weight.saturating_mul(self.active))
@@ -97,20 +98,18 @@ impl ReadTarget {
 }
 
 impl Routing {
-    /// The node for a write connection, unless it was `tried`.
+    /// Returns the node for a write connection, unless that node is in `tried`.
     ///
-    /// # Errors
-    /// Why there is no such node.
+    /// # Errors Returns the reason why no node is available.
     pub fn choose_write(&self, tried: &BTreeSet<String>) -> Result<&Target, RoutingError> {
         let target = self.write.as_ref().map_err(|reason| RoutingError::Write(reason.clone()))?;
         if tried.contains(&target.node) { Err(RoutingError::Tried(Port::Rw)) } else { Ok(target) }
     }
 
-    /// The node for a read connection: the one with the lowest load, in turn after `last` where loads are equal; the
-    /// primary where no node takes reads (DB-5). Nodes that were `tried` are skipped.
+    /// Returns the least loaded node for a read connection, skipping the nodes in `tried`. Ties are broken round-robin,
+    /// starting after `last`. Falls back to the primary if no node takes reads (DB-5).
     ///
-    /// # Errors
-    /// Why there is no such node.
+    /// # Errors Returns the reason why no node is available.
     pub fn choose_read(
         &self,
         load: impl Fn(&str) -> Load,
@@ -133,7 +132,7 @@ impl Routing {
         }
     }
 
-    /// Whether a connection that was routed to `chosen` may still go there (DB-22).
+    /// Whether `chosen` is still a valid target for a connection on `port` (DB-22).
     #[must_use]
     pub fn is_current(&self, port: Port, chosen: &Target) -> bool {
         let same = |target: &Target| target.node == chosen.node && target.address == chosen.address;

@@ -1,4 +1,4 @@
-//! The configuration of the decisions, with its bounds and defaults (DB-40, DB-45).
+//! The settings that control probing and routing, with their bounds and defaults (DB-40, DB-45).
 
 use core::time::Duration;
 
@@ -6,10 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::balancer::limits::NODE_ID_BYTES_MAX;
 
-/// Checks a node's id, which is what the node announces where its engine has such a thing.
+/// Validates a node id. If the engine's servers report an identity, the id is that identity.
 ///
-/// # Errors
-/// What is wrong, worded to follow the id.
+/// # Errors Returns a description of the problem, worded to follow the id.
 pub fn check_node_id(id: &str) -> Result<(), String> {
     let fits = (1..=NODE_ID_BYTES_MAX).contains(&id.len());
     let plain = id.chars().all(|letter| !letter.is_control() && letter != '/' && letter != '"' && letter != '\\');
@@ -27,14 +26,14 @@ pub enum Engine {
     Mysql,
     /// PostgreSQL.
     Postgres,
-    /// One whose probe is defined in the configuration, over MySQL's protocol.
+    /// An engine that speaks the MySQL protocol and whose probe is defined in the configuration.
     CustomMysql,
-    /// The same over PostgreSQL's protocol.
+    /// An engine that speaks the PostgreSQL protocol and whose probe is defined in the configuration.
     CustomPostgres,
 }
 
 impl Engine {
-    /// The protocol that it speaks.
+    /// Returns the engine's wire protocol.
     #[must_use]
     pub const fn protocol(self) -> Protocol {
         match self {
@@ -47,18 +46,18 @@ impl Engine {
 /// The protocol between a client and its database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Protocol {
-    /// MySQL's: the server speaks first.
+    /// The MySQL protocol, in which the server speaks first.
     Mysql,
-    /// PostgreSQL's: the client speaks first.
+    /// The PostgreSQL protocol, in which the client speaks first.
     Postgres,
 }
 
-/// The port that a connection came in by.
+/// The balancer port that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Port {
-    /// To the primary.
+    /// The read-write port, which routes to the primary.
     Rw,
-    /// To a replica.
+    /// The read-only port, which routes to a replica.
     Ro,
 }
 
@@ -83,24 +82,24 @@ pub enum Language {
     Fr,
 }
 
-/// The settings; their bounds are in [`crate::balancer::limits`].
+/// The balancer's settings. Their bounds are in [`crate::balancer::limits`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Milliseconds from one probe of a node to the next.
+    /// The interval between probes of a node, in milliseconds.
     pub period_ms: u64,
-    /// Milliseconds that a whole probe may take.
+    /// The timeout of a probe in milliseconds.
     pub timeout_ms: u64,
-    /// Failed probes in a row after which a node is excluded.
+    /// The number of consecutive failed probes after which a node is excluded.
     pub unhealthy_after: u64,
     /// Whether the primary takes reads like a secondary.
     pub primary_in_ro: bool,
-    /// Bytes that a replica may be behind; 0 is no limit.
+    /// The maximum replica lag in bytes, or 0 for no limit.
     pub max_lag_bytes: u64,
-    /// Seconds that a replica may be behind; 0 is no limit.
+    /// The maximum replica lag in seconds, or 0 for no limit.
     pub max_lag_seconds: u64,
     /// The weight of an active session, relative to an open connection.
     pub active_weight: u64,
-    /// Connections of a node that reads leave free.
+    /// The number of connection slots that reads must leave free on each node.
     pub connection_reserve: u64,
     /// Whether write connections to an old primary are closed.
     pub close_rw_on_primary_change: bool,
@@ -129,7 +128,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The maximum age of evidence: beyond it a node's state is unknown, and the node is not eligible (DB-14).
+    /// Returns the maximum age of a probe response. After that, the node's state is unknown and the node is not
+    /// eligible (DB-14).
     #[must_use]
     pub const fn evidence_age_max(&self) -> Duration {
         let probes_ms = self.period_ms.saturating_mul(self.unhealthy_after);

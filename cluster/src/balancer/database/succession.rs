@@ -1,4 +1,5 @@
-//! How the balancer of a new worker goes on from that of the last one, whose connections it has taken over.
+//! Transfers a balancer's state during a handover, so that the new worker's balancer can continue with the connections
+//! that it inherits.
 
 use postroad_core::{
     codec::{self, Message},
@@ -11,15 +12,17 @@ use serde::{Deserialize, Serialize};
 use super::DatabaseBalancer;
 use crate::balancer::limits::HANDOVER_TRUSTED_FOR;
 
-/// What a balancer tells its successor, which may be of any release. So this shape never changes.
+/// The state that a balancer passes to its successor. The successor may be any release, so this layout must never
+/// change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
-    /// When it made its last decision. Both workers run on the same boot of a host.
+    /// The time of the last decision. It is comparable because both workers run during the same boot of the host.
     pub left: MonotonicTime,
-    /// The node to which its write connections lead.
+    /// The node that the open write connections go to.
     pub primary: Option<String>,
     pub generation: u64,
-    /// The whole [`DatabaseBalancer`] at the newest format level, which an earlier release may not read.
+    /// The complete [`DatabaseBalancer`], encoded at the newest format level. An earlier release may be unable to
+    /// decode it.
     pub state: Vec<u8>,
 }
 
@@ -36,7 +39,7 @@ impl Message for DatabaseBalancer {
 }
 
 impl DatabaseBalancer {
-    /// What its successor has to know.
+    /// Returns the state to pass to the successor.
     #[must_use]
     pub fn as_predecessor(&self, now: MonotonicTime) -> Predecessor {
         let chosen = self.routing.write.as_ref().ok().map(|target| target.node.clone());
@@ -48,10 +51,11 @@ impl DatabaseBalancer {
         }
     }
 
-    /// Makes a balancer that has not started yet go on from `predecessor`, with its own list, settings and agreed
-    /// epochs.
+    /// Makes a balancer that has not started yet continue from `predecessor`. The balancer keeps its own node list,
+    /// settings and agreed epochs.
     ///
-    /// After a short pause the old evidence decides as before. Otherwise every node is probed first, as at any start.
+    /// If the pause was short, the inherited evidence is used as it is. Otherwise every node is probed first, as on a
+    /// normal start.
     #[must_use]
     pub fn succeed(mut self, now: MonotonicTime, predecessor: &Predecessor) -> Self {
         let listed = self.listed.clone();
@@ -63,7 +67,7 @@ impl DatabaseBalancer {
             self = Self { settings: self.settings, ..earlier };
             self.agree(agreed);
         }
-        // By the old list, since a changed list alone closes no connection (DB-44).
+        // Compare using the old list, because a list change alone must not close connections (DB-44).
         let is_same = self.primary(now).ok().map(|target| target.node) == predecessor.primary;
         let is_recent = now.duration_since(predecessor.left) <= HANDOVER_TRUSTED_FOR;
         self.routing.generation = predecessor.generation;
@@ -74,13 +78,13 @@ impl DatabaseBalancer {
             self.unheard = self.listed.keys().cloned().collect_set();
             self.doubted.clone_from(&predecessor.primary);
         }
-        // The start publishes the routing.
+        // The effects are discarded, because `Event::Started` publishes the routing.
         self.decide(now, &mut Vec::new());
         self
     }
 
-    /// Whether the write connections that it has taken over must pass no byte until the next
-    /// [`CloseWrites`](super::Effect::CloseWrites): a failover may have happened that no balancer has seen.
+    /// Whether inherited write connections must be paused until the next [`CloseWrites`](super::Effect::CloseWrites),
+    /// because a failover may have happened while no balancer was watching.
     #[must_use]
     pub const fn holds_writes(&self) -> bool {
         self.doubted.is_some() && self.settings.close_rw_on_primary_change

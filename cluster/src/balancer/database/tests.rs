@@ -1,4 +1,5 @@
-//! Tables of evidence and choices, and that no order changes a choice.
+//! Table tests that map probe evidence to routing decisions, and property tests that the order of events does not
+//! affect a decision.
 
 mod succession;
 
@@ -95,7 +96,7 @@ fn write(balancer: &DatabaseBalancer) -> Result<&str, &NoPrimary> {
     balancer.routing.write.as_ref().map(|target| target.node.as_str())
 }
 
-/// Writes are refused, since `b` has had a higher epoch than `a`.
+/// Writes are rejected because `b` once had a higher epoch than `a`.
 fn older(epoch: u64) -> NoPrimary {
     NoPrimary::Older { nodes: vec!["a".into()], epoch, newest: vec!["b".into()] }
 }
@@ -120,7 +121,7 @@ fn lines(effects: &[Effect]) -> Vec<String> {
     lines.collect()
 }
 
-/// A cluster whose primary is `a`, with an answer of each node at 0 ms.
+/// A cluster whose primary is `a` and in which every node responded at 0 ms.
 fn settled() -> DatabaseBalancer {
     let mut balancer = balancer();
     probed(&mut balancer, 0, "a", primary("a", 1));
@@ -208,12 +209,12 @@ fn a_configured_cluster_excludes_strangers_instead_of_refusing_all() {
     assert!(aside.unwrap().starts_with("it belongs to another database cluster, 8; if that is the right one"));
 }
 
-/// What the balancer has last had kept, in a new one.
+/// Creates a new balancer from the state that `balancer` last persisted.
 fn restarted(balancer: &DatabaseBalancer) -> DatabaseBalancer {
     DatabaseBalancer::new(balancer.settings.clone(), balancer.listed.clone(), balancer.memory.clone())
 }
 
-// The newest primary is lost, and then the balancer restarted: the old primary gets no writes.
+// The newest primary is lost and the balancer then restarts. The former primary must get no writes.
 #[test]
 fn a_restart_forgets_no_epoch() {
     let mut balancer = settled();
@@ -225,7 +226,7 @@ fn a_restart_forgets_no_epoch() {
     probed(&mut balancer, 0, "c", secondary("c", 1));
     probed(&mut balancer, 0, "a", primary("a", 1));
     assert_eq!(write(&balancer), Err(&older(2)));
-    // At another address it is another node; so is one of another database cluster.
+    // A node at a different address or in a different database cluster counts as a different node.
     let moved = BTreeMap::from([("a".to_owned(), "a:5432".to_owned()), ("b".to_owned(), "new:5432".to_owned())]);
     on(&mut balancer, 10, Event::Nodes { nodes: moved });
     assert_eq!(write(&balancer), Ok("a"));
@@ -254,8 +255,8 @@ fn a_recreated_database_cluster_gets_writes_only_once_it_is_configured() {
     assert_eq!(write(&balancer), Ok("a"));
 }
 
-// What one balancer of a cluster has seen, another one knows that has never seen it.
-// DB-43, with `no_connection_is_bound_to_an_older_epoch_once_a_newer_one_was_seen` and
+// A balancer learns the epochs that only another balancer of the cluster has seen. DB-43, with
+// `no_connection_is_bound_to_an_older_epoch_once_a_newer_one_was_seen` and
 // `a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster`.
 #[test]
 fn balancers_of_a_cluster_share_the_highest_epochs() {
@@ -270,7 +271,7 @@ fn balancers_of_a_cluster_share_the_highest_epochs() {
     assert_eq!(closed(&effects), Some(None));
     assert_eq!(write(&second), Err(&older(2)));
     assert_eq!(second.unagreed(at(30)), KnownEpochs::new());
-    // A node at another address is another one, and so is one of another database cluster.
+    // A node at a different address or in a different database cluster counts as a different node.
     let moved = seen.iter().map(|(node, known)| (node.clone(), KnownEpoch { listed: "x:1".into(), ..known.clone() }));
     let foreign = KnownEpoch { cluster: Some("8".into()), ..seen["b"].clone() };
     for others in [moved.collect(), KnownEpochs::from([("b".to_owned(), foreign)])] {
@@ -281,8 +282,8 @@ fn balancers_of_a_cluster_share_the_highest_epochs() {
     }
 }
 
-// A compromised balancer claims epochs that no node has had. That excludes nobody while the nodes answer, and no
-// longer than a lost one is listed.
+// A compromised balancer reports epochs that no node ever had. This has no effect while the nodes respond. If a node is
+// unreachable, the effect lasts only as long as that node is listed.
 #[test]
 fn what_others_say_of_a_node_counts_only_while_it_does_not_answer() {
     let mut balancer = settled();
@@ -307,8 +308,8 @@ fn what_others_say_of_a_node_counts_only_while_it_does_not_answer() {
     assert!(balancer.memory.nodes.values().all(|kept| kept.epoch_max == 1), "nor is it kept on disk");
 }
 
-// Patroni's leader lock decides who takes writes: with its agent dead, another node may soon be elected while the old
-// primary still accepts them.
+// Patroni's leader lock decides which node receives writes. If the primary's agent dies, another node may soon be
+// elected while the old primary still accepts writes.
 #[test]
 fn writes_go_to_the_holder_of_the_leader_lock() {
     let settings = Settings { leader_lock: true, ..Settings::default() };
@@ -331,21 +332,21 @@ fn writes_go_to_the_holder_of_the_leader_lock() {
     probed_with(&mut balancer, 50, "b", primary("b", 2), held());
     assert_eq!(write(&balancer), Ok("b"));
 
-    // An agent that says so is believed at once, but for one that was away and has just started.
+    // An agent's "not held" takes effect immediately, unless the agent was down and has just started.
     assert_eq!(closed(&probed_with(&mut leads(), 20, "a", primary("a", 1), not_held())), Some(None));
     let mut balancer = leads();
     for lock in [dead(), not_held(), held(), dead(), held()] {
         assert_eq!(closed(&probed_with(&mut balancer, 20, "a", primary("a", 1), lock)), None);
     }
-    // One that was promoted by mistake has a higher epoch and no lock.
+    // A node that was promoted by mistake has a higher epoch but no lock.
     probed_with(&mut balancer, 30, "c", primary("c", 2), not_held());
     assert_eq!(write(&balancer), Ok("a"));
-    // Right after a failover the old one seems to have it still.
+    // Right after a failover, the old primary still appears to hold the lock.
     probed_with(&mut balancer, 40, "b", primary("b", 3), held());
     assert_eq!(write(&balancer), Ok("b"));
 }
 
-// A primary without a free connection cannot be asked by a new balancer.
+// A new balancer cannot query a primary that has no free connection slot.
 #[test]
 fn a_full_primary_is_known_after_a_restart() {
     let before = settled();
@@ -355,7 +356,7 @@ fn a_full_primary_is_known_after_a_restart() {
     probed(&mut balancer, 0, "a", failed(ProbeErrorKind::Saturated));
     assert_eq!((write(&balancer), readers(&balancer)), (Ok("a"), vec!["b", "c"]));
     assert_eq!(balancer.routing.write.as_ref().unwrap().address, answer("a", Role::Primary, 1).address);
-    // One that is down is not.
+    // A primary that is down is not restored from the persisted state.
     let mut balancer = restarted(&before);
     for (node, outcome) in [("b", secondary("b", 1)), ("c", secondary("c", 1)), ("a", failed(ProbeErrorKind::Refused))]
     {
@@ -364,7 +365,7 @@ fn a_full_primary_is_known_after_a_restart() {
     assert_eq!(write(&balancer), Err(&NoPrimary::NobodyAnnounces));
 }
 
-// A balancer that has just started does not treat the first primary that answers as the newest.
+// A balancer that has just started does not assume that the first primary to respond is the newest.
 #[test]
 fn there_is_no_primary_before_every_node_was_probed() {
     let mut balancer = DatabaseBalancer::new(Settings::default(), list(&NODES), Memory::default());
@@ -421,7 +422,7 @@ fn reads_go_to_nodes_that_stream_keep_up_and_have_room() {
     }
 }
 
-// Streaming is what the primary sees.
+// The primary's replica list decides whether a replica is streaming.
 #[test]
 fn a_replica_that_the_primary_does_not_list_gets_no_reads() {
     let mut balancer = settled();
@@ -447,7 +448,7 @@ fn the_primary_takes_reads_only_if_configured() {
     assert_eq!(readers(&balancer), ["a", "b", "c"]);
 }
 
-// DB-42: fewer failures close nothing, the third does; the next success restores.
+// DB-42: the first two failures close nothing, and the third does. The next success restores the node.
 #[test]
 fn a_node_that_cannot_be_reached_is_excluded_at_the_third_failure() {
     let mut balancer = settled();
@@ -480,11 +481,10 @@ fn a_probe_that_a_pause_has_caught_closes_nothing_either() {
     }
 }
 
-// Without any probe a node's state is unknown at the age limit. That is no fault of the node, so its clients are closed
-// only once a probe has told.
-// DB-14, with `the_order_of_arrival_never_changes_the_choice`, `nodes_that_are_down_or_never_probed_get_nothing`,
-// `a_primary_that_refuses_the_monitoring_account_stays_the_primary`, `a_full_primary_is_known_after_a_restart`,
-// `an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed` and
+// Without probes, a node's state becomes unknown at the age limit. The node is not at fault, so its connections are
+// closed only after a probe result. DB-14, with `the_order_of_arrival_never_changes_the_choice`,
+// `nodes_that_are_down_or_never_probed_get_nothing`, `a_primary_that_refuses_the_monitoring_account_stays_the_primary`,
+// `a_full_primary_is_known_after_a_restart`, `an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed` and
 // `a_refusal_shows_beside_the_answer_of_an_older_connection`.
 #[test]
 fn evidence_grows_too_old_at_its_limit_and_closes_nothing_by_itself() {
@@ -512,14 +512,14 @@ fn evidence_grows_too_old_at_its_limit_and_closes_nothing_by_itself() {
     assert_eq!(closed(&probed(&mut replaced, 5_010, "b", primary("b", 2))), Some(Some("b")));
 }
 
-// DB-20: as many time-outs as set, and not fewer, exclude a node that answers nothing any more.
+// DB-20: an unresponsive node is excluded after exactly the configured number of timeouts.
 #[test]
 fn a_node_that_hangs_is_excluded_by_as_many_misses_as_set() {
     let mut balancer = settled();
     let mut prober = Prober::new("a".into(), "a:5432".into(), &balancer.settings);
     let turn = |ms| Turn { now: at(ms), ..Turn::default() };
     let mut effects = Vec::new();
-    // The last answer was at 0, so the next probe begins a period after.
+    // The last response was at 0, so the next probe starts one period later.
     let mut timers = vec![(980, prober::Event::Due), (5_000, prober::Event::Started)];
     let mut missed = Vec::new();
     while missed.len() < 3 {
@@ -547,8 +547,8 @@ fn a_node_that_hangs_is_excluded_by_as_many_misses_as_set() {
     assert_eq!(missed, [false, false, true]);
 }
 
-// What a node reports of itself takes effect at once, and so does a higher epoch elsewhere.
-// DB-20 takes four tests: what acts at once (here); misses within the bound; real writes and reads; a real black hole.
+// A change that a node reports about itself takes effect immediately, as does a higher epoch on another node. DB-20
+// takes four tests: immediate changes (here); misses within the bound; real writes and reads; a real black hole.
 #[test]
 fn a_demotion_a_promotion_and_a_read_only_primary_take_effect_at_once() {
     let mut demoted = settled();
@@ -565,7 +565,7 @@ fn a_demotion_a_promotion_and_a_read_only_primary_take_effect_at_once() {
     assert_eq!(closed(&probed(&mut open, 10, "b", primary("b", 2))), None);
 }
 
-// An old primary stays old when the new one is lost.
+// A former primary stays excluded when the new primary is lost.
 #[test]
 fn an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed() {
     let mut balancer = settled();
@@ -576,7 +576,8 @@ fn an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed() {
     assert_eq!(write(&balancer), Ok("a"), "the operator has removed the lost one");
 }
 
-// Two standbys promoted; writes are refused, closed and both named; with one stopped they go on.
+// When two standbys are promoted, writes are rejected, write connections are closed, and both nodes are named. Writes
+// resume when one of them stops.
 #[test]
 fn two_primaries_of_one_epoch_refuse_writes_until_one_is_gone() {
     let mut balancer = settled();
@@ -663,7 +664,7 @@ fn the_hint_for_a_rebuilt_node_names_what_forgets_its_epoch() {
     }
 }
 
-// A node that refuses the monitoring account is not dead.
+// A node that rejects the monitoring account is not dead.
 #[test]
 fn a_primary_that_refuses_the_monitoring_account_stays_the_primary() {
     use ProbeErrorKind::{Account, Authentication, Busy, Closed, Query, Rights, Saturated, Tls};
@@ -712,7 +713,8 @@ fn the_lag_of_a_replica_that_refuses_the_monitoring_account_is_unknown() {
     assert_eq!(readers(&balancer), ["b"]);
 }
 
-// The same while an older connection of the monitoring account still answers: its figures count, and the refusal shows.
+// An older monitoring connection still works while new ones are rejected. Its response is used, and the rejection is
+// reported.
 #[test]
 fn a_refusal_shows_beside_the_answer_of_an_older_connection() {
     let mut balancer = settled();
@@ -723,8 +725,8 @@ fn a_refusal_shows_beside_the_answer_of_an_older_connection() {
     assert_eq!(balancer.report(at(10)).nodes[1].probe_error_code.as_deref(), Some("SATURATED"));
 }
 
-// A node that was lost and refuses the monitoring account since is taken for what it was, unless another says that it is
-// the primary.
+// A node that was unreachable and now rejects the monitoring account keeps its old role, unless another node reports
+// that it is the primary.
 #[test]
 fn what_a_lost_node_was_counts_less_than_what_others_say() {
     let mut balancer = settled();
@@ -739,8 +741,8 @@ fn what_a_lost_node_was_counts_less_than_what_others_say() {
     assert_eq!(write(&balancer), Err(&NoPrimary::Ambiguous { nodes: vec!["a".into(), "b".into()] }));
 }
 
-// PostgreSQL's servers have no name of their own, so what protects from a wrong address is the server itself.
-// DB-11, with `the_primary_is_healthy_announces_writes_and_has_the_highest_epoch`.
+// PostgreSQL servers have no unique name, so a wrong address is detected by the server's identifier. DB-11, with
+// `the_primary_is_healthy_announces_writes_and_has_the_highest_epoch`.
 #[test]
 fn nodes_without_a_name_of_their_own_are_told_apart_by_their_servers() {
     let nameless = |node: &str, role, server: &str| {
@@ -755,7 +757,7 @@ fn nodes_without_a_name_of_their_own_are_told_apart_by_their_servers() {
     assert_eq!((write(&balancer), readers(&balancer)), (Ok("a"), vec!["b"]), "a does not compete with itself");
     let aside = balancer.report(at(0)).nodes[2].aside.clone();
     assert_eq!(aside.as_deref(), Some("its address leads to the same server as that of a"));
-    // One that still follows an old primary has the same name and an older epoch.
+    // A replica that still follows a former primary has the same name and an older epoch.
     probed(&mut balancer, 10, "a", Ok(ProbeAnswer { epoch: 2, ..nameless("a", Role::Primary, "1").unwrap() }));
     assert_eq!(readers(&balancer), Vec::<&str>::new());
 }
@@ -771,7 +773,7 @@ fn a_cascading_replica_gets_reads_while_its_chain_reaches_the_primary() {
         Ok(ProbeAnswer { replicas, ..answer(node, role, 1) })
     };
     let table: [[&[&str]; 4]; 4] = [
-        // Whom a, b and c list, and who gets reads.
+        // The replica lists of a, b and c, followed by the nodes that get reads.
         [&["b"], &["c"], &[], &["b", "c"]],
         [&["c"], &[], &["b"], &["b", "c"]],
         [&["b"], &[], &["c"], &["b"]],
@@ -876,7 +878,7 @@ fn some_outcome(node: &'static str) -> impl Strategy<Value = ProbeResult> {
 }
 
 proptest! {
-    // Neither the order of arrival nor earlier choices change what is chosen from the same evidence.
+    // The same evidence always gives the same decision, regardless of arrival order and earlier decisions.
     #[test]
     fn the_order_of_arrival_never_changes_the_choice(
         (a, b, c) in (some_outcome("a"), some_outcome("b"), some_outcome("c")),
@@ -919,7 +921,8 @@ proptest! {
                     prop_assert!(answer.writable && answer.role != Role::Secondary && answer.identity.as_ref() == Some(&target.node));
                     prop_assert!(answer.role == Role::None || answer.epoch == highest);
                 }
-                // Another primary, or none, is another generation, and the old one's writers are closed.
+                // Changing or losing the primary starts a new generation and closes the old primary's write
+                // connections.
                 let moved = before.write.as_ref().ok() != balancer.routing.write.as_ref().ok();
                 prop_assert_eq!(balancer.routing.generation, before.generation + u64::from(moved));
                 prop_assert_eq!(closed(&effects).is_some(), moved);

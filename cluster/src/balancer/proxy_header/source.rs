@@ -1,4 +1,4 @@
-//! The addresses from which a PROXY header is read: `proxy_protocol_from`.
+//! The `proxy_protocol_from` setting, which lists the addresses that are trusted to send a PROXY header.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::PROXY_SOURCES_MAX;
 
-/// One address or network. `IpNet` has another encoding, so it is not stored.
+/// An address or network. `IpNet` is not stored directly, because it has a different encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Network {
     address: IpAddr,
@@ -20,7 +20,7 @@ impl Network {
     }
 }
 
-/// Why a text is not a trusted source.
+/// An error in the list of trusted sources.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SourceError {
     /// It is neither an address nor a network.
@@ -52,16 +52,15 @@ impl FromStr for Network {
     }
 }
 
-/// The addresses that are trusted to report their clients. From these a header is required; from all others nothing
-/// is interpreted.
+/// The addresses that are trusted to report their clients. These addresses must send a header. Connections from other
+/// addresses are not inspected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustedSources(Vec<Network>);
 
 impl TrustedSources {
-    /// From addresses and networks (`ADDRESS/BITS`).
+    /// Parses addresses and networks (`ADDRESS/BITS`).
     ///
-    /// # Errors
-    /// The first text that is neither.
+    /// # Errors Fails on the first invalid entry, or if there are too many entries.
     pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Result<Self, SourceError> {
         let networks: Vec<Network> = texts.into_iter().map(str::parse).collect::<Result<_, _>>()?;
         if networks.len() > PROXY_SOURCES_MAX {
@@ -70,7 +69,7 @@ impl TrustedSources {
         Ok(Self(networks))
     }
 
-    /// Whether there are none.
+    /// Whether no source is trusted.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,4 +1,5 @@
-//! Valid and invalid PROXY headers of every kind, and properties: byte by byte, never a panic, what is written is read back.
+//! Tests with valid and invalid PROXY headers. Property tests cover byte-by-byte parsing, the absence of panics, and
+//! round trips.
 
 use proptest::prelude::*;
 
@@ -90,7 +91,7 @@ fn extensions_are_read_and_a_wrong_checksum_is_refused() {
     assert_eq!(outcome(&bytes), Ok(Some(client())));
     bytes[20] ^= 1;
     assert_eq!(outcome(&bytes), Err(ProxyHeaderError::Checksum));
-    // The known answer of RFC 3720, B.4: 32 bytes of zeros.
+    // The test vector from RFC 3720, B.4: 32 zero bytes.
     assert_eq!(crc32c(&[0; 32], &(0..0)), 0x8A91_36AA);
 }
 
@@ -118,7 +119,7 @@ fn unknown_values_are_refused_at_their_byte() {
         (header(0x31, TCP_OVER_V4, 12, &[]), ProxyHeaderError::Version(3), 13),
         (header(PROXY, 0x41, 12, &[]), ProxyHeaderError::Family(0x41), 14),
         (header(PROXY, 0x10, 12, &[]), ProxyHeaderError::Family(0x10), 14),
-        // A datagram cannot have made a connection.
+        // A connection cannot come from a datagram socket.
         (header(PROXY, 0x12, 12, &[]), ProxyHeaderError::Family(0x12), 14),
         (header(PROXY, TCP_OVER_V4, 11, &[]), ProxyHeaderError::Length(11), 16),
         (header(PROXY, TCP_OVER_V6, 35, &[]), ProxyHeaderError::Length(35), 16),
@@ -158,7 +159,7 @@ fn headers_are_written_as_the_protocol_requires() {
     let wanted = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xcb\0\x71\x09\x0a\0\0\x01\xc7\x38\x0c\xea";
     assert_eq!(client().encode(), wanted);
     assert_eq!(Header::Local.encode(), b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0");
-    // A socket of both families shows an IPv4 client as a mapped one.
+    // A dual-stack socket reports an IPv4 client as an IPv4-mapped address.
     let shown = Header::Proxied {
         source: "[::ffff:203.0.113.9]:51000".parse().unwrap(),
         destination: "[::ffff:10.0.0.1]:3306".parse().unwrap(),

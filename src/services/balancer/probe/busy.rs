@@ -1,5 +1,5 @@
-//! Distinguishes a database server that makes the probe wait from one that is dead (DB-14). A pooler accepts every
-//! connection, and then queues its queries, or its login if it has to ask its server for the account.
+//! Distinguishes a busy database server from a dead one (DB-14). A pooler accepts every connection and then queues its
+//! queries. It also queues the login if it has to look up the account on the server.
 
 use std::{future::pending, net::SocketAddr, sync::Mutex, time::Duration};
 
@@ -19,16 +19,18 @@ use super::{connect, refusal::Login, session::Session};
 /// After this percentage of its timeout a probe counts as slow, and a second connection tries a handshake.
 const SLOW_PERCENT: u32 = 40;
 
-/// After this percentage it gives up on a node that has answered the handshake. The rest is for the name's look-up.
+/// After this percentage of the timeout, the probe stops waiting for a node that responded to the handshake. The
+/// remaining time is reserved for the name lookup.
 const BUSY_PERCENT: u32 = 85;
 
-/// PostgreSQL's request for encryption by GSSAPI. It is answered in one byte, and leaves no line in the log.
+/// PostgreSQL's GSSAPI encryption request. The server replies with one byte and logs nothing.
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
-/// For how long later probes go on with an attempt that waits. Its connection may also be dead without a sign.
+/// How long later probes keep reusing a queued attempt. The limit exists because the attempt's connection may have died
+/// silently.
 const ATTEMPT_KEPT_FOR: Duration = Duration::from_secs(30);
 
-/// A login and its queries, which may outlast the probe that has begun them.
+/// A login and its queries, which may outlive the probe that started them.
 pub(super) struct Attempt {
     address: SocketAddr,
     began: Instant,
@@ -41,8 +43,8 @@ impl Attempt {
     }
 }
 
-/// The attempts that wait, one for each probe that runs at a time. `PgBouncer` counts a client that has closed its
-/// connection until its turn comes, so a new attempt for each probe would use up `max_client_conn`.
+/// The queued attempts, one per concurrent probe. `PgBouncer` keeps counting a disconnected client until that client's
+/// turn comes, so starting a new attempt for every probe would exhaust `max_client_conn`.
 #[derive(Default)]
 pub(super) struct Queued(Mutex<Vec<Attempt>>);
 
@@ -57,21 +59,21 @@ impl Queued {
         lock(&self.0).push(attempt);
     }
 
-    /// Drops all waiting attempts. One has ended, and the others would only report older news.
+    /// Drops all queued attempts. One attempt has finished, and the others would only return older results.
     pub(super) fn clear(&self) {
         lock(&self.0).clear();
     }
 }
 
-/// Runs beside a probe, and ends shortly before its timeout if the node answers a handshake. `may_log_in` is false during
-/// the pause after a refused login.
+/// Runs alongside a probe, and completes shortly before the probe's timeout if the node responds to a handshake.
+/// `may_log_in` is false during the backoff after a rejected login.
 pub(super) async fn watch(login: &Login, may_log_in: bool) -> ProbeError {
     let began = Instant::now();
     let timeout = login.settings.timeout;
     sleep_until(began + timeout * SLOW_PERCENT / 100).await;
     let answers = match login.settings.engine.protocol() {
         Protocol::Postgres => postgres_answers(login).await,
-        // MySQL and MariaDB count each incomplete handshake against the client's address, so this is a whole login.
+        // MySQL and MariaDB count each incomplete handshake against the client's address, so perform a full login.
         Protocol::Mysql => may_log_in && Session::open(login).await.err().is_none_or(|error| error.cause.is_refusal()),
     };
     if !answers {

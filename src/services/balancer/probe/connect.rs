@@ -1,4 +1,4 @@
-//! A probe's TCP connection: from the configured address, with the PROXY header of the balancer itself.
+//! Opens a probe's TCP connection from the configured source address and sends the balancer's own PROXY header.
 
 use std::{
     io,
@@ -20,24 +20,24 @@ use tokio::{
 
 use super::settings::ProbeSettings;
 
-/// How long a dropped connection has to say goodbye. Servers log one that just ends.
+/// How long a dropped connection has to shut down cleanly. Servers log connections that end abruptly.
 const GOODBYE: Duration = Duration::from_secs(1);
 
-/// Connects to `address` with the PROXY header, if there is to be one. The whole probe's timeout bounds the wait.
+/// Connects to `address` and sends the PROXY header if it is enabled. The probe's overall timeout limits the wait.
 pub(super) async fn tcp(settings: &ProbeSettings, address: SocketAddr) -> Result<TcpStream, ProbeError> {
     let mut stream =
         socket(settings.source, address)?.connect(address).await.map_err(|error| refused(address, &error))?;
     stream.set_nodelay(true).map_err(lost)?;
     if settings.proxy_protocol {
-        // LOCAL: the probe is the balancer's own, so the account's host is the balancer's address (DB-17).
+        // Use LOCAL because the balancer itself is the client, so the account's host is the balancer's address (DB-17).
         let written = stream.write_all(&Header::Local.encode()).await;
         written.map_err(|error| ProbeError::new(ProbeErrorKind::HandshakeClosed, error))?;
     }
     Ok(stream)
 }
 
-/// Checks that something listens at `address`, without the server's noticing: the system holds back the last packet of
-/// TCP's handshake, and sends a reset in its place.
+/// Checks that something listens at `address` without the server process noticing. The kernel delays the final ACK of
+/// the TCP handshake and sends a reset instead.
 pub(super) async fn check_listening(source: Option<IpAddr>, address: SocketAddr) -> Result<(), ProbeError> {
     let socket = socket(source, address)?;
     SockRef::from(&socket).set_tcp_quickack(false).map_err(lost)?;
@@ -67,13 +67,13 @@ fn refused(address: SocketAddr, error: &io::Error) -> ProbeError {
     ProbeError::new(cause, format_args!("{address}: {error}"))
 }
 
-/// The task that moves a connection's bytes. It ends soon after this is dropped.
+/// The task that drives a connection's I/O. It stops shortly after this value is dropped.
 pub(super) struct Carrier {
     _alive: oneshot::Sender<()>,
 }
 
 impl Carrier {
-    /// Runs `work`. Its result is left out, since a running query gets the error.
+    /// Spawns `work`. Its result is discarded, because the running query receives any error.
     pub(super) fn spawn(work: impl Future + Send + 'static) -> Self {
         let (alive, dropped) = oneshot::channel();
         let ended = async {

@@ -1,4 +1,4 @@
-//! A probe that the configuration defines: one query, and the meaning of its columns.
+//! The probe for custom engines. The configuration defines one query and the meaning of its columns.
 
 use std::net::SocketAddr;
 
@@ -9,8 +9,8 @@ use postroad_cluster::balancer::{
 
 use super::row::{Row, number, only, text, yes};
 
-/// The query of a custom probe, and the names of the columns in its answer. An optional column that is not named gets a
-/// default value.
+/// The query of a custom probe and the names of its result columns. An optional column that is not named gets a default
+/// value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Columns {
     pub query: String,
@@ -18,11 +18,11 @@ pub struct Columns {
     pub identity: String,
     pub epoch: String,
     pub role: String,
-    /// The value of a primary.
+    /// The value of the role column on a primary.
     pub role_primary: String,
-    /// The value of a secondary.
+    /// The value of the role column on a secondary.
     pub role_secondary: String,
-    /// The value of a server outside any cluster.
+    /// The value of the role column on a standalone server.
     pub role_none: String,
     /// Whether it takes writes.
     pub writable: Option<String>,
@@ -38,10 +38,9 @@ pub struct Columns {
 }
 
 impl Columns {
-    /// The answer in the rows.
+    /// Converts the query result to a probe response.
     ///
-    /// # Errors
-    /// Which column is missing or invalid.
+    /// # Errors Fails if a column is missing or invalid.
     pub(super) fn answer(&self, address: SocketAddr, rows: &[Row]) -> Result<ProbeAnswer, ProbeError> {
         let row = only(rows.to_vec())?;
         let role = self.role(text(&row, &self.role)?)?;

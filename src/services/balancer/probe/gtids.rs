@@ -1,4 +1,5 @@
-//! The transactions that a server of MySQL or MariaDB has, and how many of them it shares with its primary.
+//! Parses the global transaction ids (GTIDs) of MySQL and MariaDB servers, and counts how many transactions a replica
+//! shares with its primary.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -6,7 +7,8 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 pub(super) enum Gtids {
     Mysql {
         server: String,
-        /// The numbers of each source, which is a server's UUID and a tag. The server lists them in rising order.
+        /// The transaction numbers of each source, which is identified by a server UUID and a tag. The server lists
+        /// them in ascending order.
         sources: BTreeMap<(String, String), Vec<RangeInclusive<u64>>>,
     },
     Mariadb {
@@ -18,7 +20,7 @@ pub(super) enum Gtids {
     },
 }
 
-/// A transaction of MariaDB.
+/// A MariaDB transaction id.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Gtid {
     domain: u64,
@@ -62,8 +64,9 @@ impl Gtids {
         }
     }
 
-    /// Counts only what the primary has too. Transactions of another source, or local ones, would hide a lag.
-    /// Those that began at the primary always count, because it may have written them since it was probed.
+    /// Counts only the transactions that the primary also has, because local transactions and those from other sources
+    /// would hide lag. Transactions that originated on the primary always count, because it may have written them since
+    /// it was last probed.
     pub(super) fn count_shared_with(&self, primary: &Self) -> u64 {
         match (self, primary) {
             (Self::Mysql { sources: applied, .. }, Self::Mysql { server, sources: written }) => {
@@ -80,8 +83,8 @@ impl Gtids {
     }
 }
 
-/// How far a replica has come in the domain of the primary's `last` transaction. Numbers rise only for each server, and
-/// unrelated servers share the domain 0 by default, so only servers whose transactions the primary has are counted.
+/// Returns a replica's progress in the domain of the primary's `last` transaction. Numbers increase only per server,
+/// and unrelated servers share domain 0 by default, so only servers whose transactions the primary has are counted.
 fn reached_in_domain(applied: &[Gtid], primary: u64, last: Gtid, of_primary: &[Gtid]) -> u64 {
     let own = applied.iter().filter(|gtid| gtid.domain == last.domain && gtid.server == primary);
     let mut reached = own.map(|gtid| gtid.number).max().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The queries for MariaDB and MySQL: neither has a term, so the epoch comes from the configured query (DB-16).
+//! The probe queries for MariaDB and MySQL. Neither has election terms, so the epoch comes from a configured query
+//! (DB-16).
 
 use std::net::SocketAddr;
 
@@ -19,7 +20,7 @@ use super::{
     settings::ProbeSettings,
 };
 
-/// The sessions that run a command, of all accounts, without replication's own and the probe's.
+/// Counts the active sessions of all accounts, excluding replication threads and the probe itself.
 const ACTIVE: &str = "(SELECT COUNT(*) FROM information_schema.processlist
          WHERE command NOT IN ('Sleep', 'Daemon', 'Binlog Dump', 'Binlog Dump GTID', 'Slave_IO', 'Slave_SQL',
                                'Slave_worker', 'Connect')
@@ -29,26 +30,28 @@ const ACTIVE: &str = "(SELECT COUNT(*) FROM information_schema.processlist
 const STATUS: &str = "'SLAVES_RUNNING', 'SLAVE_RUNNING', 'WSREP_PROVIDER_NAME', 'WSREP_READY', 'WSREP_CLUSTER_STATUS',
          'WSREP_LOCAL_STATE_COMMENT', 'WSREP_CLUSTER_STATE_UUID', 'WSREP_CLUSTER_SIZE', 'WSREP_GCOMM_UUID'";
 
-/// The columns of MariaDB. Its replica status needs a further right, so its threads and status variables are read.
+/// The MariaDB-specific columns. Its replica status needs an extra privilege, so the probe reads its threads and status
+/// variables instead.
 const MARIADB: &str = "@@global.gtid_current_pos AS written, @@global.gtid_slave_pos AS replayed,
        CONCAT_WS(',', @@global.gtid_slave_pos, @@global.gtid_binlog_state) AS known,
        (SELECT COUNT(*) FROM information_schema.processlist WHERE command IN ('Slave_IO', 'Slave_SQL')) AS replicating";
 
-/// The columns of MySQL.
+/// The MySQL-specific columns.
 const MYSQL: &str =
     "@@global.gtid_executed AS written, @@global.gtid_executed AS replayed, @@global.gtid_mode AS counts,
        @@global.offline_mode AS offline, @@global.server_uuid AS uuid,
        (SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'system user') AS replicating";
 
-/// The placeholder for the source of a replica of MariaDB, since the probe may not ask from which server it streams.
+/// The placeholder for a MariaDB replica's source, because the probe is not allowed to query which server it streams
+/// from.
 const SOME_SOURCE: &str = "some source";
 
-/// A statement, by the server's version.
+/// Selects a statement for the server's version.
 type Statement = fn(&str) -> &'static str;
 
 /// The queries of one product and version.
 struct Dialect {
-    /// Its own columns: `written`, `replayed`, `replicating`, and `counts` if it may not number its transactions.
+    /// The product-specific columns: `written`, `replayed`, `replicating`, and `counts` if GTIDs can be disabled.
     own: &'static str,
     /// The table of its status variables.
     status: &'static str,
@@ -58,7 +61,7 @@ struct Dialect {
     list: Statement,
     /// The query for the servers that it replicates from.
     sources: Option<Statement>,
-    /// Reads the transactions of a position, with the help of the other columns.
+    /// Parses a position into GTIDs, using the other columns of the row.
     gtids: fn(&Row, &str) -> Option<Gtids>,
 }
 
@@ -71,7 +74,7 @@ const MARIADB_DIALECT: Dialect = Dialect {
     gtids: |row, position| Gtids::parse_mariadb(text(row, "identity").ok()?, position, text(row, "known").ok()?),
 };
 
-/// MySQL 8.4 no longer knows the statements of 5.7.
+/// MySQL 8.4 no longer supports the statements of 5.7.
 const MYSQL_DIALECT: Dialect = Dialect {
     own: MYSQL,
     status: "performance_schema.global_status",
@@ -81,14 +84,14 @@ const MYSQL_DIALECT: Dialect = Dialect {
     gtids: |row, set| Gtids::parse_mysql(text(row, "uuid").unwrap_or_default(), set),
 };
 
-/// The numbers that a version begins with: `8.0.36-28` is (8, 0, 36).
+/// Parses the leading numbers of a version. For example, `8.0.36-28` becomes (8, 0, 36).
 fn release(version: &str) -> (u32, u32, u32) {
     let mut numbers = version.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     let mut next = || numbers.next().unwrap_or(0);
     (next(), next(), next())
 }
 
-/// Probes a node of MariaDB or MySQL.
+/// Probes a MariaDB or MySQL node.
 pub(super) async fn ask(
     session: &mut Session,
     settings: &ProbeSettings,
@@ -105,7 +108,7 @@ pub(super) async fn ask(
        (SELECT GROUP_CONCAT(variable_name, '=', variable_value) FROM {status} WHERE variable_name IN ({STATUS})) AS status"
     );
     let row = only(session.rows(&query).await?)?;
-    // The monitoring account may be an administrator, whom that mode lets in.
+    // The monitoring account may be an administrator, and offline mode still admits administrators.
     if yes(&row, "offline").unwrap_or(false) {
         return Err(ProbeError::new(ProbeErrorKind::Offline, "offline_mode is on"));
     }
@@ -132,7 +135,7 @@ pub(super) async fn ask(
     };
     if let Some(sources) = dialect.sources {
         match session.rows(sources(version)).await {
-            // Without both rights a replica would look like a primary.
+            // Without either privilege, a replica would look like a primary.
             Err(failure) if failure.cause.is_refusal() && sees_sessions(session).await? => {
                 refused = Some(failure);
                 gaps.streams = source.replicates;
@@ -149,12 +152,12 @@ pub(super) async fn ask(
     let leads = role == Role::Primary;
 
     let epoch = match epoch(session, settings).await {
-        // A secondary is reported even if it refuses the query for the epoch. Any other role needs its epoch.
+        // A secondary is reported even if it rejects the epoch query. All other roles need an epoch.
         outcome if role == Role::Secondary => unless_refused(outcome, &mut refused)?,
         outcome => Some(outcome?),
     };
     gaps.epoch = epoch.is_none();
-    // Without numbered transactions no position can be compared between nodes.
+    // Without GTIDs, positions cannot be compared between nodes.
     gaps.gtids = text(&row, "counts").is_ok_and(|mode| !mode.starts_with("ON"));
     let mut file = None;
     if leads && followed {
@@ -174,7 +177,7 @@ pub(super) async fn ask(
     }
     Ok(ProbeAnswer {
         address,
-        // The nodes of Galera usually share one `server_id`.
+        // Galera nodes usually share one `server_id`.
         identity: galera.is_none().then(|| identity.to_owned()),
         server: galera.as_ref().and(text(&status, "wsrep_gcomm_uuid").ok()).map(str::to_owned),
         cluster: None,
@@ -194,7 +197,7 @@ pub(super) async fn ask(
     })
 }
 
-/// Lets the probe go on without a part that the node refuses, and notes the first such refusal.
+/// Lets the probe continue without a query that the node rejects, and records the first such rejection.
 fn unless_refused<T>(
     outcome: Result<T, ProbeError>,
     refused: &mut Option<ProbeError>,
@@ -208,7 +211,7 @@ fn unless_refused<T>(
     }
 }
 
-/// `NAME=value,…` as a row.
+/// Parses `NAME=value,…` into a row.
 fn variables(list: &str) -> Row {
     let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
     pairs.map(|(name, value)| (name.to_lowercase(), Some(value.to_owned()))).collect_map()
@@ -227,14 +230,14 @@ fn galera(status: &Row) -> Option<Galera> {
     })
 }
 
-/// Whether a node of Galera runs queries. A donor does, also while it catches up afterwards.
+/// Whether a Galera node serves queries. A donor does, even while it catches up afterwards.
 fn galera_serves(status: &Row) -> bool {
     let value = |name| text(status, name).unwrap_or_default();
     (value("wsrep_cluster_status"), value("wsrep_ready")) == ("Primary", "ON")
         && matches!(value("wsrep_local_state_comment"), "Synced" | "Donor/Desynced" | "Joined")
 }
 
-/// Whether an operator has closed a node of Galera to applications. It still answers the probe's queries.
+/// Whether an operator has closed a Galera node to applications. Such a node still responds to the probe's queries.
 async fn rejects_queries(session: &mut Session) -> Result<bool, ProbeError> {
     let rows = session.rows("SHOW GLOBAL VARIABLES LIKE 'wsrep_reject_queries'").await?;
     Ok(rows.iter().any(|row| text(row, "value").is_ok_and(|value| value != "NONE")))
@@ -242,13 +245,13 @@ async fn rejects_queries(session: &mut Session) -> Result<bool, ProbeError> {
 
 /// Whether a node replicates from another server.
 struct Source {
-    /// One of its replication threads runs, even if the other server is lost. A promotion stops them all.
+    /// True if any replication thread is running, even if the source is unreachable. A promotion stops all of them.
     replicates: bool,
     streams_as: Option<String>,
 }
 
 impl Source {
-    /// From MySQL's replica status, whose columns were renamed in 8.0.22.
+    /// Parses MySQL's replica status, whose columns were renamed in 8.0.22.
     fn of_channels(rows: &[Row]) -> Self {
         let mut source = Self { replicates: false, streams_as: None };
         for row in rows {
@@ -267,12 +270,13 @@ impl Source {
     }
 }
 
-/// The name by which all replicas of one server of MySQL stream.
+/// Returns the streaming name that all replicas of one MySQL server share.
 fn source_name(server_id: &str) -> String {
     format!("source {server_id}")
 }
 
-/// Whether the account has the right PROCESS. The process list does not tell: it just leaves out the others' sessions.
+/// Whether the account has the PROCESS privilege. The process list does not reveal this, because it silently omits
+/// other accounts' sessions.
 async fn sees_sessions(session: &mut Session) -> Result<bool, ProbeError> {
     match session.rows("SELECT COUNT(*) FROM information_schema.innodb_cmp").await {
         Err(failure) if !failure.cause.is_refusal() => Err(failure),
@@ -280,7 +284,7 @@ async fn sees_sessions(session: &mut Session) -> Result<bool, ProbeError> {
     }
 }
 
-/// The one number of the configured query's one row.
+/// Runs the configured epoch query, which must return one row with one number.
 async fn epoch(session: &mut Session, settings: &ProbeSettings) -> Result<u64, ProbeError> {
     let Some(query) = &settings.epoch_query else { return Ok(0) };
     let found = session.rows(query).await.and_then(|rows| {
@@ -291,7 +295,7 @@ async fn epoch(session: &mut Session, settings: &ProbeSettings) -> Result<u64, P
     found.map_err(|failure| ProbeError::new(failure.cause, format_args!("monitor.epoch_query: {}", failure.detail)))
 }
 
-/// The number of the file that the log is in, and the bytes in it: `binlog.000012` is 12.
+/// Returns the number of the current log file and the byte offset in it. The number of `binlog.000012` is 12.
 async fn log_file(session: &mut Session, query: &str) -> Result<Option<(u64, u64)>, ProbeError> {
     let rows = session.rows(query).await?;
     let Some(row) = rows.first() else { return Ok(None) };
@@ -299,7 +303,8 @@ async fn log_file(session: &mut Session, query: &str) -> Result<Option<(u64, u64
     Ok(number_of.zip(Some(number(row, "position")?)))
 }
 
-/// The replicas that stream from this node: by id if the account may read that, else from its sessions.
+/// Lists the replicas that stream from this node. It uses their ids if the account may read them, and the process list
+/// otherwise.
 async fn replicas(
     session: &mut Session,
     dialect: &Dialect,
@@ -324,7 +329,7 @@ async fn replicas(
     let replica = |host: &str| match host.rsplit_once(':').map_or(host, |(host, _)| host).parse() {
         _ if dialect.sources.is_some() => Replica::Name(source_name(identity)),
         Ok(address) => Replica::Address(address),
-        // The server shows the host by its name. Then the replica's own word counts, and its lag.
+        // The server shows a host name instead of an address. Rely on the replica's own report and its lag.
         Err(_) => Replica::Name(SOME_SOURCE.to_owned()),
     };
     Ok(rows.iter().take(REPLICAS_MAX).filter_map(|row| text(row, "host").ok()).map(replica).collect())

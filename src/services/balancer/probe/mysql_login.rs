@@ -1,7 +1,8 @@
-//! The login in MySQL's protocol. The driver's own connections have no PROXY header and no source address, and its TLS
-//! refuses common certificates. The driver therefore connects to a socket of this process, which forwards its packets.
+//! Performs the MySQL protocol login for a probe. The driver cannot send a PROXY header or bind a source address, and
+//! its TLS rejects common certificates. The driver therefore connects to a local socket of this process, which forwards
+//! its packets.
 //!
-//! Servers count abandoned handshakes, and block an address after a hundred. Every handshake is therefore completed.
+//! Servers count abandoned handshakes and block an address after 100 of them, so every handshake is completed.
 
 use std::{
     io,
@@ -25,11 +26,12 @@ use super::{
     tls,
 };
 
-/// The largest packet that a probe accepts; answers have some kilobytes.
+/// The largest packet that a probe accepts. Responses are typically a few kilobytes.
 const PACKET_BYTES_MAX: usize = 1 << 20;
-/// Packets of the server in one login: the longest exchange, a change of method and then a public key, has four.
+/// The maximum number of server packets in one login. The longest exchange, an authentication method switch followed by
+/// a public key, has four.
 const ROUNDS_MAX: usize = 8;
-/// The part of a login before the user's name. Sent alone, it asks for TLS.
+/// The size of the login packet before the user name. Sending only this part requests TLS.
 const LOGIN_HEAD_BYTES: usize = 32;
 /// `CLIENT_SSL`, in the second byte of the capabilities.
 const TLS_BIT: u8 = 0x08;
@@ -38,7 +40,7 @@ const TLS_BIT: u8 = 0x08;
 const OK: u8 = 0;
 const OTHER_METHOD: u8 = 0xfe;
 const ERROR: u8 = 0xff;
-/// `caching_sha2_password` has accepted the password, and the OK follows unasked.
+/// `caching_sha2_password` accepted the password. The OK packet follows without a reply from the client.
 const FAST_SUCCESS: [u8; 2] = [1, 3];
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -52,8 +54,8 @@ pub(super) async fn open(
     address: SocketAddr,
 ) -> Result<(Conn, Carrier), ProbeError> {
     let mut far = connect::tcp(settings, address).await?;
-    // Until the greeting, a close resets the connection. A stalled server does not count a connection that was reset in
-    // its backlog as an abandoned handshake.
+    // Until the greeting arrives, make a close reset the connection. A stalled server does not count a connection that
+    // was reset in its backlog as an abandoned handshake.
     SockRef::from(&far).set_linger(Some(Duration::ZERO)).map_err(lost)?;
     let (_, greeting) = read(&mut far).await.map_err(broken)?;
     SockRef::from(&far).set_linger(None).map_err(lost)?;
@@ -64,7 +66,7 @@ pub(super) async fn open(
         .user(Some(settings.user.clone()))
         .pass(password)
         .prefer_socket(false)
-        // Set, so that the driver does not query it.
+        // Set these explicitly so that the driver does not query them.
         .max_allowed_packet(Some(PACKET_BYTES_MAX))
         .wait_timeout(Some(28_800));
     let (door, options) = Door::open(offers_tls && settings.tls != Tls::Disabled, options).await.map_err(lost)?;
@@ -78,11 +80,11 @@ pub(super) async fn open(
     }
 }
 
-/// Where the driver connects, once. Another process of this host that comes first costs one probe and gains nothing: it
-/// has to log in by itself.
+/// The local socket that accepts the driver's single connection. If another local process connects first, one probe
+/// fails, but that process gains nothing because it still has to log in itself.
 enum Door {
     Plain(TcpListener),
-    /// Some methods send the password itself under TLS. The driver does that on a Unix socket too.
+    /// Some authentication methods send the plain password over TLS. The driver does the same over a Unix socket.
     Encrypted(UnixListener),
 }
 
@@ -110,7 +112,7 @@ impl Door {
     }
 }
 
-/// Passes the driver's login to the server, and all bytes after it.
+/// Forwards the driver's login to the server, then forwards all later traffic.
 async fn pass_login(
     door: Door,
     mut far: TcpStream,
@@ -133,10 +135,10 @@ async fn pass_login(
     } else {
         (Box::new(far), if matches!(wanted, Tls::Required { .. }) { Err("the node offers none") } else { Ok(()) })
     };
-    // The request for TLS takes a sequence number that the driver does not know of, so later packets are shifted.
+    // The TLS request uses a sequence number that the driver does not know about, so later packets are renumbered.
     let shift = u8::from(encrypts);
     if let Err(why) = trusted {
-        // Nobody's name and no password.
+        // Log in with a dummy user name and no password.
         let nobody = [&login[..LOGIN_HEAD_BYTES], b"postroad-declined\0\0mysql_native_password\0\0"].concat();
         get_refused(&mut far, 1 + shift, &nobody).await;
         return Err(ProbeError::new(ProbeErrorKind::Tls, why));
@@ -162,7 +164,7 @@ async fn pass_login(
     Err(ProbeError::new(ProbeErrorKind::Answer, "its login does not end"))
 }
 
-/// Sends `first`, and then empty answers until the server has decided.
+/// Sends `first`, and then empty replies until the server accepts or rejects the login.
 async fn get_refused(far: &mut impl Stream, mut number: u8, first: &[u8]) {
     for round in 0..ROUNDS_MAX {
         let exchange = async {
@@ -176,14 +178,15 @@ async fn get_refused(far: &mut impl Stream, mut number: u8, first: &[u8]) {
     }
 }
 
-/// The method that the server asks for, if the driver does not have it. It would panic at some.
+/// Returns the authentication method that the server requests if the driver does not support it. The driver panics on
+/// some methods.
 fn unknown_method(packet: &[u8]) -> Option<String> {
     let name = packet.strip_prefix(&[OTHER_METHOD])?.split(|byte| *byte == 0).next()?;
     let is_known = name == b"mysql_native_password" || name == b"caching_sha2_password";
     (!is_known).then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-/// `None` for something that is no greeting.
+/// Returns `None` if the packet is not a greeting.
 fn offers_tls(greeting: &[u8]) -> Option<bool> {
     const PROTOCOL: u8 = 10;
     let rest = greeting.strip_prefix(&[PROTOCOL])?;
@@ -192,7 +195,7 @@ fn offers_tls(greeting: &[u8]) -> Option<bool> {
     Some(rest.get(version_end + 1 + 4 + 8 + 1 + 1)? & TLS_BIT != 0)
 }
 
-/// The number and the content of the next packet.
+/// Reads the next packet, and returns its sequence number and payload.
 async fn read(stream: &mut impl Stream) -> io::Result<(u8, Vec<u8>)> {
     let mut head = [0; 4];
     stream.read_exact(&mut head).await?;
@@ -216,7 +219,7 @@ fn broken(error: io::Error) -> ProbeError {
     ProbeError::new(if tls::is_refusal(&error) { ProbeErrorKind::Tls } else { ProbeErrorKind::HandshakeClosed }, error)
 }
 
-/// The server's error, if the packet is one.
+/// Returns an error if the packet is a server error.
 fn check(packet: &[u8]) -> Result<(), ProbeError> {
     let [ERROR, low, high, rest @ ..] = packet else { return Ok(()) };
     // `#` and the SQL state.
@@ -224,7 +227,7 @@ fn check(packet: &[u8]) -> Result<(), ProbeError> {
     Err(server_failure(u16::from_le_bytes([*low, *high]), &String::from_utf8_lossy(message), true))
 }
 
-/// `handshake`: whether the connection was still being opened.
+/// Classifies a driver error. `handshake` is true if the connection was still being opened.
 pub(super) fn driver_failure(error: &mysql_async::Error, handshake: bool) -> ProbeError {
     match error {
         mysql_async::Error::Server(said) => server_failure(said.code, &said.message, handshake),
@@ -236,20 +239,20 @@ pub(super) fn driver_failure(error: &mysql_async::Error, handshake: bool) -> Pro
 fn server_failure(code: u16, message: &str, handshake: bool) -> ProbeError {
     let cause = match code {
         1040 | 1135 => ProbeErrorKind::Saturated,
-        // It is out of memory, or has blocked this address after too many errors.
+        // The server is out of memory, or has blocked this address after too many errors.
         1037 | 1041 | 1129 if handshake => ProbeErrorKind::Closed,
-        // MySQL 9 has further numbers for its offline mode.
+        // MySQL 9 has additional error codes for offline mode.
         _ if code == 3032 || message.contains("in offline mode") => ProbeErrorKind::Offline,
         1130 if message.contains("Proxy header") => ProbeErrorKind::Header,
-        // It could not read the login.
+        // The server could not read the login packet.
         1043 | 1153 | 1156..=1161 if handshake => ProbeErrorKind::HandshakeClosed,
-        // It stops or has ended this connection; or another balancer has no node.
+        // The server is shutting down or has closed this connection, or another balancer has no node available.
         1053 | 1152..=1161 | 1184 | 1927 | 3168 | 3169 | 4031 | 9043 => ProbeErrorKind::Connection,
         // Galera is not ready.
         1047 => ProbeErrorKind::Answer,
         1044 | 1045 | 1049 | 1130 | 1698 if handshake => ProbeErrorKind::Authentication,
         1044 | 1045 | 1142 | 1143 | 1227 | 1370 => ProbeErrorKind::Rights,
-        // At its limit, or expired.
+        // The account is at its limit or has expired.
         1226 | 1820 => ProbeErrorKind::Account,
         _ if handshake => ProbeErrorKind::Account,
         _ => ProbeErrorKind::Query,

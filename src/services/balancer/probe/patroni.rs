@@ -1,4 +1,4 @@
-//! Patroni's REST API beside a node: whether the node has the leader lock, and whether it may get reads.
+//! Queries a node's Patroni REST API to learn whether the node holds the leader lock and whether it may receive reads.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -15,10 +15,10 @@ use super::{
     tls,
 };
 
-/// The most that is read of an answer. It lists the node's replicas, with some hundred bytes each.
+/// The maximum response size. A response lists the node's replicas, at a few hundred bytes each.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// What the agent on `host` says. `has_tls` remembers how it answered last, which is tried first.
+/// Queries the agent on `host`. `has_tls` remembers whether the last response used TLS, and that mode is tried first.
 pub(super) async fn leader_lock(
     patroni: &Patroni,
     source: Option<IpAddr>,
@@ -51,7 +51,8 @@ pub(super) async fn leader_lock(
     }
 }
 
-/// `GET /primary`: 200 from the node with the lock, 503 from all others, each with its state and tags.
+/// Sends `GET /primary`. The lock holder returns 200 and all other nodes return 503. Each response includes the node's
+/// state and tags.
 async fn ask(
     patroni: &Patroni,
     source: Option<IpAddr>,
@@ -62,7 +63,7 @@ async fn ask(
     let url = format!("{}://{address}/primary", if encrypted { "https" } else { "http" });
     let mut answer = client.build().map_err(web::explain)?.get(url).send().await.map_err(web::explain)?;
     let mut body = Vec::new();
-    // Patroni ends its TLS abruptly, which is an error after the last byte.
+    // Patroni closes TLS abruptly, which causes an error after the last byte.
     while body.len() < ANSWER_BYTES_MAX
         && let Ok(Some(chunk)) = answer.chunk().await
     {
@@ -76,7 +77,7 @@ async fn ask(
     }
 }
 
-/// A tag has the type that it has in Patroni's configuration.
+/// The tag may be a boolean, string or number, depending on how it is written in Patroni's configuration.
 fn has_no_load_balance(body: &[u8]) -> bool {
     let state: Value = serde_json::from_slice(body).unwrap_or_default();
     let tag = state["tags"]["noloadbalance"].to_string().to_lowercase();

@@ -1,4 +1,4 @@
-//! The queries for PostgreSQL (DB-16), tested with version 15.
+//! The probe query for PostgreSQL (DB-16), tested with version 15.
 
 use std::net::SocketAddr;
 
@@ -12,9 +12,13 @@ use super::{
     session::Session,
 };
 
-/// One statement, so that the whole answer is of one moment. The timeline of a primary is that of its log file, since
-/// the control file is late after a promotion; that of a standby is the newest that it has received. A server that no
-/// replica can follow is outside any cluster. No two servers of one cluster start in the same microsecond on one port.
+/// A single statement, so that all values describe the same instant.
+///
+/// - A primary's timeline comes from its WAL file name, because the control file lags after a promotion.
+/// - A standby's timeline is the newest one that it has received.
+/// - A server that no replica can follow counts as standalone.
+/// - The start time and port identify the server, because no two servers of a cluster start in the same microsecond on
+///   the same port.
 const QUERY: &str = "\
 SELECT extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_setting('port') AS server,
        (SELECT system_identifier FROM pg_control_system()) AS cluster,
@@ -45,7 +49,7 @@ SELECT extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_setting(
 pub(super) async fn ask(session: &mut Session, address: SocketAddr) -> Result<ProbeAnswer, ProbeError> {
     let row = only(session.rows(QUERY).await?)?;
     let standby = yes(&row, "standby")?;
-    // Without the right the views have no error, only empty columns.
+    // Without the privilege, the views return empty columns instead of an error.
     let is_blind = !yes(&row, "sees_all")?;
     let replicas = match row.get("replicas").cloned().flatten() {
         Some(list) => replicas(&list)?,
@@ -103,15 +107,15 @@ fn replicas(list: &str) -> Result<Vec<Replica>, ProbeError> {
     Ok(replicas.collect())
 }
 
-/// The name by which a standby streams: the `application_name` of its connection, else its `cluster_name`. The server
-/// shows the connection as it was made, `name=value …`, or after a change of the timeline as it is configured.
+/// Returns a standby's streaming name: the `application_name` of its connection, or else its `cluster_name`. The server
+/// shows the connection string as it was used (`name=value …`), or as it is configured after a timeline change.
 fn receiver_name(connection: &str, cluster_name: &str) -> String {
     const KEY: &str = "application_name=";
     // `fallback_application_name` is the default below.
     let mut given = connection.match_indices(KEY).filter(|(at, _)| !connection[..*at].ends_with('_'));
     let name = given.next().map_or("", |(at, _)| {
         let rest = &connection[at + KEY.len()..];
-        // A value may contain spaces, the next name does not.
+        // A value may contain spaces, but the next parameter's name does not.
         let end = rest.find('=').map_or(rest.len(), |next| rest[..next].rfind([' ', '&']).unwrap_or(next));
         rest[..end].trim_matches('\'')
     });

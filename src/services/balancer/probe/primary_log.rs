@@ -1,4 +1,5 @@
-//! The transactions of the primary that the balancer has chosen, which the probes of all its nodes share.
+//! Shares the current primary's transaction set among the probes of all nodes, so that replica positions can be
+//! compared with it.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
@@ -11,8 +12,8 @@ use tokio::{
 
 use super::gtids::Gtids;
 
-/// After a handover all nodes are probed at once, and a replica may answer before its primary. It then waits for the
-/// probe's timeout divided by this number, so that its own probe does not fail.
+/// After a handover, all nodes are probed concurrently and a replica may respond before its primary. The replica's
+/// probe then waits at most the probe timeout divided by this number, so that it does not time out itself.
 const FIRST_ANSWER_SHARE: u32 = 4;
 
 #[derive(Debug, Default)]
@@ -23,9 +24,11 @@ pub(super) struct PrimaryLog {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The last primary, and since when. It stays while there is none, as its history of positions does.
+    /// The most recent primary and the time when it was chosen. Like the position history, it is kept while there is no
+    /// primary.
     chosen: Option<(String, Instant)>,
-    /// Each node that has answered as a primary since the last change, and so may be chosen next.
+    /// The transactions of each node that has reported the primary role since the last change, and so may be chosen
+    /// next.
     written: BTreeMap<String, Gtids>,
 }
 
@@ -46,7 +49,7 @@ impl PrimaryLog {
             self.answered.notify_waiters();
             return all;
         }
-        // Until a primary has answered, there is nothing to compare with.
+        // Until a primary has responded, there is nothing to compare with.
         loop {
             let answered = self.answered.notified();
             let deadline = {

@@ -1,5 +1,5 @@
-//! The pause after a login that a node has refused. Servers log each one, and MariaDB and MySQL block an address after too
-//! many, for applications too.
+//! Backs off after a node rejects a login. Servers log every failed login, and after too many failures MariaDB and
+//! MySQL block the address, which also affects applications.
 
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
@@ -36,31 +36,33 @@ impl Login {
     }
 }
 
-/// The last of some refusals in a row.
+/// The latest in a series of consecutive rejections.
 pub(super) struct Refusal {
     login: Login,
     failure: ProbeError,
-    /// When the first one came.
+    /// The time of the first rejection.
     since: Instant,
-    /// When the next login is due.
+    /// The earliest time for the next login.
     until: Instant,
 }
 
 impl Refusal {
-    /// The refusal to remember after `login` has failed, given the one `before`. The pause grows as refusals go on.
+    /// Returns the state to keep after `login` failed, given the previous state `before`. The backoff grows while
+    /// rejections continue.
     pub(super) fn after(before: Option<Self>, login: &Login, failure: &ProbeError, now: Instant) -> Option<Self> {
         if !failure.cause.is_refusal() && failure.cause != ProbeErrorKind::Header {
-            // A server that was away may come back as something else.
+            // A server that was down may come back with a different configuration.
             return before.filter(|before| before.login.address != login.address);
         }
-        // The pause does not grow for a full or closed server. It gets no reads, so its recovery must be noticed soon.
+        // The backoff does not grow for a full or closed server. It gets no reads, so its recovery must be noticed
+        // quickly.
         let before = before.filter(|before| before.login.is_same(login) && !failure.cause.affects_applications());
         let since = before.map_or(now, |before| before.since);
         let pause = (now.duration_since(since) / 2).clamp(*LOGIN_PAUSE.start(), *LOGIN_PAUSE.end());
         Some(Self { login: login.clone(), failure: failure.clone(), since, until: now + pause })
     }
 
-    /// The refusal, while it is too early to try `login`.
+    /// Returns the last rejection if it is still too early to retry `login`.
     pub(super) fn standing(&self, login: &Login, now: Instant) -> Option<ProbeError> {
         (now < self.until && self.login.is_same(login)).then(|| self.failure.clone())
     }

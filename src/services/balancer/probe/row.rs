@@ -1,13 +1,13 @@
-//! Rows of an answer, and the values of their columns.
+//! Helpers for reading the rows and columns of a query result.
 
 use std::collections::BTreeMap;
 
 use postroad_cluster::balancer::database::evidence::{ProbeError, ProbeErrorKind};
 
-/// A row of an answer: texts by column, in lower case.
+/// A result row, as a map from lowercase column name to text value.
 pub(super) type Row = BTreeMap<String, Option<String>>;
 
-/// The only row of an answer.
+/// Returns the row of a result that must have exactly one.
 pub(super) fn only(mut rows: Vec<Row>) -> Result<Row, ProbeError> {
     match (rows.pop(), rows.len()) {
         (Some(row), 0) => Ok(row),
@@ -18,7 +18,7 @@ pub(super) fn only(mut rows: Vec<Row>) -> Result<Row, ProbeError> {
     }
 }
 
-/// A column's text.
+/// Returns a column as text.
 pub(super) fn text<'a>(row: &'a Row, column: &str) -> Result<&'a str, ProbeError> {
     match row.get(&column.to_lowercase()) {
         Some(Some(text)) => Ok(text),
@@ -30,7 +30,7 @@ pub(super) fn text<'a>(row: &'a Row, column: &str) -> Result<&'a str, ProbeError
     }
 }
 
-/// A column's number.
+/// Parses a column as a number.
 pub(super) fn number(row: &Row, column: &str) -> Result<u64, ProbeError> {
     let text = text(row, column)?;
     let no_number =
@@ -38,7 +38,7 @@ pub(super) fn number(row: &Row, column: &str) -> Result<u64, ProbeError> {
     text.trim().parse().map_err(no_number)
 }
 
-/// Whether a column is true, as either protocol writes it.
+/// Parses a column as a boolean, in the notation of either protocol.
 pub(super) fn yes(row: &Row, column: &str) -> Result<bool, ProbeError> {
     let word = text(row, column)?.trim().to_lowercase();
     Ok(!matches!(word.as_str(), "0" | "f" | "false" | "off" | "no" | ""))

@@ -1,4 +1,4 @@
-//! An authenticated connection of a probe, and the cause of every error (DB-13).
+//! A probe's authenticated database connection, and the classification of driver and server errors (DB-13).
 
 use std::{error::Error as _, io};
 
@@ -28,7 +28,7 @@ pub(super) enum Session {
 impl Session {
     /// Connects and authenticates.
     pub(super) async fn open(login: &Login) -> Result<Self, ProbeError> {
-        // Without its password the account is refused, which shows that the node is alive.
+        // If the password is unreadable, try without it. A rejection still shows that the node is alive.
         let password = login.password.as_ref().ok().and_then(Option::as_deref);
         let opened = match login.settings.engine.protocol() {
             Protocol::Postgres => postgres(login, password).await,
@@ -42,7 +42,7 @@ impl Session {
         })
     }
 
-    /// The rows of a query, as texts.
+    /// Runs a query and returns its rows as text.
     pub(super) async fn rows(&mut self, query: &str) -> Result<Vec<Row>, ProbeError> {
         match self {
             Self::Postgres { client, .. } => {
@@ -80,8 +80,8 @@ fn mysql_texts(row: mysql_async::Row) -> Row {
 async fn mysql(login: &Login, password: Option<&str>) -> Result<Session, ProbeError> {
     let (mut connection, carrier) = mysql_login::open(&login.settings, password, login.address).await?;
     if matches!(login.settings.engine, Engine::Mariadb | Engine::Mysql) {
-        // Otherwise a node of Galera that is cut off fails the query that would show it. Other servers refuse the variable,
-        // and any other error comes again with the next query.
+        // Otherwise a partitioned Galera node fails the very query that would reveal the partition. Other servers
+        // reject the variable, and any other error recurs on the next query.
         let _ = connection.query_drop("SET SESSION wsrep_sync_wait = 0").await;
     }
     Ok(Session::Mysql { connection: Box::new(connection), _carrier: carrier })
@@ -91,7 +91,7 @@ async fn postgres(login: &Login, password: Option<&str>) -> Result<Session, Prob
     match login.settings.tls {
         Tls::Disabled => postgres_by(login, password, SslMode::Disable).await,
         Tls::Required { .. } => postgres_by(login, password, SslMode::Require).await,
-        // As libpq does, it tries without TLS when that fails, or when the server has no rule for it.
+        // Like libpq, retry without TLS if TLS fails or the server has no matching rule.
         Tls::Preferred => match postgres_by(login, password, SslMode::Prefer).await {
             Err(failure) if failure.cause == ProbeErrorKind::Tls => {
                 postgres_by(login, password, SslMode::Disable).await
@@ -118,7 +118,7 @@ async fn postgres_by(login: &Login, password: Option<&str>, mode: SslMode) -> Re
     Ok(Session::Postgres { client, _carrier: Carrier::spawn(connection) })
 }
 
-/// `handshake`: whether the connection was still being opened.
+/// Classifies a driver error. `handshake` is true if the connection was still being opened.
 fn postgres_failure(error: &tokio_postgres::Error, handshake: bool) -> ProbeError {
     if let Some(said) = error.as_db_error() {
         let detail = format_args!("{} {}", said.code().code(), said.message());
@@ -142,15 +142,17 @@ fn postgres_failure(error: &tokio_postgres::Error, handshake: bool) -> ProbeErro
 fn postgres_cause(code: &SqlState, message: &str, routine: Option<&str>, handshake: bool) -> ProbeErrorKind {
     match code.code() {
         "08P01" => pooler_cause(message),
-        // It starts, stops or has ended this connection; or a pooler has no server.
+        // The server is starting, is shutting down or has closed this connection, or a pooler has no server.
         class if class.starts_with("57P") || class.starts_with("08") => ProbeErrorKind::Connection,
-        // The limit of a role or of the probe's database has the same code as the server's, and messages are translated.
+        // Role and database connection limits use the same code as the server's limit, and messages are localized, so
+        // check the routine.
         _ if *code == SqlState::TOO_MANY_CONNECTIONS => match routine {
             Some("InitializeSessionUserId") => ProbeErrorKind::Account,
             Some("CheckMyDatabase") => ProbeErrorKind::Closed,
             _ => ProbeErrorKind::Saturated,
         },
-        // It lacks memory or space, does not allow connections to the database, or cannot read its own files.
+        // The server is out of memory or disk space, does not allow connections to the database, or cannot read its own
+        // files.
         class if handshake && ["53", "55", "58", "XX"].iter().any(|prefix| class.starts_with(prefix)) => {
             ProbeErrorKind::Closed
         }
@@ -162,10 +164,11 @@ fn postgres_cause(code: &SqlState, message: &str, routine: Option<&str>, handsha
     }
 }
 
-/// `PgBouncer` has one code for all its errors, and does not translate them. The others say that it has no server, or stops.
+/// Classifies a `PgBouncer` error by its message, because all its errors share one code and are never localized. Any
+/// unlisted message means that it has no server or is shutting down.
 fn pooler_cause(message: &str) -> ProbeErrorKind {
     const CAUSES: [(ProbeErrorKind, &[&str]); 9] = [
-        // Newer releases quote why the server has refused the pool's last login.
+        // Newer releases quote the reason why the server rejected the pool's last login.
         (ProbeErrorKind::Account, &["too many connections for role", "not permitted to log in"]),
         (ProbeErrorKind::Saturated, &["too many clients", "remaining connection slots"]),
         (ProbeErrorKind::Closed, &["too many connections for database", "not currently accepting connections"]),

@@ -1,4 +1,4 @@
-//! How nodes are probed, as the configuration says.
+//! The settings that a probe uses to connect to, log in to and query a database node.
 
 use std::{fmt, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::custom::Columns;
 
-/// The certificates of trusted authorities.
+/// Trusted CA certificates.
 pub type Authorities = Arc<[CertificateDer<'static>]>;
 
 /// Whether probes use TLS.
@@ -17,14 +17,14 @@ pub enum Tls {
     Preferred,
     /// Always.
     Required {
-        /// The authorities of the nodes' certificates; without any, certificates are not checked.
+        /// The CAs that sign the nodes' certificates. If `None`, certificates are not verified.
         ca: Option<Authorities>,
     },
     /// Never.
     Disabled,
 }
 
-/// Where the monitoring account's password is.
+/// The source of the monitoring account's password.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Password {
     None,
@@ -34,12 +34,12 @@ pub enum Password {
     File(PathBuf),
 }
 
-/// Where Patroni is asked.
+/// The settings for querying Patroni.
 #[derive(Clone, Debug)]
 pub struct Patroni {
     /// The port of its REST API, at each node's own address.
     pub port: u16,
-    /// How long an answer may take.
+    /// The request timeout.
     pub timeout: Duration,
     pub tls: Tls,
 }
@@ -55,19 +55,19 @@ pub struct ProbeSettings {
     pub database: String,
     /// Whether TLS is used.
     pub tls: Tls,
-    /// The local address.
+    /// The source address of probe connections.
     pub source: Option<IpAddr>,
-    /// Whether connections begin with a PROXY header.
+    /// Whether connections start with a PROXY header.
     pub proxy_protocol: bool,
     /// The query for the epoch, in MariaDB and MySQL.
     pub epoch_query: Option<String>,
-    /// Whether a node that accepts writes may get them although it replicates.
+    /// Whether a writable node may receive writes even though it replicates from another server.
     pub circular_replication: bool,
     /// The query of a custom engine.
     pub columns: Option<Columns>,
     /// Patroni, if its leader lock decides who takes writes.
     pub patroni: Option<Patroni>,
-    /// How long a whole probe may take.
+    /// The overall timeout of a probe.
     pub timeout: Duration,
 }
 

@@ -1,5 +1,6 @@
-//! TLS of probes. Certificates are accepted as libpq does: any without authorities, and with them as by `verify-ca`. Names
-//! are never checked: nodes are known by address, and their identity shows which one answers (DB-11).
+//! TLS for probe connections. Certificates are verified as in libpq: any certificate is accepted if no CA is
+//! configured, and otherwise the check matches `verify-ca`. Host names are never verified, because nodes are addressed
+//! by IP and report their own identity (DB-11).
 
 use std::{
     future::Future,
@@ -31,7 +32,8 @@ pub(super) fn client_config(tls: &Tls) -> ClientConfig {
     Verifier::new(tls).into_config()
 }
 
-/// Encrypts a connection, and only then says whether the server is trusted. So the caller can end it in good order.
+/// Completes the TLS handshake first and reports separately whether the server is trusted, so that the caller can close
+/// an untrusted connection cleanly.
 pub(super) async fn encrypt_then_check(
     stream: TcpStream,
     tls: &Tls,
@@ -66,7 +68,7 @@ impl Connector {
 
 #[derive(Debug)]
 struct Verifier {
-    /// Without any, the connection is only encrypted.
+    /// If `None`, the connection is encrypted but not authenticated.
     authorities: Option<Authorities>,
     is_chain_checked_later: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -98,7 +100,8 @@ impl Verifier {
         verify_foreign_chain(server, intermediates, authorities, self.algorithms.all, now)
     }
 
-    /// Checks that the server has the certificate's key. That proves nothing where any certificate will do.
+    /// Checks that the server owns the certificate's key. The check is skipped if any certificate is accepted, because
+    /// it would prove nothing.
     fn check_signature(
         &self,
         message: &[u8],

@@ -1,8 +1,8 @@
-//! What a balancer makes of its predecessor's state.
+//! Tests how a balancer uses its predecessor's state after a handover.
 
 use super::{super::succession::Predecessor, *};
 
-/// The successor of a balancer that left at 100 ms, started at `ms`, and the effects of its start.
+/// Starts the successor at `ms`, after its predecessor left at 100 ms. Returns the successor and its startup effects.
 fn started(predecessor: &Predecessor, nodes: &[&str], ms: u64) -> (DatabaseBalancer, Vec<Effect>) {
     let new = DatabaseBalancer::new(Settings::default(), list(nodes), Memory::default());
     let mut successor = new.succeed(at(ms), predecessor);
