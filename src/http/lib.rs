@@ -1,8 +1,8 @@
-//! One HTTP/1.1 request over a connection that the caller has opened: probes time each step, and commands and the
-//! container engine use Unix sockets.
+//! A minimal HTTP/1.1 client that sends one request over a connection that the caller has opened. Probes need this to
+//! time each step, and commands and the container engine need it for Unix sockets.
 //!
-//! [`send`] takes the connection and closes it afterwards. `exchange` borrows it, and leaves it open for another
-//! request. The caller sets the time limit, and writes the error messages. Redirects are never followed.
+//! [`send`] takes ownership of the connection and closes it afterwards. `exchange` borrows the connection and leaves it
+//! open for another request. The caller is responsible for timeouts and error messages. Redirects are never followed.
 
 use std::error::Error;
 
@@ -24,14 +24,15 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for T {}
 #[doc(hidden)]
 pub type Upgraded = TokioIo<hyper::upgrade::Upgraded>;
 
-/// An answer whose head has arrived. Its body is read up to a limit or in pieces, since any server may send without end.
+/// A response whose head has arrived. The body is read up to a limit or in chunks, because a server may send an endless
+/// body.
 pub struct Answer {
     response: Response<Incoming>,
     /// Dropping the set ends the task that drives the connection, and so closes it.
     connection: JoinSet<hyper::Result<()>>,
 }
 
-/// Sends a request and waits for the head of its answer. The connection closes when this future or the answer is dropped.
+/// Sends a request and waits for the response head. The connection closes when this future or the response is dropped.
 pub async fn send(stream: impl Stream, request: Request<Full<Bytes>>) -> hyper::Result<Answer> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut task = JoinSet::new();
@@ -39,7 +40,7 @@ pub async fn send(stream: impl Stream, request: Request<Full<Bytes>>) -> hyper::
     Ok(Answer { response: sender.send_request(request).await?, connection: task })
 }
 
-/// Sends a request and reads its whole answer. The stream stays open for another request.
+/// Sends a request and reads the complete response. The stream stays open for another request.
 #[doc(hidden)]
 pub async fn exchange(
     stream: &mut impl Stream,
@@ -55,7 +56,8 @@ pub async fn exchange(
     tokio::select! {
         biased;
         answer = &mut answer => return answer,
-        // When the connection ends, the answer still gets what was read, or else the connection's error.
+        // If the connection ends first, the response future still gets the data that was read, or the connection's
+        // error.
         _ = connection => {}
     }
     answer.await
@@ -77,7 +79,7 @@ impl Answer {
         self.response.status()
     }
 
-    /// Reads the whole answer. A body of more than `bytes_max` is an error.
+    /// Reads the complete response. A body of more than `bytes_max` is an error.
     pub async fn read(self, bytes_max: usize) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
         read_whole(self.response, bytes_max).await
     }
@@ -86,7 +88,7 @@ impl Answer {
         self.response.headers()
     }
 
-    /// The next piece of the body; nothing at its end.
+    /// Returns the next chunk of the body, or `None` at the end.
     pub async fn chunk(&mut self) -> hyper::Result<Option<Bytes>> {
         while let Some(frame) = self.response.body_mut().frame().await {
             if let Ok(data) = frame?.into_data() {
@@ -96,13 +98,13 @@ impl Answer {
         Ok(None)
     }
 
-    /// Takes over the connection after an answer with status 101.
+    /// Takes over the connection after a 101 response.
     #[doc(hidden)]
     pub async fn upgrade(self) -> hyper::Result<Upgraded> {
         hyper::upgrade::on(self.response).await.map(TokioIo::new)
     }
 
-    /// The response alone. The connection then closes when the response has been read or dropped.
+    /// Returns the inner response. The connection closes when that response has been read or dropped.
     #[doc(hidden)]
     pub fn into_response(mut self) -> Response<Incoming> {
         self.connection.detach_all();
@@ -126,7 +128,7 @@ mod tests {
     const UNFINISHED: &str = "HTTP/1.1 503 No\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n3\r\ndef\r\n";
     const LIMIT: Duration = Duration::from_secs(5);
 
-    /// Asks a server that writes `reply`. The server's task ends when the client closes the connection.
+    /// Sends a request to a server that writes `reply`. The server's task ends when the client closes the connection.
     fn ask(reply: &'static str) -> (impl Future<Output = hyper::Result<Answer>>, JoinHandle<()>) {
         let (client, mut server) = duplex(1_024);
         let server = tokio::spawn(async move {

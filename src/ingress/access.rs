@@ -1,4 +1,4 @@
-//! The line of a request in the log, written when its answer has ended or its client is gone.
+//! The access log. Each request is logged when its response ends or its client disconnects.
 
 use std::{
     borrow::Cow,
@@ -26,29 +26,29 @@ use super::{
     upstream::exchange::{Content, ContentError},
 };
 
-/// How much of a path or a name the log shows. A query may have secrets, so it shows none.
+/// The maximum logged length of a path or name. The query string is never logged, because it may contain secrets.
 const SHOWN_CHARS_MAX: usize = 200;
 
-/// The status of a request whose client has not waited for its answer, as other proxies write it.
+/// The status that is logged when the client disconnects before the response. Other proxies use the same code.
 const ABANDONED: u16 = 499;
 
-/// The logged reason for an answer that was cut off although neither its replica nor the request's body has failed.
+/// The logged reason for a truncated response when neither the replica nor the request body failed.
 const NOT_TAKEN: &str = "the client has left, or has read nothing for http.client_timeout_seconds";
 
-/// A request and its answer. It is logged when this is dropped.
+/// The log entry for one request. It is written when this value is dropped.
 #[derive(Debug)]
 pub(super) struct AccessEntry {
     origin: Origin,
     method: Method,
     target: Uri,
     pub(super) workload: Option<Name>,
-    /// Nothing until it was answered.
+    /// `None` until there is a response.
     pub(super) status: Option<StatusCode>,
-    /// The name of the node whose replica has answered, or has the request.
+    /// The name of the node whose replica responded or is handling the request.
     pub(super) node: Option<String>,
-    /// How many replicas were asked.
+    /// The number of replicas tried.
     pub(super) tries: u32,
-    /// Why none has answered, or why the answer was cut off.
+    /// Why no replica responded, or why the response was truncated.
     pub(super) reason: Option<String>,
     began: Instant,
     bytes: u64,
@@ -101,16 +101,16 @@ impl Drop for AccessEntry {
     }
 }
 
-/// The body of an answer.
+/// A response body that updates the access log entry as it is sent.
 pub(super) struct LoggedBody {
     content: Content,
-    /// Nothing if requests are not logged.
+    /// `None` if request logging is off.
     entry: Option<Box<AccessEntry>>,
-    /// Counts the request for as long as its answer lasts.
+    /// Counts the request as in flight until the response ends.
     _permit: Option<RequestPermit>,
-    /// Completes when content that has no end of its own is to end.
+    /// Completes when an endless body, such as an event stream, should end.
     end: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Whether it answers a gRPC call.
+    /// Whether this is the response to a gRPC call.
     is_call: bool,
 }
 
@@ -127,12 +127,12 @@ impl LoggedBody {
         Self { content, entry, _permit: permit, end: None, is_call }
     }
 
-    /// Ends it regularly, wherever it is, once `end` has completed.
+    /// Ends the body cleanly at its current position once `end` completes.
     pub(super) fn end_at(&mut self, end: impl Future<Output = ()> + Send + 'static) {
         self.end = Some(Box::pin(end));
     }
 
-    /// What the client gets when the content has failed. A gRPC call can still be told why, in its trailers.
+    /// Handles a failure of the content. A gRPC client still receives the reason in the trailers.
     fn fail(&mut self, error: ContentError) -> Result<Frame<Bytes>, ContentError> {
         let of_client = error.downcast_ref::<BodyError>().copied();
         if let Some(entry) = &mut self.entry {
@@ -164,7 +164,7 @@ impl Body for LoggedBody {
         if let Some(entry) = entry {
             let data = frame.as_ref().and_then(Frame::data_ref);
             entry.bytes += data.map_or(0, |data| data.len() as u64);
-            // A body of a known length is not read to its end.
+            // A body of known length is not polled again after its last byte.
             entry.is_whole = frame.is_none() || content.is_end_stream();
         }
         Poll::Ready(frame.map(Ok))

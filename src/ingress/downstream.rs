@@ -1,13 +1,13 @@
-//! The ingress's side towards clients.
+//! The client-facing side of the ingress.
 //!
-//! - `ports` is what the actor of the ingress uses of this host
-//! - `listener` accepts connections at a port, and `serve` speaks TLS and HTTP on each
-//! - `client` is what the requests of a connection share, and `client_stream` carries its bytes
-//! - `proxy_protocol` learns the client's address from a TCP balancer
-//! - `http1_heads` and `http2_paths` keep what the parsers would refuse or forget of a request
-//! - `admission` limits the requests in progress, `body` limits their bodies, and `activity` decides when a connection
-//!   times out
-//! - `drain` ends connections when the worker ends
+//! - `ports` gives the ingress actor access to the host's ports and certificates.
+//! - `listener` accepts connections on a port, and `serve` runs TLS and HTTP on each connection.
+//! - `client` holds the state that a connection's requests share, and `client_stream` is its byte stream.
+//! - `proxy_protocol` reads the client's address from a TCP load balancer.
+//! - `http1_heads` and `http2_paths` preserve the parts of a request that the parsers would reject or discard.
+//! - `admission` limits concurrent requests, `body` limits request bodies, and `activity` decides when a connection
+//!   times out.
+//! - `drain` closes connections when the worker stops or hands over.
 
 mod activity;
 pub(super) mod admission;

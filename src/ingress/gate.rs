@@ -1,4 +1,4 @@
-//! Decides from the head of a request whether a workload gets it, and makes it the head that the program gets.
+//! Decides from a request's head whether to forward it to a workload, and rewrites the head for the replica.
 
 use bytes::Bytes;
 use hyper::{Method, StatusCode, Uri, header::HeaderValue, http::request::Parts};
@@ -19,26 +19,26 @@ use super::{
     upstream::http1::has_unknown_coding,
 };
 
-/// The fields of a head over HTTP/2, where each cookie may be one. A map of headers panics when it is full, so room must
-/// remain for those that are added here.
+/// The maximum number of header fields. Over HTTP/2, each cookie may be a separate field. `HeaderMap` panics when it is
+/// full, so space must remain for the headers that are added here.
 const FIELDS_MAX: usize = 2_048;
 
-/// What becomes of a request.
+/// The routing decision for a request.
 pub(super) struct Decision {
     pub(super) origin: Origin,
-    /// Always there if the request is admitted.
+    /// Always set if the request is admitted.
     pub(super) route: Option<HttpRoute>,
     pub(super) verdict: Result<RequestPermit, Reply>,
 }
 
-/// An answer of this host itself.
+/// A response that the ingress generates itself.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) status: StatusCode,
-    /// For the log alone, since clients may be anybody.
+    /// Shown only in the log, because clients are untrusted.
     pub(super) reason: &'static str,
     pub(super) location: Option<HeaderValue>,
-    /// Plain text, in place of the status.
+    /// A plain text body that replaces the default status text.
     pub(super) content: Option<Bytes>,
 }
 
@@ -59,7 +59,7 @@ impl Reply {
     }
 }
 
-/// Changes `head` only if the request is admitted.
+/// Routes and admits a request. `head` is modified only if the request is admitted.
 pub(super) fn admit(client: &Client, node: &NodeHandle, head: &mut Parts, body: &RequestBody) -> Decision {
     let (host, checked) = match Host::of(head) {
         Ok(host) => (host, check(client, head)),
@@ -71,7 +71,7 @@ pub(super) fn admit(client: &Client, node: &NodeHandle, head: &mut Parts, body: 
     Decision { origin, route, verdict }
 }
 
-/// Refuses what no workload may get.
+/// Rejects requests that must not reach any workload.
 fn check(client: &Client, head: &Parts) -> Result<(), Reply> {
     if let Some(overload) = client.place.overload {
         return Err(Reply::overloaded(overload));
@@ -91,7 +91,7 @@ fn check(client: &Client, head: &Parts) -> Result<(), Reply> {
     Ok(())
 }
 
-/// Sets `route` as soon as it is known, so that a refusal is counted for its workload.
+/// Sets `route` as soon as it is known, so that a rejection is counted for the right workload.
 fn decide(
     client: &Client,
     node: &NodeHandle,
@@ -109,7 +109,7 @@ fn decide(
     let Some((view, found)) = view.and_then(|view| Some((view, route::find(view, origin.host(), &target.routed)?)))
     else {
         let is_served = view.is_some_and(|view| route::has_host(view, origin.host()));
-        // A browser reuses a connection for any name that fits its certificate, and makes a new one after a 421.
+        // A browser reuses a connection for any name that its certificate covers, and opens a new one after a 421.
         if !is_served && client.server_name.get().is_some_and(|name| !name.eq_ignore_ascii_case(origin.host())) {
             return Err(Reply::new(StatusCode::MISDIRECTED_REQUEST, "its connection was made for another name"));
         }
@@ -120,7 +120,7 @@ fn decide(
     if address.is_secure && !origin.is_secure && !target.routed.starts_with(CHALLENGE_PATH) {
         return Err(redirect_to_tls(origin.host(), client.policy.tls_port, &head.uri));
     }
-    // This comes second, so that a browser learns the HSTS policy of the name that it leaves.
+    // This comes after the HTTPS redirect, so that a browser learns the HSTS policy of the original name.
     if let Some(to) = address.redirect.as_ref()
         && !target.routed.starts_with(CHALLENGE_PATH)
     {
@@ -144,7 +144,7 @@ fn decide(
     Ok(permit)
 }
 
-/// A target without scheme and host, with this path.
+/// Builds an origin-form target (no scheme or host) with this path.
 fn origin_form(uri: &Uri, path: &str) -> Result<Uri, Reply> {
     if let Some(same) = uri.path_and_query().filter(|rest| rest.path() == path && rest.as_str().starts_with('/')) {
         return Ok(same.clone().into());
@@ -159,7 +159,7 @@ fn redirect_to_tls(host: &str, port: u16, uri: &Uri) -> Reply {
     redirect(format!("https://{host}{port}{rest}"), "it needs TLS")
 }
 
-/// After a 308 a client keeps its method and its body, which it need not do after a 301 (RFC 9110, 15.4).
+/// Uses 308, because it makes the client keep its method and body. A 301 does not (RFC 9110, 15.4).
 fn redirect(location: String, reason: &'static str) -> Reply {
     match HeaderValue::try_from(location) {
         Ok(location) => Reply { location: Some(location), ..Reply::new(StatusCode::PERMANENT_REDIRECT, reason) },

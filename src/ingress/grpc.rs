@@ -1,4 +1,4 @@
-//! Recognizes gRPC, and says this host's own failures in its terms.
+//! Recognizes gRPC calls, and translates the ingress's own errors into gRPC statuses.
 
 use hyper::{
     HeaderMap, Response, StatusCode, Version,
@@ -16,16 +16,17 @@ const UNIMPLEMENTED: u16 = 12;
 const INTERNAL: u16 = 13;
 const UNAVAILABLE: u16 = 14;
 
-/// Whether a request is gRPC, which exists only over HTTP/2. gRPC-Web is made for HTTP/1.1.
+/// Whether a request is a gRPC call, which requires HTTP/2. gRPC-Web does not count, because it is designed for
+/// HTTP/1.1.
 pub(super) fn is_call(head: &Parts) -> bool {
     let suffix = || head.headers.get(header::CONTENT_TYPE)?.as_bytes().strip_prefix(b"application/grpc");
     head.version == Version::HTTP_2 && matches!(suffix(), Some([] | [b'+' | b';', ..]))
 }
 
-/// The trailers that end a call for which any other request would get this status.
+/// Returns the gRPC trailers that correspond to an HTTP error status.
 ///
-/// A client would find most of these codes from the status itself. But it would take 413 for an unknown error, and would
-/// repeat a call after 504, though the replica may still be carrying it out.
+/// A client would derive most of these codes from the status itself. However, it would treat 413 as an unknown error,
+/// and it would retry after a 504 even though the replica may still be processing the call.
 pub(super) fn trailers(status: StatusCode) -> HeaderMap {
     let code = match status.as_u16() {
         400 => INTERNAL,
@@ -39,7 +40,7 @@ pub(super) fn trailers(status: StatusCode) -> HeaderMap {
     HeaderMap::from_iter([(STATUS, code.into()), (MESSAGE, message)])
 }
 
-/// The answer to a call that has failed before any replica has answered: its trailers are in its head.
+/// Builds the trailers-only response for a call that failed before any replica responded.
 pub(super) fn failure<B: Default>(status: StatusCode) -> Response<B> {
     let mut response = Response::new(B::default());
     *response.headers_mut() = trailers(status);

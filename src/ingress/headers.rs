@@ -1,4 +1,4 @@
-//! The headers of a forwarded request: adds what the program needs to know about the client, and removes the hop-by-hop
+//! Rewrites the headers of a forwarded request. It adds headers that describe the client and removes hop-by-hop
 //! headers.
 
 use std::net::{IpAddr, SocketAddr};
@@ -37,14 +37,14 @@ const OF_PROXIES: [&str; 6] = [
 /// The longest request id that is taken from a trusted proxy.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
-/// What is known of a request beside its content.
+/// Metadata about where a request came from and which host it is for.
 #[derive(Clone, Debug)]
 pub(super) struct Origin {
-    /// The client's address, by the word of trusted proxies.
+    /// The client's address, as reported by trusted proxies if there are any.
     pub(super) client: IpAddr,
     /// Whether the client's connection has TLS.
     pub(super) is_secure: bool,
-    /// The number by which the program's log and ours name it.
+    /// The request id, which identifies the request in both the application's log and the access log.
     pub(super) id: HeaderValue,
     host: Option<Host>,
 }
@@ -63,7 +63,7 @@ impl Origin {
                     break;
                 }
             }
-            // Of a chain of proxies, the first has seen the client's protocol.
+            // In a chain of proxies, the first one saw the client's protocol.
             if let Some(protocol) = elements(headers, FORWARDED_PROTO).next() {
                 is_secure = is_one_of(protocol, &["https", "wss"]);
             }
@@ -73,7 +73,7 @@ impl Origin {
         Self { client: address, is_secure, id: id.unwrap_or_else(|| client.policy.next_request_id()), host }
     }
 
-    /// The name that the request was sent to, without a port; empty if it has none.
+    /// Returns the request's host name without the port, or an empty string if it has none.
     pub(super) fn host(&self) -> &str {
         self.host.as_ref().map_or("", Host::name)
     }
@@ -104,13 +104,13 @@ impl Origin {
     }
 }
 
-/// One value from parts of values.
+/// Concatenates parts of header values into one value.
 fn concatenated(parts: &[&[u8]]) -> HeaderValue {
     HeaderValue::from_maybe_shared(bytes::Bytes::from(parts.concat())).expect("its parts are valid in a header")
 }
 
-/// The elements of a list, which may come in several lines. They stay bytes, so that one element that is no text does
-/// not hide the others.
+/// Iterates over the elements of a list header, which may span several lines. Elements are returned as bytes, so that
+/// one invalid element does not hide the others.
 fn elements(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<Item = &[u8]> {
     let all = headers.get_all(name).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     all.map(<[u8]>::trim_ascii).filter(|element| !element.is_empty())
@@ -120,7 +120,7 @@ fn is_one_of(element: &[u8], words: &[&str]) -> bool {
     words.iter().any(|word| element.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// An element of `X-Forwarded-For`, to which some proxies add a port or brackets.
+/// Parses an element of `X-Forwarded-For`. Some proxies add a port or brackets.
 fn parse_address(element: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(element).ok()?;
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
@@ -128,20 +128,21 @@ fn parse_address(element: &[u8]) -> Option<IpAddr> {
     Some(address.ok()?.to_canonical())
 }
 
-/// After a switch to HTTP itself or to TLS, a client could send requests that this host does not see. Programs strip
-/// all sorts of bytes from a protocol's name, so it must be a plain one.
+/// Whether an upgrade to `protocol` is allowed. After an upgrade to HTTP or TLS, a client could send requests that
+/// bypass the ingress. Applications strip various bytes from protocol names, so the name may contain only plain
+/// characters.
 fn may_switch_to(protocol: &[u8]) -> bool {
     let name = protocol.split(|byte| !byte.is_ascii_alphanumeric()).next().unwrap_or_default();
     let is_plain = protocol.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._+/".contains(byte));
     is_plain && !is_one_of(name, &["", "h2c", "h2", "http", "tls"])
 }
 
-/// Whether the head of a 101 names only protocols that are passed on.
+/// Whether a 101 response names only allowed protocols.
 pub(super) fn is_allowed_switch(headers: &HeaderMap) -> bool {
     elements(headers, header::UPGRADE).all(may_switch_to)
 }
 
-/// The protocols that a client wants, and may switch to.
+/// Returns the allowed protocols among those that the client wants to upgrade to.
 pub(super) fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
     let headers = &head.headers;
     let is_wanted = headers.contains_key(header::UPGRADE)
@@ -152,17 +153,17 @@ pub(super) fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
     (!parts.is_empty()).then(|| concatenated(&parts))
 }
 
-/// Whether an `Upgrade` header names the WebSocket protocol alone.
+/// Whether an `Upgrade` header names only the WebSocket protocol.
 pub(super) fn is_websocket(protocols: &HeaderValue) -> bool {
     is_one_of(protocols.as_bytes(), &["websocket"])
 }
 
-/// Whether a client sends its body only when it is told to (RFC 9110, 10.1.1).
+/// Whether the client waits for `100 Continue` before it sends the body (RFC 9110, 10.1.1).
 pub(super) fn awaits_continue(headers: &HeaderMap) -> bool {
     elements(headers, header::EXPECT).any(|expected| is_one_of(expected, &["100-continue"]))
 }
 
-/// Removes the headers that concerned the last connection alone (RFC 9110, 7.6.1).
+/// Removes hop-by-hop headers (RFC 9110, 7.6.1).
 pub(super) fn remove_hops(headers: &mut HeaderMap) {
     let options = elements(headers, header::CONNECTION).filter(|option| !is_one_of(option, &["close", "keep-alive"]));
     let named: Vec<HeaderName> = options.filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
@@ -183,14 +184,14 @@ pub(super) fn remove_hops(headers: &mut HeaderMap) {
     });
 }
 
-/// Most heads have nothing to remove, and one look at their names is cheaper than a lookup for each unwanted one.
+/// Most heads have nothing to remove, and one pass over their names is cheaper than a lookup per unwanted name.
 fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     while let Some(name) = headers.keys().find(|name| is_unwanted(name.as_str())).cloned() {
         headers.remove(name);
     }
 }
 
-/// Whether the sender may not set this header. Many programs take `X_Real_IP` for `X-Real-IP`.
+/// Whether the sender is not allowed to set this header. Many applications treat `X_Real_IP` as `X-Real-IP`.
 fn is_claim(name: &str, is_from_proxy: bool) -> bool {
     let spells = |known: &&str| {
         let plain = name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
@@ -200,13 +201,13 @@ fn is_claim(name: &str, is_from_proxy: bool) -> bool {
         && (OURS.iter().any(spells) || OF_PROXIES.iter().any(spells) && (!is_from_proxy || name.contains('_')))
 }
 
-/// Some programs merge the trailers of a request into its headers.
+/// Removes forbidden fields from request trailers, because some applications merge trailers into the headers.
 pub(super) fn clean_trailers(trailers: &mut HeaderMap) {
     remove_where(trailers, |name| name == "host" || is_claim(name, false));
 }
 
-/// Makes the headers of a request those that the program gets. No `Via` is added, because nginx does not compress its
-/// answer to a request that has one.
+/// Rewrites a request's headers for the replica. `Via` is not added, because nginx does not compress responses to
+/// requests that have it.
 pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
     let upgrade = wanted_upgrade(head);
     let headers = &mut head.headers;
@@ -221,7 +222,7 @@ pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
     remove_hops(headers);
     remove_where(headers, |name| name == "expect" || is_claim(name, client.is_proxy));
     join_cookies(headers);
-    // Else the map grows, and hashes its names again, twice on the way.
+    // Otherwise the map would grow and rehash twice below.
     headers.reserve(OURS.len() + 2);
     if let Some(protocols) = upgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -234,7 +235,7 @@ pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
         headers.insert(header::HOST, host.with_port.clone());
         headers.insert(FORWARDED_HOST, host.with_port.clone());
     } else {
-        // The program gets HTTP/1.1, and must refuse that without a host.
+        // The replica receives HTTP/1.1, which requires it to reject a request without a host.
         headers.insert(header::HOST, HeaderValue::from_static("localhost"));
     }
     headers.insert(FORWARDED_FOR, chain);
@@ -244,8 +245,8 @@ pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
     headers.insert(REQUEST_ID, origin.id.clone());
 }
 
-/// HTTP/2 may send each cookie as a field of its own, and HTTP/1.1 has one line for all (RFC 9113, 8.2.3). A program
-/// that gets several lines joins them with commas, or keeps one.
+/// Joins cookie fields into one. HTTP/2 may send each cookie as a separate field, but HTTP/1.1 requires a single line
+/// (RFC 9113, 8.2.3). An application that receives several lines joins them with commas or keeps only one.
 fn join_cookies(headers: &mut HeaderMap) {
     let fields = headers.get_all(header::COOKIE);
     if fields.iter().nth(1).is_some() {

@@ -1,4 +1,4 @@
-//! The host that a request names, in the one spelling by which it is routed and passed on.
+//! Validates and normalizes a request's host, so that routing and the replica see the same value.
 
 use std::net::Ipv6Addr;
 
@@ -10,7 +10,7 @@ use hyper::{
 
 const INVALID: &str = "its host is not a valid name";
 
-/// A name in lower case and without a final dot, or an address, and perhaps a port.
+/// A lowercase host name without a trailing dot, or an IP address, with an optional port.
 #[derive(Clone, Debug)]
 pub(super) struct Host {
     pub(super) with_port: HeaderValue,
@@ -18,10 +18,9 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// The host of a request. Only HTTP/1.0 may name none (RFC 9112, 3.2).
+    /// Returns the host of a request. Only HTTP/1.0 may omit it (RFC 9112, 3.2).
     ///
-    /// # Errors
-    /// When it names none, several or an invalid one: whoever reads it next could see another host.
+    /// # Errors Fails if the host is missing, repeated or invalid, because the next hop could interpret it differently.
     pub(super) fn of(head: &Parts) -> Result<Option<Self>, &'static str> {
         let mut lines = head.headers.get_all(header::HOST).iter();
         let line = lines.next();
@@ -54,7 +53,7 @@ impl Host {
         Ok(Self { with_port, name_bytes: name.len() })
     }
 
-    /// Without the port.
+    /// Returns the host without the port.
     pub(super) fn name(&self) -> &str {
         str::from_utf8(&self.with_port.as_bytes()[..self.name_bytes]).unwrap_or_default()
     }

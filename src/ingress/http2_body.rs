@@ -1,4 +1,4 @@
-//! A body on a stream of HTTP/2, whether a client or a replica is at the other end.
+//! Sends and receives bodies on HTTP/2 streams, for both clients and replicas.
 
 use std::{
     future::poll_fn,
@@ -18,11 +18,11 @@ use postroad_runtime::locks::lock;
 
 use crate::http2_frames::{Bodies, Frames};
 
-/// A body that arrives. Its sender gets room for more as it is read.
+/// An incoming body. Flow control capacity is released to the sender as the body is read.
 #[derive(Debug)]
 pub(super) struct Received {
     frames: Arc<Mutex<Frames>>,
-    /// What is still to come of an announced length. The h2 crate fails a stream that brings more or less.
+    /// The remaining bytes of the declared length. h2 fails a stream that delivers more or fewer.
     bytes_left: Option<u64>,
 }
 
@@ -48,7 +48,7 @@ impl Body for Received {
                 *bytes_left = bytes_left.map(|left| left.saturating_sub(data.len() as u64));
                 Poll::Ready(Some(Ok(Frame::data(data))))
             }
-            // Some servers end an early answer so (RFC 9113, 8.1). Only its length shows that it is whole.
+            // Some servers end an early response this way (RFC 9113, 8.1). Only the length shows that it is complete.
             Some(Err(error)) if error.reason() == Some(Reason::NO_ERROR) && *bytes_left == Some(0) => Poll::Ready(None),
             Some(Err(error)) => Poll::Ready(Some(Err(error))),
             None => Poll::Ready(ready!(stream.poll_trailers(waker))?.map(|trailers| Ok(Frame::trailers(trailers)))),
@@ -64,23 +64,23 @@ impl Body for Received {
     }
 }
 
-/// Keeps fields out of the table by which a connection compresses later ones (RFC 7541, 6.2.3). A replica's fields share
-/// their memory with all that was read with them, and the table would hold up to 64 KiB for each while the client is idle.
+/// Keeps fields out of the connection's HPACK table (RFC 7541, 6.2.3). A replica's fields share a buffer with
+/// everything that was read with them, so the table would pin up to 64 KiB per field while the client is idle.
 pub(super) fn keep_out_of_table(fields: &mut HeaderMap) {
     for value in fields.values_mut() {
         value.set_sensitive(true);
     }
 }
 
-/// Sends a body as fast as the other end takes it. If the body fails, the stream is reset, so that a part is not taken
-/// for the whole.
+/// Sends a body with backpressure from the receiver. If the body fails, the stream is reset so that a partial body does
+/// not look complete.
 pub(super) async fn send<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, body: &mut B) {
     if copy(stream, body).await.is_none() {
         stream.send_reset(Reason::INTERNAL_ERROR);
     }
 }
 
-/// Returns nothing if either has failed.
+/// Returns `None` if the stream or the body failed.
 async fn copy<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, body: &mut B) -> Option<()> {
     loop {
         let next = poll_fn(|waker| match stream.poll_reset(waker) {
@@ -97,8 +97,8 @@ async fn copy<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, 
             None => (B::Data::default(), true),
         };
         if data.has_remaining() {
-            // The crate would buffer without bound. Room for one byte shows that the earlier data is leaving, and asking
-            // for more would keep the connection's window from its other streams.
+            // h2 would buffer without limit. One byte of capacity shows that earlier data is being sent, and reserving
+            // more would withhold the connection's window from other streams.
             stream.reserve_capacity(1);
             while stream.capacity() == 0 {
                 poll_fn(|waker| stream.poll_capacity(waker)).await?.ok()?;
@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a connection still holds the memory of a field when its answer has arrived.
+    /// Whether a connection still holds a field's memory after the response has arrived.
     async fn holds_memory(prepare: fn(&mut HeaderMap)) -> bool {
         let (near, far) = tokio::io::duplex(1 << 16);
         let read = Bytes::from(vec![b'x'; 1 << 16]);

@@ -1,8 +1,9 @@
-//! Takes the data of HTTP/2 out of the h2 crate while its reader is slow.
+//! Moves HTTP/2 data frames out of the h2 crate while their reader is slow.
 //!
-//! The crate keeps each unread frame apart, and ends the whole connection once too many small ones wait. A stream of
-//! short messages, as in gRPC, reaches that limit long before its window is full. So a connection pauses after some
-//! kilobytes, and joins the frames that nobody has read. Their sender gets no room for them, so its window bounds them.
+//! h2 stores each unread frame separately, and closes the entire connection if too many small frames accumulate. A
+//! stream of short messages, as in gRPC, reaches that limit long before its window is full. A connection therefore
+//! pauses after reading some kilobytes and merges the unread frames. No flow control capacity is released for them, so
+//! the window still limits their size.
 
 use std::{
     collections::VecDeque,
@@ -19,14 +20,14 @@ use h2::RecvStream;
 use postroad_runtime::locks::lock;
 use tokio::io::ReadBuf;
 
-/// What a connection reads between two pauses, apart from the read that exceeds it.
+/// How many bytes a connection reads between pauses, not counting the read that crosses the limit.
 const PAUSE_AFTER_BYTES: usize = 32 << 10;
 
-/// The crate's limit, in which a small frame counts as up to 255 bytes. A frame has at least 10 bytes on the wire, so
-/// this is room for all that arrives between two pauses, several times over.
+/// The limit for h2, which counts a small frame as up to 255 bytes. A frame takes at least 10 bytes on the wire, so
+/// this is several times what can arrive between two pauses.
 pub(crate) const FRAME_BUDGET_BYTES: usize = 4 << 20;
 
-/// Shorter frames are copied together, up to the size of a full one.
+/// Frames smaller than this are merged, up to the size of a full frame.
 const SMALL_FRAME_BYTES: usize = 1 << 10;
 const JOINED_BYTES_MAX: usize = 16 << 10;
 
@@ -34,7 +35,7 @@ const JOINED_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Bodies {
     open: Mutex<Vec<Weak<Mutex<Frames>>>>,
-    /// What the connection has read since its last pause.
+    /// The number of bytes read since the last pause.
     read_bytes: AtomicUsize,
 }
 
@@ -50,7 +51,7 @@ impl Bodies {
         frames
     }
 
-    /// Reads the connection's socket by `read`, unless a pause is due.
+    /// Reads from the connection's socket with `read`, unless a pause is due.
     pub(crate) fn poll_read(
         &self,
         waker: &mut Context<'_>,
@@ -67,7 +68,7 @@ impl Bodies {
         Poll::Ready(Ok(()))
     }
 
-    /// Ends a pause. The connection's task calls this whenever the crate has nothing more to do.
+    /// Merges unread frames and ends a pause. The connection's task calls this whenever h2 has no more work.
     pub(crate) fn join_unread_frames(&self) {
         if !self.is_pause_due() {
             return;
@@ -83,18 +84,18 @@ impl Bodies {
     }
 }
 
-/// The unread data of one stream, in this order: `taken`, `joined`, and what the crate still has.
+/// The unread data of one stream, in this order: `taken`, `joined`, and the frames that are still in h2.
 #[derive(Debug)]
 pub(crate) struct Frames {
     pub(crate) stream: RecvStream,
     taken: VecDeque<Bytes>,
     joined: Vec<u8>,
-    /// The crate remembers only the waker of its last caller, which must stay that of the reader.
+    /// h2 keeps only the waker of its last caller, which must remain the reader's waker.
     reader: Option<Waker>,
 }
 
 impl Frames {
-    /// As [`RecvStream::poll_data`].
+    /// See [`RecvStream::poll_data`].
     pub(crate) fn poll_data(&mut self, waker: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
         if self.taken.is_empty() {
             self.close_joined();
@@ -113,7 +114,8 @@ impl Frames {
         self.taken.is_empty() && self.joined.is_empty() && self.stream.is_end_stream()
     }
 
-    /// The crate reports an error or the end again when the reader has come that far.
+    /// Moves all buffered frames out of h2. An error or the end of the stream can be ignored here, because h2 reports
+    /// it again when the reader gets there.
     fn take_unread(&mut self) {
         let reader = self.reader.clone().unwrap_or_else(|| Waker::noop().clone());
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut Context::from_waker(&reader)) {

@@ -1,4 +1,4 @@
-//! The interim answers of one request, such as 103 Early Hints, on their way to its client (RFC 9110, 15.2).
+//! Queues a request's interim (1xx) responses, such as 103 Early Hints, for the client (RFC 9110, 15.2).
 
 use std::{mem, sync::Mutex};
 
@@ -8,31 +8,31 @@ use postroad_runtime::locks::lock;
 
 use super::{headers, upstream::exchange::BUFFER_BYTES_MAX};
 
-/// The most interim answers of one try, so that a replica cannot keep this thread busy with them.
+/// The maximum number of interim responses per attempt, so that a replica cannot keep this thread busy with them.
 const INTERIM_MAX: usize = 16;
 
-/// What a field takes beside its name and its value, as HTTP/2 counts it (RFC 9113, 6.5.2).
+/// The per-field overhead in addition to the name and value, as HTTP/2 counts it (RFC 9113, 6.5.2).
 const FIELD_BYTES: usize = 32;
 
-/// The queue of a request's interim answers. Each try at a replica adds to it, and the client's connection empties it
-/// after each poll of the request.
+/// The queue of a request's interim responses. Each attempt on a replica adds to it, and the client's connection
+/// empties it after each poll of the request.
 pub(super) struct Interims(Mutex<Waiting>);
 
 struct Waiting {
     answers: Vec<Response<()>>,
-    /// How many more bytes of interim answers are accepted; `None` if the client gets none. Further ones are dropped,
-    /// because no flow control holds them back for a client that does not read.
+    /// The remaining byte budget for interim responses, or `None` if the client gets none. Responses over the budget
+    /// are dropped, because flow control does not hold them back when a client stops reading.
     bytes_left: Option<usize>,
 }
 
-/// What one try has received.
+/// Counts the interim responses of one attempt.
 pub(super) struct InterimCount<'a> {
     interims: &'a Interims,
     count: usize,
 }
 
 impl Interims {
-    /// `version` is that of the client. HTTP/1.0 has no interim answers.
+    /// `version` is the client's HTTP version. HTTP/1.0 has no interim responses.
     pub(super) fn new(setting: InterimAnswers, version: Version) -> Self {
         let are_wanted = match setting {
             InterimAnswers::On => version >= Version::HTTP_11,
@@ -46,7 +46,7 @@ impl Interims {
         InterimCount { interims: self, count: 0 }
     }
 
-    /// Tells a client that has asked for it to send its body (RFC 9110, 10.1.1).
+    /// Queues `100 Continue` for a client that expects it (RFC 9110, 10.1.1).
     pub(super) fn ask_for_body(&self) {
         let mut answer = Response::new(());
         *answer.status_mut() = StatusCode::CONTINUE;
@@ -59,13 +59,13 @@ impl Interims {
 }
 
 impl InterimCount<'_> {
-    /// Passes an answer on. An error says why the try has failed.
+    /// Queues a response for the client. An error means that the attempt has failed, and gives the reason.
     pub(super) fn add(&mut self, mut answer: Response<()>) -> Result<(), &'static str> {
         self.count += 1;
         if self.count > INTERIM_MAX {
             return Err("it sends more than 16 interim answers");
         }
-        // This node has answered `Expect` itself, and a switch of protocols is no interim answer.
+        // The ingress handles `Expect` itself, and a protocol switch is not an interim response.
         if matches!(answer.status(), StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
             return Ok(());
         }

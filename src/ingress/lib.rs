@@ -1,21 +1,20 @@
-//! The HTTP ingress: it accepts requests, and passes them on to the replicas of workloads and the targets of links
-//! (AV-40 to AV-45).
+//! The HTTP ingress, a reverse proxy that forwards requests to workload replicas and link targets (AV-40 to AV-45).
 //!
-//! Start with `proxy`, which answers one request. [`HttpServer`] starts and stops the whole ingress.
+//! Start with `proxy`, which handles one request. [`HttpServer`] starts and stops the ingress.
 //!
-//! - `downstream` serves clients, `upstream` sends their requests to replicas, and `tls` has the certificates
-//! - `proxy` joins the two sides for one request, and `tunnel` joins them after an upgrade such as a WebSocket
-//! - `gate` decides whether a workload gets a request; `host` and `path` bring it into the form in which it is routed
-//! - `headers` tells the replica about the client, and `access` writes the request's line in the log
-//! - `pages` has the pages that visitors see while no replica serves
-//! - `read_ahead` limits how much of an answer is buffered for a slow client
-//! - `interim`, `spelling`, `http2_body`, `http2_frames` and `grpc` are the parts of HTTP that both sides use
+//! - `downstream` serves clients, `upstream` sends their requests to replicas, and `tls` manages certificates.
+//! - `proxy` connects the two sides for one request, and `tunnel` connects them after an upgrade such as a WebSocket.
+//! - `gate` decides whether a request reaches a workload. `host` and `path` normalize the request for routing.
+//! - `headers` tells the replica about the client, and `access` writes the access log.
+//! - `pages` holds the error pages that clients see when no replica is available.
+//! - `read_ahead` limits how much of a response is buffered for a slow client.
+//! - `interim`, `spelling`, `http2_body`, `http2_frames` and `grpc` are HTTP helpers that both sides use.
 //!
-//! The actor `node/ingress` opens the ports and owns the tasks that accept. That actor and the loop that tries replicas
-//! for a request are in `postroad_actors::workload::routing`, so that the simulation runs them too.
+//! The actor `node/ingress` opens the ports and owns the accept tasks. That actor and the retry loop over replicas are
+//! in `postroad_actors::workload::routing`, so that the simulation runs them too.
 //!
-//! The cluster's state says which workload gets which host names and paths. The ports and the files come from this
-//! host's configuration. An error in them does not stop the node, because its links and replicas matter more.
+//! The cluster state maps host names and paths to workloads. Ports and files come from the host's configuration. An
+//! error in them does not stop the node, because its links and replicas are more important.
 
 mod access;
 mod downstream;
@@ -54,21 +53,21 @@ use self::{
     tls::certificates::{self, Follower},
 };
 
-/// How long the connections that are open when a reload begins may go on. New clients are served meanwhile, so only the
-/// reload waits.
+/// The grace period for connections that are open when a reload starts. New clients are served in the meantime, so only
+/// the reload waits.
 const RELOAD_GRACE: Grace = Grace { streams: Duration::from_secs(5), requests: Duration::from_secs(30) };
 
-/// How long the connections that were accepted during [`RELOAD_GRACE`] may go on. It is short because new clients wait.
+/// The grace period for connections that were accepted during [`RELOAD_GRACE`]. It is short because new clients are
+/// waiting.
 const PAUSE_GRACE: Grace = Grace { streams: Duration::ZERO, requests: Duration::from_secs(5) };
 
-/// How long connections may go on when the node stops. New clients are refused meanwhile, so this time adds to the
-/// outage of a restart.
+/// The grace period when the node stops. New connections are refused in the meantime, so this adds to the downtime of a
+/// restart.
 const STOP_GRACE: Grace = Grace { streams: Duration::ZERO, requests: Duration::from_secs(10) };
 
-/// Checks the configuration of the ingress and the files that it names, without opening a port.
+/// Validates the ingress configuration and the files that it refers to, without opening a port.
 ///
-/// # Errors
-/// When a certificate or a page is unusable, or both ports are the same.
+/// # Errors Fails if a certificate or an error page is unusable, or if both ports have the same address.
 pub fn check(config: &Http) -> Result<(), Failure> {
     if config.listen.is_some() && config.listen == config.listen_tls {
         let message = "http.listen and http.listen_tls are the same address";
@@ -78,7 +77,7 @@ pub fn check(config: &Http) -> Result<(), Failure> {
     certificates::check(config)
 }
 
-/// The ports that the configuration asks for: first the one without TLS, then the one with it.
+/// Returns the configured ports: first the plain port, then the TLS port.
 fn configured_ports(config: &Http) -> Vec<Port> {
     let mut ports = Vec::new();
     if let Some(address) = config.listen {
@@ -138,7 +137,7 @@ impl HttpServer {
         Self { node: Arc::clone(node), ports, open, proxy }
     }
 
-    /// Closes the ports, and lets the requests that are under way end.
+    /// Closes the ports and waits for in-flight requests to finish.
     pub async fn stop(&self) {
         self.node.components().workload.routing.stop_ingress();
         for listener in &self.ports.listeners {
@@ -148,12 +147,12 @@ impl HttpServer {
         self.proxy.close_idle();
     }
 
-    /// Lets the connections that are open at this moment end, while new clients are still served.
+    /// Drains the currently open connections while continuing to serve new clients.
     pub async fn prepare_handover(&self) {
         self.open.renew(RELOAD_GRACE).await;
     }
 
-    /// Leaves new clients in the backlog for the next worker, and lets the remaining connections end.
+    /// Leaves new clients in the backlog for the next worker, and drains the remaining connections.
     pub async fn pause(&self) {
         self.open.close(PAUSE_GRACE).await;
         self.proxy.close_idle();

@@ -1,4 +1,4 @@
-//! The operator's pages for requests that nothing serves, from the directory `http.error_pages`.
+//! Loads custom error pages from the `http.error_pages` directory. They are shown when no replica can serve a request.
 
 use std::{collections::BTreeMap, fmt::Display, fs, path::Path};
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use postroad_cluster::id::Name;
 use postroad_host::{input::read_bytes, output::errors::Failure};
 
-/// All pages together. They stay in memory, so that an outage causes no reads of the disk.
+/// The total size limit of all pages. Pages are kept in memory, so that an outage causes no disk reads.
 const BYTES_MAX: u64 = 16 << 20;
 
 /// The pages by the name of their workload or link.

@@ -1,9 +1,9 @@
-//! The path of a request: the form in which it is routed, and the form in which the program gets it.
+//! Normalizes a request path for routing, and builds the path that the replica receives.
 //!
-//! Programs disagree on what a path means. Some decode `%2F`, some take `\` for `/`, and some merge slashes. So a
-//! request is routed as if its program did all of that, and the part that chose the workload is passed on in the
-//! spelling of the workload's address. The rest stays as the client wrote it, because signatures and embedded URLs
-//! depend on its bytes.
+//! Applications interpret paths differently. Some decode `%2F`, some treat `\` as `/`, and some merge slashes. A
+//! request is routed as if its application did all of these. The prefix that selected the workload is forwarded exactly
+//! as the workload's address spells it. The rest is forwarded as the client wrote it, because signatures and embedded
+//! URLs depend on the exact bytes.
 
 pub(crate) mod target;
 
@@ -17,15 +17,15 @@ const LEAVES: &str = "its path leaves its folder";
 /// A path without `..` segments.
 #[derive(Debug)]
 pub(super) struct RequestPath<'a> {
-    /// Decoded, and without empty and `.` segments other than a final slash.
+    /// The decoded path, without empty and `.` segments except for a trailing slash.
     pub(super) routed: Cow<'a, str>,
-    /// As the client wrote it, or with its dot segments resolved if it had `..`.
+    /// The path as the client wrote it, with dot segments resolved if it contained `..`.
     written: Cow<'a, str>,
 }
 
 impl<'a> RequestPath<'a> {
-    /// # Errors
-    /// When it is no path, climbs above the root, or has a `..` that only some programs would resolve.
+    /// # Errors Fails if the input is not a path, escapes the root, or has a `..` that only some applications would
+    /// resolve.
     pub(super) fn parse(path: &'a str) -> Result<Self, &'static str> {
         if !path.starts_with('/') && path != "*" {
             return Err("its target is not a path");
@@ -45,7 +45,7 @@ impl<'a> RequestPath<'a> {
         Ok(Self { routed: routed.into(), written })
     }
 
-    /// The path for the program of an address that matches.
+    /// Returns the path to forward to the workload at `address`, which must match this path.
     pub(super) fn for_program(&self, address: &HttpAddress) -> Cow<'_, str> {
         if matches!(self.routed, Cow::Borrowed(_)) && self.written.starts_with(&address.path) {
             return Cow::Borrowed(&self.written);
@@ -61,7 +61,7 @@ impl<'a> RequestPath<'a> {
     }
 }
 
-/// Whether every program reads it alike, as nearly all paths are.
+/// Whether all applications interpret the path the same way. This is true of nearly all paths.
 fn is_plain(path: &str) -> bool {
     !path.as_bytes().windows(2).any(|pair| matches!(pair, [_, b'%' | b'\\'] | [b'/', b'/' | b'.']))
 }
@@ -70,7 +70,7 @@ fn decode(segment: &str) -> Cow<'_, str> {
     percent_decode_str(segment).decode_utf8_lossy()
 }
 
-/// The length of the separator with which a text begins; 0 if there is none.
+/// Returns the length of the separator at the start of `text`, or 0 if there is none.
 const fn separator_bytes(text: &[u8]) -> usize {
     match text {
         [b'/' | b'\\', ..] => 1,
@@ -79,7 +79,7 @@ const fn separator_bytes(text: &[u8]) -> usize {
     }
 }
 
-/// The segments that count for routing, each with all that follows it.
+/// Iterates over the segments that matter for routing, each with the rest of the path.
 fn segments(path: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut rest = path;
     let all = iter::from_fn(move || {
@@ -91,7 +91,8 @@ fn segments(path: &str) -> impl Iterator<Item = (&str, &str)> {
     all.filter(|(segment, _)| !segment.is_empty() && decode(segment) != ".")
 }
 
-/// Whether any program could find a `..` in it. Servlet containers drop what follows a `;` in a segment.
+/// Whether any application could find a `..` in the path. Servlet containers ignore everything after a `;` in a
+/// segment.
 fn climbs(path: &str) -> bool {
     segments(path).any(|(segment, _)| decode(segment).split(';').next() == Some(".."))
 }
@@ -148,7 +149,7 @@ mod tests {
             ("/a/b/c", "/a//b", "/a//b/c"),
             ("//other.org/shop", "", "/other.org/shop"),
             ("/\\other.org/shop", "", "/other.org/shop"),
-            // What does not choose the workload keeps its bytes.
+            // The part that does not select the workload is forwarded unchanged.
             ("/shop/%2F/a%2fb/%7e/./https://c", "/shop", "/shop/%2F/a%2fb/%7e/./https://c"),
             ("/%2573hop", "", "/%2573hop"),
             ("/%%373hop/%ff%", "", "/%%373hop/%ff%"),
@@ -165,7 +166,7 @@ mod tests {
         }
     }
 
-    /// A path as a program reads it that has some of four habits, one for each bit.
+    /// Interprets a path like an application with some of four quirks, one per bit of `habits`.
     fn read(path: &str, habits: u8) -> String {
         let has = |bit: u8| habits & (1 << bit) != 0;
         let path = if has(0) { decode(path).into_owned() } else { path.to_owned() };

@@ -1,5 +1,5 @@
-//! Answers one HTTP request. The client gets a replica's answer, or this host's own if the request is refused or no
-//! replica answers.
+//! Handles one HTTP request. The client receives a replica's response, or a response from the ingress itself if the
+//! request is rejected or no replica responds.
 
 use std::{io::Cursor, mem, sync::Arc, time::Instant};
 
@@ -32,7 +32,7 @@ use super::{
     },
 };
 
-/// What a client gets.
+/// The response that is sent to a client.
 pub(super) type Answer = Response<LoggedBody>;
 
 /// Passes the requests of all clients on to replicas.
@@ -44,14 +44,14 @@ pub(super) struct Proxy {
     interim_answers: InterimAnswers,
 }
 
-/// How a request has ended.
+/// The result of handling a request.
 struct Outcome {
     response: Response<Content>,
-    /// The node of the replica that has answered, or that has failed last.
+    /// The node of the replica that responded or was the last to fail.
     node: Option<NodeId>,
     tries: u32,
-    /// Why this host has answered in place of a replica. Only the log shows the reason, because clients are not
-    /// trusted.
+    /// Why the ingress responded instead of a replica. The reason appears only in the log, because clients are
+    /// untrusted.
     reason: Option<String>,
 }
 
@@ -62,17 +62,19 @@ impl Proxy {
         Self { node: Arc::clone(node), forwarder, logs, interim_answers }
     }
 
-    /// Closes the connections to replicas that wait for a request.
+    /// Closes the idle connections to replicas.
     pub(super) fn close_idle(&self) {
         self.forwarder.replicas.close_idle();
     }
 
-    /// Creates the queue for one request's interim answers, such as 103 Early Hints. `version` is the client's.
+    /// Creates the queue for one request's interim responses, such as 103 Early Hints. `version` is the client's HTTP
+    /// version.
     pub(super) fn interims(&self, version: Version) -> Interims {
         Interims::new(self.interim_answers, version)
     }
 
-    /// Answers a request. After each poll of this future, the caller must send the client what is in `interims`.
+    /// Handles a request. After each poll of this future, the caller must send the contents of `interims` to the
+    /// client.
     pub(super) async fn answer(
         &self,
         client: &Arc<Client>,
@@ -82,13 +84,13 @@ impl Proxy {
         let began = Instant::now();
         let (mut head, body) = request.into_parts();
         let mut upgrade = take_upgrade(&mut head);
-        // Only a client of HTTP/2 needs a `100 Continue` from here. Over HTTP/1.1, hyper sends it when the body is
-        // first read.
+        // Only HTTP/2 clients need a `100 Continue` from here. Over HTTP/1.1, hyper sends it when the body is first
+        // read.
         let awaits_continue =
             head.version == Version::HTTP_2 && !body.is_end_stream() && headers::awaits_continue(&head.headers);
         let Decision { origin, mut route, verdict } = gate::admit(client, &self.node, &mut head, &body);
-        // The entry is logged when it is dropped. It is created before the request waits, so that the request is logged
-        // even if its client gives up.
+        // The entry is logged on drop. Create it before the first await, so that the request is logged even if the
+        // client disconnects.
         let mut entry = if self.logs { Some(AccessEntry::new(&origin, &head, route.as_ref(), began)) } else { None };
 
         let (permit, outcome) = match verdict {
@@ -119,7 +121,7 @@ impl Proxy {
         if is_call && is_own_answer {
             response = grpc::failure(status);
         }
-        // An event stream never ends by itself, so a drain has to end it.
+        // An event stream never ends on its own, so a drain has to end it.
         let stream_end = if is_event_stream(&head.method, &response) {
             Some(client.member.reaches(Stage::ClosingStreams))
         } else {
@@ -151,13 +153,14 @@ impl Proxy {
         if let Some(end) = stream_end {
             answer.body_mut().end_at(end);
         }
-        // The task yields so that the other ready connections get this far, and their answers are written in a row.
-        // Fewer writes then have to wake a reader on this host, which is the largest single cost of a small request.
+        // Yield so that other ready connections also reach this point and their responses are written in a batch. Fewer
+        // writes then have to wake a local reader, which is the largest single cost of a small request.
         tokio::task::yield_now().await;
         answer
     }
 
-    /// Notes in the log's entry, if there is one, which node has the request and how many tries have begun.
+    /// Records in the log entry, if there is one, which node is handling the request and how many attempts have
+    /// started.
     fn note_try(&self, entry: Option<&mut AccessEntry>, node: NodeId, tries: u32) {
         let Some(entry) = entry else { return };
         self.with_node_name(Some(node), |name| entry.node = name.map(str::to_owned));
@@ -184,22 +187,22 @@ impl Proxy {
     }
 }
 
-/// Takes hyper's handle for a switch of protocols from a request, if the client asks for a switch that is allowed.
+/// Removes hyper's upgrade handle from a request and returns it, if the client asks for an allowed upgrade.
 fn take_upgrade(head: &mut Parts) -> Option<OnUpgrade> {
     let wants_upgrade = headers::wanted_upgrade(head).is_some();
     if wants_upgrade { head.extensions.remove::<OnUpgrade>() } else { None }
 }
 
-/// Makes the changes that every answer needs, whether it comes from a replica or from this host.
+/// Applies the changes that every response needs, whether it comes from a replica or from the ingress.
 fn adapt_to_client(response: &mut Response<Content>, method: &Method, origin: &Origin, route: Option<&HttpRoute>) {
-    // An answer to HEAD has no body. Over HTTP/2 the text of this host's own answer would be sent nevertheless, and
-    // clients take that for a protocol error.
+    // A response to HEAD has no body. Over HTTP/2, the body of a generated response would be sent anyway, and clients
+    // treat that as a protocol error.
     if method == Method::HEAD {
         *response.body_mut() = Content::default();
     }
-    // Every answer is marked as HTTP/1.1. In HTTP/1.0, an answer that is cut off in the middle would look complete.
+    // Always respond with HTTP/1.1. In HTTP/1.0, a truncated response would look complete.
     *response.version_mut() = Version::HTTP_11;
-    // The route's HSTS header replaces that of the replica, and is sent only over TLS (RFC 6797, 7.1 and 7.2).
+    // The route's HSTS header replaces the replica's, and is sent only over TLS (RFC 6797, 7.1 and 7.2).
     if origin.is_secure
         && let Some(route) = route
         && let Some(hsts) = route.hsts
@@ -209,10 +212,10 @@ fn adapt_to_client(response: &mut Response<Content>, method: &Method, origin: &O
     }
 }
 
-/// Whether an answer is for an `EventSource`. Such an answer may be ended anywhere, because that client drops an
-/// incomplete last event and connects again.
+/// Whether a response is for an `EventSource`. Such a response can be ended at any point, because the client discards
+/// an incomplete last event and reconnects.
 fn is_event_stream(method: &Method, response: &Response<Content>) -> bool {
-    // An event stream that answers another method is one long result, and a part of it must not look like the whole.
+    // An event stream in response to another method is one long result, so a truncated stream must not look complete.
     if method != Method::GET || response.headers().contains_key(header::CONTENT_LENGTH) {
         return false;
     }
@@ -225,13 +228,13 @@ fn media_type(headers: &HeaderMap) -> Option<&str> {
     content_type.split(';').next().map(str::trim)
 }
 
-/// Takes the replica's connection out of an answer with status 101, and spawns a task that carries bytes between it and
-/// the client. The task begins once the client has been sent that answer.
+/// Takes the replica's connection out of a 101 response, and spawns a task that copies bytes between it and the client.
+/// The task starts copying once the response has been sent.
 fn spawn_tunnel(client: Arc<Client>, upgrade: OnUpgrade, request: &Parts, response: &mut Response<Content>) {
     let protocol = response.headers().get(header::UPGRADE).or_else(|| request.headers.get(header::UPGRADE));
     let is_websocket = protocol.is_some_and(headers::is_websocket);
     let Content::Switched(replica, first_bytes) = mem::take(response.body_mut()) else { return };
-    // The client's further bytes are of another protocol, so they must not be scanned for requests.
+    // The client's remaining bytes belong to another protocol, so they must not be scanned for requests.
     lock(&client.heads).end();
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
@@ -243,8 +246,8 @@ fn spawn_tunnel(client: Arc<Client>, upgrade: OnUpgrade, request: &Parts, respon
     });
 }
 
-/// Whether the client may get this answer of a replica. A switch of protocols must be asked for and allowed: any other
-/// client would take the 101 for an interim answer, and wait in vain for the final one.
+/// Whether a replica's response may be forwarded. A protocol switch must have been requested and must be allowed.
+/// Otherwise the client would treat the 101 as an interim response and wait forever for the final one.
 fn may_pass_on(response: &Response<Content>, wants_upgrade: bool) -> bool {
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return true;
@@ -267,7 +270,7 @@ impl Outcome {
         };
         let mut response = own_answer(status, None);
         if !status.is_server_error() {
-            // The fault is the client's, so it is not counted against the replica's node.
+            // The client is at fault, so the error is not counted against the replica's node.
             return Self { response, node: None, tries, reason: Some(reason) };
         }
         if let Some(page) = error_page() {
@@ -278,7 +281,7 @@ impl Outcome {
         Self { response, node, tries, reason: Some(reason) }
     }
 
-    /// The outcome of a request that this host answers without a replica, such as a refusal or a redirect.
+    /// The outcome of a request that the ingress handles without a replica, such as a rejection or a redirect.
     fn replied(reply: Reply) -> Self {
         let Reply { status, reason, location, content } = reply;
         let mut response = own_answer(status, content);
@@ -289,7 +292,7 @@ impl Outcome {
     }
 }
 
-/// Builds an answer of this host itself. Without a `text`, the body names the status.
+/// Builds a response from the ingress itself. Without `text`, the body is the status text.
 fn own_answer(status: StatusCode, text: Option<Bytes>) -> Response<Content> {
     let text = text.unwrap_or_else(|| format!("{status}\n").into());
     let mut response = Response::new(Content::Whole(text));

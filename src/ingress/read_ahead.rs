@@ -1,7 +1,7 @@
-//! How far the ingress reads an answer ahead of its client.
+//! Limits how much of a response the ingress reads ahead of the client.
 //!
-//! Large reads save system calls, but each slow client holds one or two of them. So while much is waiting for clients,
-//! only those that have proven fast get large ones.
+//! Large reads save system calls, but each slow client pins one or two read buffers. When a lot of data is waiting for
+//! clients, only clients that have proven to be fast get large reads.
 
 use std::{
     sync::{
@@ -15,27 +15,28 @@ use futures_util::task::AtomicWaker;
 use postroad_cluster::limits::{CREDIT_DURATION, FAST_READER_BYTES};
 use tokio::time::Instant;
 
-/// The ingress is crowded while this much waits for its clients: a large read for each of 64.
+/// The ingress counts as crowded while this many bytes wait for clients. It equals one large read for each of 64
+/// clients.
 const CROWDED_BYTES: usize = 4 << 20;
 
-/// A read for a slow client in a crowd: one record of TLS.
+/// The read size for a slow client while the ingress is crowded. It equals one TLS record.
 pub(crate) const SMALL_READ_BYTES: usize = 16 << 10;
 
-/// The bytes of all answers that wait for their clients.
+/// The total number of response bytes that are waiting for clients.
 static WAITING_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 pub(crate) fn is_crowded() -> bool {
     WAITING_BYTES.load(Ordering::Relaxed) >= CROWDED_BYTES
 }
 
-/// The bytes of one answer that wait for its client.
+/// The number of bytes of one response that are waiting for the client.
 #[derive(Default)]
 pub(crate) struct Unwritten {
     bytes: AtomicUsize,
     body: AtomicWaker,
 }
 
-/// Counts a piece of an answer as unwritten until it is dropped.
+/// Counts a response chunk as unwritten until this value is dropped.
 pub(crate) struct Counted {
     answer: Arc<Unwritten>,
     bytes: usize,
@@ -48,7 +49,7 @@ impl Unwritten {
         Counted { answer: Arc::clone(self), bytes }
     }
 
-    /// Ready when the answer's next piece may be read.
+    /// Returns `Ready` when the next chunk of the response may be read.
     pub(crate) fn poll_room(&self, waker: &Context<'_>) -> Poll<()> {
         let has_room = || self.bytes.load(Ordering::Relaxed) < SMALL_READ_BYTES / 2;
         if has_room() || !is_crowded() {
@@ -67,11 +68,11 @@ impl Drop for Counted {
     }
 }
 
-/// How much a client has taken since it last let an answer wait.
+/// Measures how much a client has read since it last kept a response waiting.
 #[derive(Default)]
 pub(crate) struct Streak {
     bytes: u64,
-    /// When the client was given the last piece, until it wants the next one.
+    /// When the client received the last chunk. It is cleared when the client is ready for the next chunk.
     given_at: Option<Instant>,
 }
 

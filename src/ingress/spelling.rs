@@ -1,7 +1,8 @@
-//! Keeps the case of header names over HTTP/1.1. HTTP ignores it, but some programs and devices do not.
+//! Preserves the case of header names over HTTP/1.1. HTTP is case-insensitive, but some applications and devices are
+//! not.
 //!
-//! A map of headers has its names in lower case, so their spelling travels beside it. A name is only ever replaced by
-//! one that differs in case alone, so a spelling that was read wrongly cannot change what a message means.
+//! `HeaderMap` lowercases names, so the original spelling is carried alongside it. A name is only ever replaced with
+//! one that differs in case alone, so a misparsed spelling cannot change the meaning of a message.
 
 use std::{
     cell::RefCell,
@@ -20,29 +21,30 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 
-/// How many spellings of answers a thread remembers, and the size of the largest. A program has a few.
+/// The number of response spellings that each thread caches, and the size limit of an entry. An application typically
+/// has only a few.
 const REMEMBERED_MAX: usize = 64;
 const REMEMBERED_BYTES_MAX: usize = 2 << 10;
 
-/// Room for the names of most heads.
+/// The initial capacity, which is enough for the names of most heads.
 const NAMES_BYTES: usize = 256;
 
 /// The fields by which a replica's node finds the end of a request.
 const FRAMING: [&[u8]; 3] = [b"content-length", b"transfer-encoding", b"upgrade"];
 
-/// The prefixes of the other headers that the node sets itself, and that programs therefore trust.
+/// The prefixes of the other headers that the node sets itself and that applications therefore trust.
 const OF_THE_NODE: [&[u8]; 4] = [b"connection", b"forwarded", b"x-forwarded-", b"x-real-ip"];
 
 thread_local! {
     static REMEMBERED: RefCell<BTreeMap<Spelling, Extensions>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// The names of a head as its sender has written them, each after a byte with its length.
+/// The header names as the sender wrote them, each prefixed with a length byte.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Spelling(Vec<u8>);
 
 impl Spelling {
-    /// Nothing if all names are in lower case.
+    /// Returns `None` if all names are lowercase.
     fn of<'a>(names: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let mut listed = Vec::with_capacity(NAMES_BYTES);
         let mut has_capital = false;
@@ -54,7 +56,7 @@ impl Spelling {
         has_capital.then_some(Self(listed))
     }
 
-    /// Takes a head from the front of these bytes.
+    /// Consumes a head from the start of `rest`, and returns the spelling of its names.
     pub(crate) fn of_head(rest: &mut &[u8]) -> Option<Self> {
         let lines = std::iter::from_fn(|| {
             let line = rest.split_off(..=memchr::memchr(b'\n', rest)?)?;
@@ -75,12 +77,12 @@ impl Spelling {
         })
     }
 
-    /// Leaves out the names that a node below format level 3 knows only in lower case.
+    /// Omits the names that a node below format level 3 recognizes only in lowercase.
     pub(crate) fn without_framing(&self) -> Option<Self> {
         Self::of(self.names().filter(|name| !FRAMING.iter().any(|known| name.eq_ignore_ascii_case(known))))
     }
 
-    /// A name as the sender has written it, or in lower case if the sender has not.
+    /// Returns a name as the sender wrote it, or in lowercase if the sender did not send it.
     pub(crate) fn spell<'a>(spelling: Option<&'a Self>, name: &'a HeaderName) -> &'a [u8] {
         let plain = name.as_str().as_bytes();
         spelling
@@ -88,7 +90,7 @@ impl Spelling {
             .unwrap_or(plain)
     }
 
-    /// The extension that makes hyper write an answer's names like this.
+    /// Returns the extension that makes hyper write a response's header names with this spelling.
     pub(crate) fn for_hyper(self) -> Extensions {
         REMEMBERED.with_borrow_mut(|remembered| {
             if let Some(known) = remembered.get(&self) {
@@ -105,7 +107,8 @@ impl Spelling {
         })
     }
 
-    /// The extension's type is private, and only hyper's parser makes one. So it parses a request with these names.
+    /// The extension's type is private and only hyper's parser can create it, so this parses a dummy request with these
+    /// names.
     fn parsed_by_hyper(&self) -> Extensions {
         let mut request = b"GET / HTTP/1.1\r\n".to_vec();
         for name in self.names() {
@@ -122,7 +125,7 @@ impl Spelling {
         let mut builder = http1::Builder::new();
         builder.header_read_timeout(None).preserve_header_case(true).max_headers(self.names().count());
         let parsing = builder.serve_connection(TokioIo::new(Cursor::new(request)), service);
-        // All input is there, so one poll reaches the service. What becomes of the connection does not matter.
+        // All input is available, so one poll reaches the service. The result of the connection does not matter.
         let _ = pin!(parsing).poll(&mut Context::from_waker(Waker::noop()));
         let mut extensions = found.take();
         extensions.remove::<OnUpgrade>();
@@ -130,12 +133,12 @@ impl Spelling {
     }
 }
 
-/// Whether the node writes this field itself, and its case is neither of the two usual ones. A client could otherwise
-/// hide a request's length or its own address from a program that minds the case.
+/// Whether this is a field that the node writes itself, spelled in something other than title case. Such a spelling is
+/// dropped. Otherwise a client could hide a request's length or its own address from a case-sensitive application.
 fn is_evasive(name: &[u8]) -> bool {
     let begins = |start: &&[u8]| name.get(..start.len()).is_some_and(|beginning| beginning.eq_ignore_ascii_case(start));
     let is_title = |word: &[u8]| word.iter().enumerate().all(|(at, letter)| letter.is_ascii_uppercase() == (at == 0));
-    // Most names are told apart by their first letter.
+    // The first letter rules out most names.
     name.first().is_some_and(|first| b"cftux".contains(&first.to_ascii_lowercase()))
         && FRAMING.iter().chain(&OF_THE_NODE).any(begins)
         && !name.split(|byte| *byte == b'-').all(is_title)

@@ -1,4 +1,5 @@
-//! The certificates of the ingress: `certificates` chooses the one that a client gets, and `acme` orders them.
+//! TLS certificates for the ingress. `certificates` selects the certificate for each client, and `acme` orders new
+//! certificates.
 
 pub(super) mod acme;
 pub(super) mod certificates;

@@ -1,4 +1,5 @@
-//! Carries the protocol that a client and a replica have switched to. A WebSocket is closed in order when the worker ends.
+//! Copies bytes between a client and a replica after a protocol upgrade. WebSockets are closed gracefully when the
+//! worker stops or hands over.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -15,14 +16,14 @@ const GOING_AWAY: [u8; 4] = [0x88, 2, 0x03, 0xe9];
 /// The opcode of a Close frame.
 const CLOSE: u8 = 8;
 
-/// How long the frame under way and the closing handshake may take.
+/// How long the current frame and the closing handshake may take.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// The buffer of each direction.
+/// The buffer size for each direction.
 const BUFFER_BYTES: usize = 8 << 10;
 
-/// How much of a client's input is read and discarded once its replica takes no more. The client sends little before it
-/// learns that.
+/// How much client input is read and discarded after the replica stops accepting data. The client sends little before
+/// it notices the close.
 const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 
 /// Passes bytes both ways until both sides have ended.
@@ -38,12 +39,12 @@ pub(super) async fn carry(
         let mut buffer = vec![0; BUFFER_BYTES];
         while let count @ 1.. = from_client.read(&mut buffer).await? {
             if to_replica.write_all(&buffer[..count]).await.is_err() {
-                // The replica may have sent its last frames before it closed, and the client must still get them. So
-                // the client's input is discarded: unread input would turn the close into a reset.
+                // The replica may have sent final frames before closing, and the client must still receive them.
+                // Discard the client's input, because unread input would turn the close into a reset.
                 return copy(&mut from_client.take(DISCARDED_BYTES_MAX), &mut sink()).await.map(drop);
             }
         }
-        // It fails if the replica is gone. Reading tells whether it had ended before.
+        // This fails if the replica is gone. The read side shows whether it closed cleanly first.
         let _ = to_replica.shutdown().await;
         Ok(())
     };
@@ -60,14 +61,14 @@ pub(super) async fn carry(
     };
     tokio::select! {
         biased;
-        // Either end may go at any time.
+        // Either side may disconnect at any time.
         _ = async { tokio::try_join!(up, down) } => {}
         () = overdue => {}
     }
 }
 
-/// Passes the replica's bytes on. When streams are closed, a Close frame takes the place of its next frame. The client's
-/// answer reaches the replica like any other frame, so both see a closing handshake.
+/// Forwards the replica's bytes. When a drain closes streams, a Close frame is sent at the next frame boundary. The
+/// client's reply reaches the replica like any other frame, so both sides see a closing handshake.
 async fn pass_frames(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -104,14 +105,14 @@ async fn pass_frames(
     to.shutdown().await
 }
 
-/// Follows where the frames of one direction begin and end (RFC 6455, 5.2).
+/// Tracks the frame boundaries in one direction (RFC 6455, 5.2).
 #[derive(Default)]
 struct Frames {
-    /// What has come of a header that is not complete; at most 14 bytes.
+    /// The received part of an incomplete header, at most 14 bytes.
     header: Vec<u8>,
-    /// The bytes of the present frame that are still to come.
+    /// The remaining payload bytes of the current frame.
     payload: u64,
-    /// Whether a Close frame was among them.
+    /// Whether a Close frame has been seen.
     has_closed: bool,
 }
 
@@ -120,7 +121,7 @@ impl Frames {
         self.header.is_empty() && self.payload == 0
     }
 
-    /// Takes at least one of these bytes and none beyond the end of a frame. Returns how many.
+    /// Consumes at least one byte, without passing the end of a frame. Returns the number of bytes consumed.
     fn advance(&mut self, bytes: &[u8]) -> usize {
         if self.payload > 0 {
             let taken = self.payload.min(bytes.len() as u64);

@@ -1,8 +1,9 @@
-//! The ingress's side towards replicas.
+//! The replica-facing side of the ingress.
 //!
-//! - `forward` gives the tries of a request their protocol and their time; `socket_io` recognizes the sessions of that protocol
-//! - `http1` and `http2` make one try, and `exchange` has the types of its result
-//! - `upload` is the request's body on its way to a replica; `collection` says how much of it comes first, and `spool` keeps that
+//! - `forward` picks the protocol and timeout of each attempt, and `socket_io` recognizes socket.io sessions.
+//! - `http1` and `http2` perform one attempt, and `exchange` defines the result types.
+//! - `upload` is the request body on its way to a replica. `collection` decides how much of it is buffered first, and
+//!   `spool` stores the part that does not fit in memory.
 
 mod collection;
 pub(super) mod exchange;

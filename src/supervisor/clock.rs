@@ -1,22 +1,22 @@
-//! The supervisor's time. It stands still while the supervisor does, because its worker is then usually stopped too: by
-//! Ctrl-Z, by a freezer, or with its virtual machine.
+//! The supervisor's clock and restart backoff. The clock stops while the supervisor is suspended (by Ctrl-Z, a cgroup
+//! freezer or a paused virtual machine), because the worker is then usually suspended too.
 
 use std::time::Duration;
 
 /// A wait that overruns its timeout by more than this shows that the process was suspended, or starved of CPU.
 const LATENESS_MAX: Duration = Duration::from_secs(1);
 
-/// The pause before the second restart in a row. The first has none, since clients wait for it.
+/// The delay before the second consecutive restart. The first restart is immediate, because clients are waiting.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// How much of a wait counts as the supervisor's time: none if the process was suspended meanwhile, and otherwise all.
-/// `was_continued` says that SIGCONT has come.
+/// Returns how far a wait advances the supervisor's clock: zero if the process was suspended, and the full wait
+/// otherwise. `was_continued` is true if SIGCONT was received.
 pub(super) fn counted(waited: Duration, timeout: Duration, was_continued: bool) -> Duration {
     if was_continued || waited > timeout + LATENESS_MAX { Duration::ZERO } else { waited }
 }
 
-/// The pause before the next worker, after so many in a row have failed.
+/// Returns the delay before starting the next worker after `failures` consecutive failures.
 pub(super) fn backoff(failures: u32) -> Duration {
     let doublings = failures.checked_sub(2);
     doublings.map_or(Duration::ZERO, |count| BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(count)).min(BACKOFF_MAX))

@@ -1,4 +1,5 @@
-//! The supervisor's loop: signals, a worker's notes, its end, and what follows that.
+//! The supervisor's main loop. It handles signals, messages (notes) from the worker and worker exits, and restarts the
+//! worker when necessary.
 
 use std::{
     collections::VecDeque,
@@ -40,25 +41,26 @@ use super::{
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 const PINGS_PER_TIMEOUT: u32 = 4;
 
-/// Once a worker has served this long, its start counts as a success: the count of failures is reset, and the previous
-/// program is no longer kept for a rollback.
+/// A worker that has served for this long counts as a successful start. The failure count is then reset, and the
+/// previous binary is no longer kept for a rollback.
 const LASTING: Duration = Duration::from_secs(30);
 
-/// The pause after somebody has stopped the worker alone. It may be the beginning of a stop of both processes.
+/// The delay before a restart when only the worker was stopped by a signal. The supervisor may be about to receive the
+/// same signal.
 const PAUSE_AFTER_STOP: Duration = Duration::from_secs(2);
 
 /// How long a worker may take to exit after a second signal.
 const STOP_AT_ONCE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the supervisor holds deposited connections for the next worker. That is enough for a new worker to fail,
-/// and for one of the previous program to start.
+/// How long the supervisor holds deposited connections for the next worker. This is enough time for a new worker to
+/// fail and for a worker of the previous binary to start.
 const PARCELS_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How many exit times of workers the report lists. They cover a quarter of an hour, even if each fails at its start.
+/// How many worker exit times the report lists. They cover 15 minutes even if every worker fails at startup.
 const EXITS_MAX: usize = 70;
 
-/// The signals that the supervisor blocks and reads from a descriptor. SIGPIPE is among them because a failed `execve`
-/// has restored its default action.
+/// The signals that the supervisor blocks and reads from a signalfd. SIGPIPE is included because a failed `execve`
+/// leaves it with its default action.
 const SIGNALS: [Signal; 7] = [
     Signal::SIGTERM,
     Signal::SIGINT,
@@ -69,7 +71,7 @@ const SIGNALS: [Signal; 7] = [
     Signal::SIGPIPE,
 ];
 
-/// From here on these signals wait until they are read, also across `execve`.
+/// Blocks the signals, so that they stay pending until they are read, even across `execve`.
 pub(super) fn block_signals() -> io::Result<SigSet> {
     let set = SigSet::from_iter(SIGNALS);
     set.thread_block()?;
@@ -79,19 +81,19 @@ pub(super) fn block_signals() -> io::Result<SigSet> {
 pub(super) struct Supervisor {
     pub(super) state: State,
     signals: SignalFd,
-    /// See [`clock`]. All deadlines are in this time.
+    /// The supervisor's clock (see [`clock`]). All deadlines refer to it.
     pub(super) now: Duration,
     hang_timeout: Duration,
     ping_at: Duration,
-    /// When the next worker starts, while there is none.
+    /// When to start the next worker, if none is running.
     pub(super) start_at: Option<Duration>,
     parcels_until: Duration,
     pub(super) reload: Option<Step>,
     pub(super) queue: VecDeque<Queued>,
-    /// How many signals have asked for a stop, and when the worker is killed after the second.
+    /// The number of stop signals received. After the second signal, `kill_at` is the time when the worker is killed.
     stops: u32,
     kill_at: Option<Duration>,
-    /// The worker's program or its log settings have changed since this process was executed.
+    /// Whether the worker's binary or log settings have changed since this process was executed.
     pub(super) is_outdated: bool,
     exit: Option<u8>,
 }
@@ -103,7 +105,7 @@ fn exit_status(status: WaitStatus) -> u8 {
 
 impl Supervisor {
     pub(super) fn new(state: State) -> io::Result<Self> {
-        // The name would be the number of the descriptor through which the program was executed.
+        // Otherwise the process name would be the number of the descriptor through which the binary was executed.
         let _ = rustix::thread::set_name(c"postroad");
         inherit::notice_children();
         if let Some(log) = &state.current.log {
@@ -120,7 +122,7 @@ impl Supervisor {
             queue: VecDeque::new(),
             stops: 0,
             kill_at: None,
-            // After a reboot the host's own program may have started a release that an update has installed.
+            // After a reboot, the host's own binary may have started a release that an update installed.
             is_outdated: state.worker.is_none()
                 && state.current.program.is_at(Path::new("/proc/self/exe")) == Some(false),
             exit: None,
@@ -133,8 +135,8 @@ impl Supervisor {
         loop {
             self.read_notes();
             self.read_candidate();
-            // Every child is reaped: as the first process of a container, the supervisor inherits the keepers of its
-            // workers.
+            // Reap every child. As PID 1 of a container, the supervisor inherits the keepers (watchdog processes) of
+            // its workers.
             while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
                 if self.state.worker.as_ref().is_some_and(|worker| worker.pid == pid) {
                     self.on_exit(status);
@@ -165,7 +167,7 @@ impl Supervisor {
         let sources =
             sources.chain([self.signals.as_fd()]).map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN));
         let began = Instant::now();
-        // After an error too, everything is looked at again.
+        // An error can be ignored, because the loop rechecks everything anyway.
         let _ = poll(&mut sources.collect::<Vec<_>>(), Timespec::try_from(timeout).ok().as_ref());
         let waited = began.elapsed();
         let mut was_continued = false;
@@ -214,8 +216,8 @@ impl Supervisor {
         if self.stops == 1 {
             systemd::stopping();
             self.cancel_reloads();
-            // The supervisor closes its copies, so that clients are refused as soon as the worker closes a listener.
-            // The worker has its own copy of the directory's lock.
+            // Close the supervisor's copies, so that connections are refused as soon as the worker closes a listener.
+            // The worker has its own copy of the data directory's lock.
             self.state.store.kept.clear();
         } else {
             self.kill_at.get_or_insert(self.now + STOP_AT_ONCE_TIMEOUT);
@@ -227,7 +229,7 @@ impl Supervisor {
         }
     }
 
-    /// Starts a worker with the current program and configuration.
+    /// Starts a worker with the current binary and configuration.
     pub(super) fn start_worker(&mut self, is_candidate: bool) {
         match self.state.service.spawn(&self.state.current, is_candidate) {
             Ok(worker) => self.state.worker = Some(worker),
@@ -242,7 +244,7 @@ impl Supervisor {
         }
     }
 
-    /// Lets the worker, which has passed its check, open its data and its sockets.
+    /// Tells a worker that has passed its check to open its data and sockets.
     pub(super) fn release_worker(&mut self) {
         if let Some(log) = &self.state.current.log {
             logging::follow(log);
@@ -255,7 +257,7 @@ impl Supervisor {
         worker.send(&Order::Start(index), &descriptors);
     }
 
-    /// Sends the report to the worker, and its gist to systemd, where the package's script reads it.
+    /// Sends the report to the worker and a summary to systemd, where the package's script reads it.
     pub(super) fn publish(&mut self) {
         let State { current, worker: Some(worker), report, .. } = &mut self.state else { return };
         report.worker = worker.id();
@@ -348,13 +350,13 @@ impl Supervisor {
     }
 
     fn on_exit(&mut self, status: WaitStatus) {
-        // Its last notes say what it has taken and what it leaves.
+        // The worker's last notes report what it took over and what it deposited.
         self.read_notes();
         let Some(mut worker) = self.state.worker.take() else { return };
         let code = status.exit_status();
         let cause = worker.cause(status);
         if self.stops > 0 {
-            // A worker that starts may have no handler for the signal yet.
+            // A starting worker may not have installed its signal handler yet.
             let is_cut_short = code.is_none() && matches!(worker.stage, Stage::Checking | Stage::Starting);
             self.exit = Some(if is_cut_short { 0 } else { exit_status(status) });
         } else if self.reload.as_ref().is_some_and(Step::is_trial) {
@@ -372,13 +374,14 @@ impl Supervisor {
         }
     }
 
-    /// Whether no other worker would fare better: the node has left or was removed, or the first start has failed.
+    /// Whether a restart would be pointless, because the node has left or was removed from the cluster, or because the
+    /// first start failed.
     fn is_final(&self, code: Option<i32>) -> bool {
         let is_first = !self.state.service.launch.is_replacement;
         code.is_some_and(|code| is_first || code == 0 || code == i32::from(Kind::Refused.exit_status()))
     }
 
-    /// A worker has ended that should not have.
+    /// Handles an unexpected worker exit.
     fn on_failure(&mut self, cause: Cause) {
         self.state.service.launch.is_replacement = true;
         self.state.failures += 1;
@@ -394,7 +397,7 @@ impl Supervisor {
         if self.state.current.log.is_some() {
             tracing::error!(pause_ms = pause.as_millis() as u64, "starting another worker, because {reason}");
         } else {
-            // No worker has come far enough to say how to log.
+            // No worker has reported its log settings yet.
             eprintln!("starting {} again, because {reason}", self.state.current.program.path.display());
         }
         let report = &mut self.state.report;
@@ -405,15 +408,15 @@ impl Supervisor {
         report.exits_ms.drain(..report.exits_ms.len().saturating_sub(EXITS_MAX));
     }
 
-    /// Replaces the worker that has ended: with the candidate of a reload if there is one, or else with a new worker
-    /// after `pause`.
+    /// Replaces the worker that exited. It uses the candidate of a reload if there is one, and otherwise starts a new
+    /// worker after `pause`.
     fn follow_worker(&mut self, pause: Duration) {
         self.start_at = Some(self.now + pause);
         self.on_vacancy();
     }
 
-    /// Executes the worker's program in place of the supervisor's, once the worker is ready and no reload is pending.
-    /// So no old program stays in use.
+    /// Re-executes the supervisor with the worker's binary once the worker is ready and no reload is pending, so that
+    /// the old binary does not stay in use.
     fn replace_itself(&mut self) {
         let is_ready = self.state.worker.as_ref().is_some_and(|worker| worker.stage == Stage::Ready);
         if is_ready && self.reload.is_none() && self.queue.is_empty() && std::mem::take(&mut self.is_outdated) {

@@ -1,4 +1,5 @@
-//! The file of a program, held open: a package replaces the file at a path, and the old one may still be needed.
+//! An open handle to a Postroad binary. The file is held open because a package upgrade replaces the file at its path,
+//! and the old binary may still be needed.
 
 use std::{
     env,
@@ -16,7 +17,7 @@ use rustix::fs::{Mode, OFlags};
 
 #[derive(Debug)]
 pub(super) struct Program {
-    /// Where it was found.
+    /// The path at which the binary was found.
     pub(super) path: PathBuf,
     file: File,
 }
@@ -31,12 +32,12 @@ impl Program {
     }
 
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        // A program may be executed without the right to read it.
+        // Use `O_PATH`, because a binary may be executable without being readable.
         Ok(Self::new(path.to_owned(), rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?))
     }
 
-    /// This process's program, under the path by which it was started. That may be a symbolic link, which an upgrade
-    /// points elsewhere.
+    /// Opens this process's own binary, and records the path by which it was started. That path may be a symbolic link
+    /// that an upgrade changes.
     pub(super) fn own() -> io::Result<Self> {
         let own = Self::open(Path::new("/proc/self/exe"))?;
         let name = env::args_os().next().unwrap_or_default();
@@ -54,8 +55,8 @@ impl Program {
         Ok(Self { path: self.path.clone(), file: self.file.try_clone()? })
     }
 
-    /// Whether a path leads to this file; nothing if it leads nowhere. The kernel lets nobody write to a program that
-    /// runs, so the same file has the same content.
+    /// Whether `path` refers to this file, or `None` if the path does not exist. The kernel forbids writes to a running
+    /// binary, so the same file implies the same content.
     pub(super) fn is_at(&self, path: &Path) -> Option<bool> {
         Some(identity(&fs::metadata(path).ok()?) == identity(&self.file.metadata().ok()?))
     }

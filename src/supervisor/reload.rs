@@ -1,7 +1,8 @@
-//! The supervisor's steps in a reload, from one worker to the next. Reloads wait in a queue, and run one at a time.
+//! Implements a reload, in which the supervisor replaces one worker with the next. Reloads are queued and run one at a
+//! time.
 //!
-//! The new worker is a *candidate* until the old one has ended. A failure up to then changes nothing, and a later one
-//! brings the previous program back. [`Phase`] lists the steps in their order.
+//! The new worker is a *candidate* until the old worker has exited. A failure before that point changes nothing, and a
+//! later failure rolls back to the previous binary. [`Phase`] lists the steps in order.
 
 use std::{
     io, mem,
@@ -33,40 +34,41 @@ use super::{
 /// How long a candidate may take for its check, and then to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the old worker may take to read its files or to leave. Its own waits add up to less than one minute.
+/// How long the old worker may take to reread its files or to hand over. Its own timeouts add up to less than one
+/// minute.
 const LEAVE_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The previous program returns after this many workers of a new program have failed in a row, each soon after its
-/// start. A single failure may be an accident.
+/// The supervisor rolls back after this many consecutive workers of a new binary have failed soon after starting. A
+/// single failure may be a coincidence.
 const FAILURES_MAX: u32 = 3;
 
-/// How many reloads may wait. Further ones are deferred, since they would all read the same files.
+/// The maximum number of queued reloads. Further reloads are deferred, because they would all read the same files.
 const QUEUE_MAX: usize = 4;
 
 /// How many reloads the report lists.
 const REPORTED_MAX: usize = 8;
 const _: () = assert!(QUEUE_MAX + 2 <= REPORTED_MAX, "the report has every reload that has not ended");
 
-/// A reload that has not begun.
+/// A queued reload.
 #[derive(Debug)]
 pub(super) struct Queued {
     force: bool,
-    /// Whether the worker stays if it can apply every change itself, as after SIGHUP.
+    /// Whether to keep the worker if it can apply every change in place, as after SIGHUP.
     is_lazy: bool,
 }
 
-/// The reload that is under way. Its entry in the report is the oldest one that has not ended.
+/// The reload in progress. Its entry in the report is the oldest unfinished one.
 #[derive(Debug)]
 pub(super) struct Step {
     phase: Phase,
     force: bool,
-    /// Which program the reload starts. A balancer without a cluster has no choice, and runs the host's program.
+    /// The binary that the reload starts. It is `None` for a standalone balancer, which always runs the host's binary.
     choice: Option<Choice>,
     /// When the current phase times out.
     deadline: Option<Duration>,
-    /// The candidate's program and configuration. They move to the supervisor's state when the trial begins.
+    /// The candidate's binary and configuration. They move to the supervisor's state when the trial starts.
     setup: Option<Setup>,
-    /// The candidate's process, until the trial begins. It is missing if it has died during the handover.
+    /// The candidate's process, until the trial starts. It is `None` if the candidate died during the handover.
     candidate: Option<Worker>,
 }
 
@@ -101,7 +103,7 @@ impl Step {
         self.phase == Phase::Trial
     }
 
-    /// Starts the program at `path` as the candidate.
+    /// Starts the binary at `path` as the candidate.
     fn spawn_candidate(&mut self, service: &Service, path: &Path) -> io::Result<()> {
         let program = Program::open(path)?;
         let setup = self.setup.insert(Setup::new(program, self.choice.clone(), Texts::default()));
@@ -110,7 +112,7 @@ impl Step {
     }
 }
 
-/// The path of the program that a reload starts.
+/// Returns the path of the binary that a reload starts.
 fn program_path(choice: Option<&Choice>, service: &Service) -> PathBuf {
     match choice {
         Some(choice) => choice.program.clone(),
@@ -118,7 +120,7 @@ fn program_path(choice: Option<&Choice>, service: &Service) -> PathBuf {
     }
 }
 
-/// The cause for a candidate that has ended in its check without reporting an error.
+/// Describes a candidate that exited during its check without reporting an error.
 fn unexplained_exit(program: &Path, status: WaitStatus) -> Cause {
     let guess =
         if status.exit_status().is_some() { ", as a release does that cannot take over from another" } else { "" };
@@ -149,7 +151,7 @@ impl Supervisor {
         self.publish();
     }
 
-    /// The report's entry for the reload that is under way.
+    /// Returns the report's entry for the reload in progress.
     fn reported_reload(&mut self) -> Option<&mut Reload> {
         self.state.report.reloads.iter_mut().find(|reload| reload.outcome == Outcome::UnderWay)
     }
@@ -161,11 +163,11 @@ impl Supervisor {
         }
     }
 
-    /// Does what is due in the reload that is under way. If none is, it begins the next one in the queue.
+    /// Advances the reload in progress, or starts the next queued reload if there is none.
     pub(super) fn advance_reload(&mut self) {
         let worker_stage = self.state.worker.as_ref().map(|worker| worker.stage);
         self.advance_phase(worker_stage);
-        // The queue waits for a worker that starts, stops or leaves.
+        // Queued reloads wait while a worker is starting, stopping or handing over.
         if !matches!(worker_stage, None | Some(Stage::Ready)) {
             return;
         }
@@ -176,7 +178,7 @@ impl Supervisor {
         }
     }
 
-    /// Ends a phase that has timed out, or goes on with a candidate that has passed its check.
+    /// Handles a phase timeout, or proceeds with a candidate that has passed its check.
     fn advance_phase(&mut self, worker_stage: Option<Stage>) {
         let now = self.now;
         let Some(step) = &mut self.reload else { return };
@@ -193,7 +195,7 @@ impl Supervisor {
         }
     }
 
-    /// Kills the process that has taken too long for `phase`. A worker that stops in order may take any time.
+    /// Kills the process that timed out in `phase`. A worker that is shutting down gracefully has no time limit.
     fn on_timeout(&mut self, phase: Phase) {
         if phase == Phase::Checking {
             let program = self.reported_reload().and_then(|reload| reload.program.clone()).unwrap_or_default();
@@ -212,13 +214,14 @@ impl Supervisor {
         }
     }
 
-    /// Chooses the program and starts a candidate. A lazy reload of the same program first asks the worker to refresh.
+    /// Chooses the binary and starts a candidate. A lazy reload of the same binary first asks the worker to refresh in
+    /// place.
     fn begin_reload(&mut self, queued: &Queued) {
         systemd::reloading();
         let service = &self.state.service;
         let choice = service.launch.data.as_ref().map(|data| choice::for_reload(data, &service.host_program));
         let path = program_path(choice.as_ref(), service);
-        // A path without a file counts as the same program, so that the worker can still refresh.
+        // A missing file counts as the same binary, so that the worker can still refresh.
         let is_same_program = self.state.current.program.is_at(&path) != Some(false);
         self.reload = Some(Step {
             phase: Phase::Refreshing,
@@ -239,7 +242,7 @@ impl Supervisor {
         }
     }
 
-    /// Takes the worker's answer to [`Order::Refresh`]. `Ok` says whether the worker has applied every change.
+    /// Handles the worker's reply to [`Order::Refresh`]. The `Ok` value says whether the worker applied every change.
     pub(super) fn on_refreshed(&mut self, answer: Result<bool, Cause>) {
         if self.reload.as_ref().is_some_and(Step::is_refreshing) {
             match answer {
@@ -250,7 +253,7 @@ impl Supervisor {
         }
     }
 
-    /// Begins the check. The reload is refused if its program cannot be started.
+    /// Starts the candidate's check. The reload is rejected if the binary cannot be started.
     fn start_candidate(&mut self) {
         self.enter_phase(Phase::Checking, START_TIMEOUT);
         let Some(step) = &mut self.reload else { return };
@@ -287,12 +290,13 @@ impl Supervisor {
         }
     }
 
-    /// Handles the end of a child other than the worker. If that child is the candidate, the reload is refused.
+    /// Handles the exit of a child other than the worker. If that child is the candidate, the reload is rejected.
     pub(super) fn on_candidate_exit(&mut self, pid: Pid, status: WaitStatus) {
         self.read_candidate();
         let Some(step) = &mut self.reload else { return };
         let Some(mut candidate) = step.candidate.take_if(|candidate| candidate.pid == pid) else { return };
-        // An order to hand over cannot be taken back. So the reload goes on, and `begin_trial` starts another process.
+        // A handover cannot be canceled once it is ordered, so the reload continues and `begin_trial` starts another
+        // process.
         if step.phase == Phase::Leaving {
             return;
         }
@@ -301,7 +305,7 @@ impl Supervisor {
         self.finish_reload(Outcome::Refused, Some(cause));
     }
 
-    /// Ends the reload, because the old worker could not hand over and goes on serving.
+    /// Defers the reload, because the old worker could not hand over and continues to serve.
     pub(super) fn on_deferred(&mut self, reason: String) {
         if self.reload.as_ref().is_some_and(|step| step.phase == Phase::Leaving) {
             self.finish_reload(Outcome::Deferred, Some(because(reason)));
@@ -316,7 +320,7 @@ impl Supervisor {
         }
     }
 
-    /// Goes on with the reload when there is no worker, whether the last one has handed over or failed.
+    /// Continues the reload when no worker is running, whether the last worker handed over or failed.
     pub(super) fn on_vacancy(&mut self) {
         let Some(step) = &self.reload else { return };
         match step.phase {
@@ -326,7 +330,7 @@ impl Supervisor {
         }
     }
 
-    /// Makes the candidate the worker, and keeps the old program and configuration for a rollback.
+    /// Promotes the candidate to worker, and keeps the old binary and configuration for a rollback.
     fn begin_trial(&mut self) {
         let Some(step) = &mut self.reload else { return };
         let Some(setup) = step.setup.take() else { return };
@@ -339,20 +343,20 @@ impl Supervisor {
         if self.state.worker.is_some() {
             self.release_worker();
         } else {
-            // The candidate has died during the handover, so another process of its program takes its place.
+            // The candidate died during the handover, so start another process from the same binary.
             self.start_worker(true);
         }
     }
 
-    /// Ends the reload with success, if the worker that has become ready is the one on trial.
+    /// Completes the reload if the worker that became ready is the one on trial.
     pub(super) fn on_ready(&mut self) {
         if self.reload.as_ref().is_some_and(Step::is_trial) {
             self.finish_reload(Outcome::Done, None);
         }
     }
 
-    /// Goes back to the previous program and configuration after a worker has failed, if the new ones are to blame.
-    /// They are to blame for a failure in the trial, or for [`FAILURES_MAX`] in a row. Returns whether it went back.
+    /// Rolls back to the previous binary and configuration if a worker failed during its trial, or after
+    /// [`FAILURES_MAX`] consecutive failures. Returns whether it rolled back.
     pub(super) fn roll_back(&mut self, cause: &Cause) -> bool {
         let is_trial = self.reload.as_ref().is_some_and(Step::is_trial);
         let keeps_failing = self.state.failures >= FAILURES_MAX && self.reload.is_none();
@@ -371,7 +375,7 @@ impl Supervisor {
         true
     }
 
-    /// Changes the outcome of the last reload that was done: its workers have kept failing since.
+    /// Marks the last successful reload as rolled back, because its workers have kept failing since.
     fn report_late_rollback(&mut self, choice: Option<&Choice>, last_failure: &Cause) {
         let reason =
             format!("{FAILURES_MAX} workers in a row have ended soon after their start; last, {}", last_failure.reason);
@@ -384,7 +388,7 @@ impl Supervisor {
         }
     }
 
-    /// Drops the queue and defers the reload that is under way, because the supervisor is about to end.
+    /// Drops the queue and defers the reload in progress, because the supervisor is about to exit.
     pub(super) fn cancel_reloads(&mut self) {
         self.queue.clear();
         if let Some(step) = self.reload.take() {
@@ -392,7 +396,7 @@ impl Supervisor {
         }
     }
 
-    /// Ends the reload that is under way, and tells systemd that the service is ready again.
+    /// Finishes the reload in progress, and tells systemd that the service is ready again.
     fn finish_reload(&mut self, outcome: Outcome, cause: Option<Cause>) {
         if let Some(step) = self.reload.take() {
             self.end_step(step, outcome, cause);
@@ -406,7 +410,7 @@ impl Supervisor {
             candidate.kill(String::new());
         }
         self.log_and_store_outcome(step.choice.as_ref(), outcome, cause.as_ref());
-        // A refresh keeps the program, but the reason why that one was chosen may have changed.
+        // A refresh keeps the binary, but the reason for choosing it may have changed.
         let current = &mut self.state.current;
         if outcome == Outcome::Refreshed
             && let Some(choice) = step.choice
@@ -422,7 +426,7 @@ impl Supervisor {
         self.publish();
     }
 
-    /// Logs how a reload has ended, and records on disk which program a node is to start from here on.
+    /// Logs the outcome of a reload, and records on disk which binary the node should start from now on.
     fn log_and_store_outcome(&self, choice: Option<&Choice>, outcome: Outcome, cause: Option<&Cause>) {
         let reason = cause.map(|cause| cause.reason.clone()).unwrap_or_default();
         let release = &self.state.current.release;

@@ -1,7 +1,8 @@
-//! The supervisor's state, and how it survives when the supervisor executes another program in its own place.
+//! The supervisor's state, and how it is preserved when the supervisor re-executes itself with another binary.
 //!
-//! [`State::execute`] writes the state and all its descriptors into a channel, and [`State::inherit`] reads them in the
-//! new program. That program may be of another release, so a new field needs a default and nothing is renamed.
+//! [`State::execute`] writes the state and all its file descriptors to a channel, and [`State::inherit`] reads them
+//! after the exec. The new binary may be a different release, so new fields need a default and existing fields must not
+//! be renamed.
 
 use std::{
     convert::Infallible,
@@ -38,23 +39,23 @@ use super::{
 /// inherited the variable by accident, and ignores it.
 const VARIABLE: &str = "POSTROAD_SUPERVISOR";
 
-/// A program with the configuration that it runs with.
+/// A binary and the configuration that it runs with.
 #[derive(Debug)]
 pub(super) struct Setup {
     pub(super) program: Program,
-    /// Why this program was chosen, as a clause for `status`.
+    /// Why this binary was chosen, as a clause for `status`.
     pub(super) why: String,
-    /// How a node's program was chosen.
+    /// How a node's binary was chosen.
     pub(super) choice: Option<Choice>,
     /// The contents of the configuration files.
     pub(super) texts: Texts,
-    /// The release that a worker of this program has reported.
+    /// The release that a worker running this binary reported.
     pub(super) release: String,
     /// The log settings that such a worker has reported.
     pub(super) log: Option<LogSettings>,
 }
 
-/// How workers are started, whichever program they run.
+/// How workers are started, regardless of the binary.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Service {
     /// The path by which the supervisor was started.
@@ -64,7 +65,7 @@ pub(super) struct Service {
     pub(super) launch: Launch,
 }
 
-/// Everything that the supervisor keeps when it executes another program.
+/// Everything that the supervisor keeps when it re-executes itself.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) service: Service,
@@ -79,7 +80,7 @@ pub(super) struct State {
     pub(super) failures: u32,
 }
 
-/// A [`State`] without its descriptors, which are sent beside it in the order of these fields.
+/// A [`State`] without its file descriptors, which are sent alongside it in the order of these fields.
 #[derive(Serialize, Deserialize)]
 struct Saved {
     service: Service,
@@ -123,7 +124,7 @@ impl Setup {
         }
     }
 
-    /// Takes the next descriptor as the program's file. Returns `None` if there is none.
+    /// Takes the next descriptor as the binary's file. Returns `None` if there is none.
     fn restore(saved: SavedSetup, descriptors: &mut impl Iterator<Item = OwnedFd>) -> Option<Self> {
         let SavedSetup { path, why, choice, texts, release, log } = saved;
         let program = Program::new(path, descriptors.next()?);
@@ -132,11 +133,12 @@ impl Setup {
     }
 }
 
-/// The ready worker with this process id. Takes the next descriptor as its channel, and returns `None` without one.
+/// Restores the ready worker with this process id, taking the next descriptor as its channel. Returns `None` if there
+/// is no descriptor.
 fn restore_worker(pid: i32, descriptors: &mut impl Iterator<Item = OwnedFd>) -> Option<Worker> {
     let pid = Pid::from_raw(pid)?;
     let channel = Channel::new(descriptors.next()?);
-    // The supervisor's time begins at zero again in the new program.
+    // The supervisor's clock restarts at zero after the exec.
     let mut worker = Worker::new(pid, channel, Stage::Ready, Duration::ZERO);
     worker.ready_at = Some(Duration::ZERO);
     Some(worker)
@@ -166,12 +168,12 @@ impl State {
         Self { service, current, previous: None, worker: None, store: Store::default(), report, failures: 0 }
     }
 
-    /// Executes `program` in place of this one. The process keeps its id, its children and its command line.
-    /// This returns only with an error, and nothing has changed then.
+    /// Replaces this process image with `program`. The process keeps its id, children and command line. This function
+    /// returns only on error, in which case nothing has changed.
     pub(super) fn execute(&self, program: &Program) -> io::Result<Infallible> {
         let (saved, descriptors) = self.save();
         let (sender, receiver) = Channel::pair()?;
-        // Nobody reads before the new program runs, so a send into a full channel must fail instead of blocking.
+        // Nothing reads the channel before the exec, so sending to a full channel must fail instead of blocking.
         rustix::io::ioctl_fionbio(&sender, true)?;
         sender.send(&saved, &descriptors)?;
         inherit::pass_on(&receiver)?;
@@ -206,7 +208,7 @@ impl State {
         (saved, descriptors)
     }
 
-    /// The state that this process had before it executed this program, or `None` if it was not a supervisor.
+    /// Returns the state that this process had before the exec, or `None` if it was not a supervisor.
     pub(super) fn inherit() -> Option<io::Result<Self>> {
         let variable = env::var(VARIABLE).ok()?;
         let (pid, descriptor) = variable.split_once(':')?;
@@ -229,7 +231,7 @@ impl State {
         }
     }
 
-    /// Undoes [`State::save`]. Returns `None` if the descriptor of the current program is missing.
+    /// Reverses [`State::save`]. Returns `None` if the descriptor of the current binary is missing.
     fn restore(saved: Saved, descriptors: Vec<OwnedFd>) -> Option<Self> {
         let Saved { service, current, previous, worker, store, report, failures } = saved;
         let mut descriptors = descriptors.into_iter();

@@ -1,4 +1,4 @@
-//! One worker's process, as its supervisor sees it.
+//! The supervisor's handle to one worker process: its channel, its lifecycle stage and the cause of its exit.
 
 use std::{
     io,
@@ -17,18 +17,18 @@ use postroad_host::system::handover::{
 };
 use rustix::process::{Pid, Signal, WaitStatus, kill_process};
 
-/// How long a worker may leave a full channel unread. It has a thread that does nothing else.
+/// How long a send to a full channel may block. The worker has a dedicated thread that reads the channel.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far a worker has come.
+/// A worker's lifecycle stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It reads its configuration, and has changed nothing.
+    /// It is reading its configuration and has changed nothing yet.
     Checking,
-    /// It opens its data and its sockets.
+    /// It is opening its data and sockets.
     Starting,
     Ready,
-    /// It stops in order, however long that takes.
+    /// It is shutting down gracefully, with no time limit.
     Stopping,
     /// It has handed over.
     Leaving,
@@ -38,17 +38,17 @@ pub(super) enum Stage {
 pub(super) struct Worker {
     pub(super) pid: Pid,
     pub(super) channel: Channel,
-    /// Its end of the channel is closed, so there is nothing to wait for.
+    /// The worker has closed its end of the channel, so there is nothing to wait for.
     pub(super) is_silent: bool,
     pub(super) stage: Stage,
-    /// In the supervisor's time: when it became ready, and when it last answered a ping.
+    /// When the worker became ready and when it last replied to a ping, on the supervisor's clock.
     pub(super) ready_at: Option<Duration>,
     pub(super) heard_at: Duration,
-    /// What it has given as the reason for its exit, or why it was killed.
+    /// The exit reason that the worker reported, or the reason why it was killed.
     pub(super) failure: Option<Cause>,
 }
 
-/// A cause that the supervisor has found itself.
+/// Creates a cause that the supervisor detected itself.
 pub(super) const fn because(reason: String) -> Cause {
     Cause { code: None, reason }
 }
@@ -58,7 +58,7 @@ impl Worker {
         Self { pid, channel, is_silent: false, stage, ready_at: None, heard_at: now, failure: None }
     }
 
-    /// `command` has no arguments yet; `finish` adds those that follow the worker's own.
+    /// Spawns a worker. `command` has no arguments yet, and `finish` adds the arguments that follow the worker's own.
     #[allow(clippy::zombie_processes, reason = "the supervisor waits for all of its children at once")]
     pub(super) fn spawn(
         mut command: Command,
@@ -80,13 +80,13 @@ impl Worker {
         self.send(order, &[]);
     }
 
-    /// A worker that has missed an order is of no use, so it is killed.
+    /// Sends an order. If that fails, the worker is killed, because a worker that missed an order cannot be used.
     pub(super) fn send(&mut self, order: &Order, descriptors: &[BorrowedFd<'_>]) {
         if self.is_silent {
             return;
         }
         match self.channel.send(order, descriptors) {
-            // Its exit will tell why.
+            // The worker is exiting, and its exit will show why.
             Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {}
             Err(error) => self.kill(format!("the worker could not be sent an order: {error}")),
             Ok(()) => {}
@@ -95,17 +95,17 @@ impl Worker {
 
     pub(super) fn kill(&mut self, reason: String) {
         self.failure.get_or_insert(because(reason));
-        // The number is not used again before the supervisor has waited for it.
+        // The process id cannot be reused until the supervisor has reaped the process.
         let _ = kill_process(self.pid, Signal::KILL);
     }
 
-    /// Why it has ended.
+    /// Returns the reason why the worker exited.
     pub(super) fn cause(&mut self, status: WaitStatus) -> Cause {
         self.failure.take().unwrap_or_else(|| because(format!("the worker {}", ending(status))))
     }
 }
 
-/// How a process has ended, as the rest of a sentence about it, such as "exited with status 1".
+/// Describes how a process ended as a predicate, such as "exited with status 1".
 pub(super) fn ending(status: WaitStatus) -> String {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(status), _) => format!("exited with status {status}"),

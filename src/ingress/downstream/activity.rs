@@ -1,7 +1,7 @@
-//! Tracks the requests of a client's connection, and decides when the connection times out.
+//! Tracks the requests on a client connection and decides when the connection times out.
 //!
-//! Requests only change counters. One timer for each connection reads them now and then, so a request neither sets
-//! a timer nor reads the clock.
+//! Requests only update counters. One timer per connection checks the counters periodically, so a request never sets a
+//! timer or reads the clock.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
@@ -11,37 +11,38 @@ use std::{
 use postroad_host::config::http::HttpLimits;
 use tokio::time::{Instant, sleep};
 
-/// How often a busy connection is looked at. A client that has not asked again by then has paused.
+/// How often a busy connection is checked. A client that has sent no new request by then counts as paused.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A quiet connection is looked at less and less often, but at least this many times within a timeout.
+/// A quiet connection is checked less and less often, but at least this many times per timeout.
 const LOOKS_PER_TIMEOUT: u32 = 8;
 
-/// How long a client that has read slowly is given to read what the kernel still holds for it.
+/// How long a slow client gets to read the data that the kernel still buffers for it.
 const CATCH_UP: Duration = Duration::from_secs(4);
 
 /// Why a connection needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Quiet {
-    /// It is between two requests, and all is sent.
+    /// The connection is between requests, and everything has been sent.
     Paused,
     /// It has had no request for the idle timeout.
     Idle,
-    /// All of its answers have waited for the client for the client timeout.
+    /// All of its responses have been blocked on the client for the client timeout.
     Stalled,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    /// Grows with any progress.
+    /// Incremented on any progress.
     steps: AtomicUsize,
-    /// Requests whose answer has not ended.
+    /// The number of requests whose response has not ended.
     requests: AtomicUsize,
-    /// Requests whose answer has data that the client has not taken.
+    /// The number of requests with response data that the client has not accepted yet.
     untaken: AtomicUsize,
-    /// Pieces of answers that the connection has and has not written. Over HTTP/2 they may outlast their request.
+    /// The number of response chunks that the connection has received but not written. Over HTTP/2, they may outlive
+    /// their request.
     unsent: AtomicUsize,
-    /// Bodies of requests that are still being read.
+    /// The number of request bodies that are still being read.
     uploads: AtomicUsize,
     has_unread_body: AtomicBool,
     is_write_blocked: AtomicBool,
@@ -60,7 +61,7 @@ impl Activity {
     pub(crate) fn begin_request(&self) {
         self.requests.fetch_add(1, SeqCst);
         self.step();
-        // Over HTTP/1.1 a request begins only after the whole body of the previous one.
+        // Over HTTP/1.1, a request starts only after the previous request's body has been read completely.
         if self.has_unread_body() {
             self.has_unread_body.store(false, SeqCst);
         }
@@ -71,7 +72,7 @@ impl Activity {
         self.requests.fetch_sub(1, SeqCst);
     }
 
-    /// Notes that an answer begins or ceases to wait for the client.
+    /// Records that a response started or stopped waiting for the client.
     pub(crate) fn note_untaken(&self, is_untaken: bool) {
         if is_untaken {
             self.untaken.fetch_add(1, SeqCst);
@@ -103,12 +104,12 @@ impl Activity {
         self.uploads.load(SeqCst) > 0
     }
 
-    /// Whether the client's next bytes may belong to a body that nobody reads.
+    /// Whether the client's next bytes may belong to a request body that was abandoned.
     pub(crate) fn has_unread_body(&self) -> bool {
         self.has_unread_body.load(SeqCst)
     }
 
-    /// Notes whether a write has to wait for the client. Returns whether that has changed.
+    /// Records whether a write is blocked on the client. Returns whether that state changed.
     pub(crate) fn note_write(&self, is_blocked: bool) -> bool {
         let has_changed = self.is_write_blocked() != is_blocked;
         if has_changed {
@@ -123,7 +124,8 @@ impl Activity {
         self.is_write_blocked.load(SeqCst)
     }
 
-    /// Whether the client has lately read more slowly than it was sent to, so that the kernel may hold much for it.
+    /// Whether writes were recently blocked on the client, in which case the kernel may still buffer a lot of data for
+    /// it.
     pub(crate) fn was_blocked_lately(&self) -> bool {
         self.was_blocked_lately.load(SeqCst)
     }
@@ -133,7 +135,7 @@ impl Activity {
         self.requests.load(SeqCst) > 0 || self.is_write_blocked()
     }
 
-    /// Waits until the connection needs attention. A timeout is never early, and late by at most a quarter or 2 s.
+    /// Waits until the connection needs attention. A timeout never fires early, and is late by at most 25% or 2 s.
     pub(crate) async fn quiet(&self, limits: &HttpLimits, reports_pause: impl Fn(&Self) -> bool) -> Quiet {
         let longest = (limits.idle_timeout.min(limits.client_timeout) / LOOKS_PER_TIMEOUT).max(LOOK_INTERVAL);
         let mut seen = self.steps();
@@ -171,7 +173,7 @@ mod tests {
     use super::*;
     use crate::downstream::client::tests::LIMITS;
 
-    /// What a connection in this state needs attention for within an hour, and after how many seconds.
+    /// Returns what a connection in this state reports within an hour, and after how many seconds.
     async fn outcome(reports_pause: bool, prepare: impl FnOnce(&Activity)) -> Option<(Quiet, u64)> {
         let (activity, began) = (Activity::default(), Instant::now());
         prepare(&activity);

@@ -1,6 +1,6 @@
-//! Counts the requests in progress, in total and for each client, so that no client can lock out the others.
+//! Limits concurrent requests, in total and per client, so that no client can starve the others.
 //!
-//! A connection looks up its client's share once. Its requests then need no lock.
+//! A connection looks up its client's counter once, so its requests need no lock.
 
 use std::{
     collections::BTreeMap,
@@ -26,11 +26,11 @@ pub(crate) struct Admission {
     max: usize,
     client_max: usize,
     taken: AtomicUsize,
-    /// Only clients that have a connection or a request.
+    /// Contains only clients that have an open connection or request.
     shares: Mutex<BTreeMap<IpAddr, Weak<Share>>>,
 }
 
-/// The requests of one client.
+/// The request counter of one client.
 #[derive(Debug)]
 pub(crate) struct Share {
     admission: Arc<Admission>,
@@ -60,7 +60,8 @@ impl Admission {
 }
 
 impl Share {
-    /// A proxy that does not name its clients stands for many, so only the total limits it.
+    /// Admits a request. A proxy that does not identify its clients represents many of them, so only the total limit
+    /// applies to it.
     pub(crate) fn admit(self: Arc<Self>, is_proxy: bool) -> Result<RequestPermit, Overload> {
         let is_client_full = self.taken.fetch_add(1, Relaxed) >= self.admission.client_max && !is_proxy;
         let is_node_full = self.admission.taken.fetch_add(1, Relaxed) >= self.admission.max;
@@ -76,7 +77,7 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         let mut shares = lock(&self.admission.shares);
-        // The client may have come back, and have a new share already.
+        // The client may have reconnected and already have a new share.
         if shares.get(&self.network).is_some_and(|share| share.strong_count() == 0) {
             shares.remove(&self.network);
         }

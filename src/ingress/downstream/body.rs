@@ -1,4 +1,4 @@
-//! Reads a request's body within its limits, and passes an answer's body on as fast as the client takes it.
+//! Enforces the size and time limits of request bodies, and streams response bodies with backpressure from the client.
 
 use std::{
     error::Error,
@@ -29,11 +29,11 @@ use crate::{
     read_ahead::{Counted, Unwritten},
 };
 
-/// How long the rest of a refused request is read and dropped. Otherwise its connection or its stream is reset, and the
-/// client may lose the answer (RFC 9112, 9.6). Over HTTP/2, curl 7.88 does.
+/// How long the rest of a rejected request is read and discarded. Without this, the connection or stream is reset and
+/// the client may lose the response (RFC 9112, 9.6). That happens with curl 7.88 over HTTP/2.
 pub(crate) const LINGER: Duration = Duration::from_secs(5);
 
-/// Why the body of a request has not reached the replica. It is not the replica's fault.
+/// Why a request body did not reach the replica. The replica is not at fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BodyError {
     TooLarge,
@@ -70,7 +70,7 @@ impl fmt::Display for BodyError {
 
 impl Error for BodyError {}
 
-/// The source of a body: hyper over HTTP/1.1, or a stream of HTTP/2.
+/// The source of a body: hyper for HTTP/1.1, or an HTTP/2 stream.
 pub(crate) type Source = Either<Incoming, Received>;
 
 /// The body of a request.
@@ -83,13 +83,13 @@ pub(crate) enum RequestBody {
 
 #[derive(Debug)]
 pub(crate) struct Arriving {
-    /// `None` only while this is dropped.
+    /// `None` only during `drop`.
     body: Option<Source>,
     client: Arc<Client>,
     bytes_left: u64,
-    /// A gRPC stream may be silent for as long as its two ends like. TCP keepalive finds a client that is gone.
+    /// A gRPC stream may stay idle indefinitely. TCP keepalive detects dead clients.
     may_pause: bool,
-    /// Made when the body first has to be waited for.
+    /// Created the first time a read has to wait.
     timer: Option<Pin<Box<Sleep>>>,
     is_waiting: bool,
     is_complete: bool,
@@ -112,7 +112,7 @@ impl RequestBody {
         }))
     }
 
-    /// Whether its announced length is above the limit.
+    /// Whether the declared length exceeds the limit.
     pub(crate) fn is_too_large(&self) -> bool {
         matches!(self, Self::Arriving(arriving) if self.size_hint().lower() > arriving.bytes_left)
     }
@@ -225,13 +225,13 @@ impl Drop for OpenRequest {
     }
 }
 
-/// The body of an answer. The connection asks for a frame only when the client has taken the previous ones.
+/// A response body. The connection polls for a frame only after the client has accepted the previous frames.
 pub(crate) struct AnswerBody<B: Body> {
     body: B,
     request: OpenRequest,
-    /// Most answers are one small piece, and need none.
+    /// Created lazily, because most responses are a single small chunk and do not need it.
     unwritten: Option<Arc<Unwritten>>,
-    /// Why the answer has broken off, until the next poll.
+    /// An error that is held back until the next poll.
     error: Option<B::Error>,
 }
 
@@ -241,7 +241,7 @@ impl<B: Body> AnswerBody<B> {
     }
 }
 
-/// Data of an answer, which counts on its connection until it is written.
+/// A chunk of response data. It counts as unsent on its connection until it is written.
 #[derive(Default)]
 pub(crate) struct Piece {
     bytes: Bytes,
@@ -285,8 +285,8 @@ impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for AnswerBody<B> {
         }
         self.request.set_untaken(false);
         let next = Pin::new(&mut self.body).poll_frame(waker);
-        // At an error the connection drops what it has not written, which may be the whole answer with its head. It
-        // writes when it has to wait.
+        // On an error, the connection discards its unwritten data, which may be the entire response including the head.
+        // Return `Pending` once, so that it flushes first.
         if let Poll::Ready(Some(Err(error))) = next {
             self.error = Some(error);
             waker.waker().wake_by_ref();

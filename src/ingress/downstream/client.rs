@@ -21,17 +21,17 @@ use super::{
 };
 use crate::http2_frames::Bodies;
 
-/// How this host treats its clients.
+/// The limits and settings that apply to all clients of this host.
 #[derive(Debug)]
 pub(crate) struct ClientPolicy {
     pub(crate) limits: HttpLimits,
     pub(crate) trusted: TrustedSources,
-    /// The port to which clients without TLS are sent.
+    /// The port to which plain HTTP clients are redirected.
     pub(crate) tls_port: u16,
     /// Whether each request is logged.
     pub(crate) logs: bool,
     admission: Arc<Admission>,
-    /// Request ids are a keyed hash of a count, which needs no system call and does not show the count.
+    /// Request ids are a keyed hash of a counter. This needs no system call and does not reveal the counter.
     id_key: RandomState,
     ids: AtomicU64,
 }
@@ -49,11 +49,11 @@ impl ClientPolicy {
     }
 }
 
-/// A connection's place among those of its port.
+/// A connection's slot in its port's connection limit.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) _permit: Permit,
-    /// The limit that the connection exceeds, if it was accepted only to be told so.
+    /// The limit that the connection exceeds, if it was accepted only to receive an error response.
     pub(crate) overload: Option<Overload>,
 }
 
@@ -66,16 +66,16 @@ pub(crate) struct Client {
     /// Whether it is a trusted proxy.
     pub(crate) is_proxy: bool,
     pub(crate) has_tls: bool,
-    /// The name that it has asked for in the TLS handshake of HTTP/2.
+    /// The server name (SNI) from the TLS handshake. It is set only for HTTP/2.
     pub(crate) server_name: OnceLock<Box<str>>,
     /// Makes a drain wait until the connection and its requests have ended.
     pub(crate) member: Member,
     pub(crate) place: Place,
     pub(crate) activity: Activity,
-    /// Interim answers over HTTP/1.1, which hyper cannot write, until the stream takes them.
+    /// Encoded HTTP/1.1 interim responses that wait for the stream to write them. hyper cannot write them itself.
     pub(crate) interim_bytes: Mutex<Vec<u8>>,
     pub(crate) heads: Mutex<Http1Heads>,
-    /// The bodies of its requests over HTTP/2.
+    /// The HTTP/2 request bodies of this connection.
     pub(crate) bodies: Bodies,
     pub(crate) policy: Arc<ClientPolicy>,
     share: Arc<Share>,

@@ -1,4 +1,4 @@
-//! The bytes of a client's connection, above TLS and below HTTP.
+//! The byte stream of a client connection, layered between TLS and HTTP.
 
 use std::{
     future::poll_fn,
@@ -20,11 +20,11 @@ use tokio::{
 use super::{client::Client, http2_paths::Http2Paths};
 use crate::read_ahead;
 
-/// How long a client that has closed its sending half waits for each part of its answer. A client that has given up
-/// looks the same until something is sent to it, and its request should not hold a replica for long.
+/// How long a half-closed client may wait for each part of its response. A client that has disconnected looks the same
+/// until data is sent to it, and its request should not occupy a replica for long.
 const HALF_CLOSED_WAIT: Duration = Duration::from_secs(3);
 
-/// How many bytes are read at once before hyper takes over: enough for the head of most requests.
+/// The size of the initial read before hyper takes over. It is enough for most request heads.
 const READ_BYTES: usize = 4 << 10;
 
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send {}
@@ -34,13 +34,13 @@ impl<T: AsyncRead + AsyncWrite + Send> Socket for T {}
 pub(crate) struct ClientStream {
     socket: Pin<Box<dyn Socket>>,
     client: Arc<Client>,
-    /// What has arrived and is not parsed yet.
+    /// Received bytes that have not been parsed yet.
     pub(crate) input: Vec<u8>,
-    /// The rest of interim answers that were begun, which comes before anything else that is written.
+    /// The remainder of a partially written interim response. It is written before anything else.
     interim: Bytes,
     /// Set if the client speaks HTTP/2.
     http2: Option<Box<Http2Paths>>,
-    /// Set once the client has closed its sending half before the end of an answer.
+    /// Set if the client half-closed the connection before a response ended.
     half_closed: Option<Pin<Box<Sleep>>>,
 }
 
@@ -69,7 +69,7 @@ impl ClientStream {
         self.http2.is_some()
     }
 
-    /// Adds the client's next bytes to `input`, and holds no buffer while it waits. Returns whether there were any.
+    /// Appends the client's next bytes to `input`, and returns whether there were any. No buffer is held while waiting.
     pub(crate) async fn receive(&mut self) -> bool {
         poll_fn(|waker| {
             let mut space = [MaybeUninit::uninit(); READ_BYTES];
@@ -82,7 +82,7 @@ impl ClientStream {
         .await
     }
 
-    /// Takes back what was read of the next request. Empty lines before it mean nothing (RFC 9112, 2.2).
+    /// Puts back the bytes that were already read of the next request. Leading empty lines are ignored (RFC 9112, 2.2).
     pub(crate) fn put_back(&mut self, unparsed: &[u8]) {
         let begin = unparsed.iter().position(|byte| !matches!(byte, b'\r' | b'\n')).unwrap_or(unparsed.len());
         self.input = [&unparsed[begin..], &self.input[..]].concat();
@@ -100,7 +100,8 @@ impl ClientStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Ready when more may be written. TLS would otherwise collect 64 KiB for each slow client of a crowd.
+    /// Returns `Ready` when more data may be written. Without this check, TLS would buffer 64 KiB for each of many slow
+    /// clients.
     fn poll_turn(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.client.has_tls && read_ahead::is_crowded() && self.socket.as_mut().poll_flush(waker)?.is_pending() {
             return self.note(waker, Poll::Pending, false);
@@ -108,7 +109,7 @@ impl ClientStream {
         self.poll_interim(waker)
     }
 
-    /// Notes the result of a write, or of a flush if `is_write` is false.
+    /// Records the result of a write, or of a flush if `is_write` is false.
     fn note<T>(&mut self, waker: &Context<'_>, result: Poll<T>, is_write: bool) -> Poll<T> {
         let has_changed = self.client.activity.note_write(result.is_pending());
         if let Some(wait) = &mut self.half_closed
@@ -116,7 +117,7 @@ impl ClientStream {
             && (is_write || has_changed)
         {
             wait.as_mut().reset(Instant::now() + HALF_CLOSED_WAIT);
-            // The answer may be complete now, and the reader is then due to see the end.
+            // The response may now be complete, in which case the reader must be woken to see EOF.
             waker.waker().wake_by_ref();
         }
         result
@@ -146,7 +147,7 @@ impl AsyncRead for ClientStream {
                 return Poll::Ready(Ok(()));
             }
         }
-        // At the end of its input hyper drops the request, though the client may still want the answer (RFC 9112, 9.6).
+        // hyper drops the request at EOF, although the client may still want the response (RFC 9112, 9.6).
         if this.client.activity.is_answering() {
             ready!(this.half_closed.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED_WAIT))).as_mut().poll(waker));
             if this.client.activity.is_write_blocked() {
@@ -169,7 +170,7 @@ fn poll_read_http2(
         let mut rest = &input[..];
         paths.rewrite(&mut rest, buffer)?;
         if rest.len() < input.len() {
-            // A new vector, so that an idle connection holds no buffer.
+            // Allocate a new vector, so that an idle connection holds no buffer.
             *input = rest.to_vec();
         }
         if buffer.filled().len() > had {
@@ -207,7 +208,8 @@ impl AsyncWrite for ClientStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_interim(waker))?;
-        // hyper flushes only when it has written all that it has, so these do not get into an earlier answer.
+        // hyper flushes only after writing all its buffered data, so these bytes cannot land inside an earlier
+        // response.
         let waiting = mem::take(&mut *lock(&self.client.interim_bytes));
         if !waiting.is_empty() {
             self.interim = waiting.into();

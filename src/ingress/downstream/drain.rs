@@ -1,7 +1,7 @@
-//! How the connections of HTTP clients end when the worker does.
+//! Drains HTTP client connections when the worker stops or hands over.
 //!
-//! Connections are drained in cohorts. While one cohort ends, the listeners may fill the next, so that a slow request
-//! keeps no new client waiting.
+//! Connections are drained in groups called cohorts. While one cohort drains, the listeners can add new connections to
+//! the next one, so a slow request never delays new clients.
 
 use std::{
     future::{pending, poll_fn},
@@ -14,7 +14,7 @@ use std::{
 use postroad_runtime::locks::lock;
 use tokio::{sync::watch, task::coop::unconstrained, time::timeout};
 
-/// How long connections that were cut off may take to drop their flows.
+/// How long aborted connections may take to drop their flows.
 const CUT_WITHIN: Duration = Duration::from_millis(500);
 
 /// The stage of a cohort's drain.
@@ -22,15 +22,15 @@ const CUT_WITHIN: Duration = Duration::from_millis(500);
 pub(crate) enum Stage {
     #[default]
     Serving,
-    /// A connection ends with the requests that are under way.
+    /// Each connection closes after its in-flight requests finish.
     Draining,
-    /// WebSockets and event streams are closed, since they do not end by themselves.
+    /// WebSockets and event streams are closed, because they never end on their own.
     ClosingStreams,
-    /// Whatever is left is dropped.
+    /// All remaining connections are dropped.
     Cut,
 }
 
-/// How long streams and requests may go on, each counted from the start of the drain.
+/// The grace periods for streams and requests, both measured from the start of the drain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grace {
     pub(crate) streams: Duration,
@@ -49,7 +49,7 @@ impl Member {
         Self(cohort.subscribe())
     }
 
-    /// Whether the cohort's stage is unchanged since this joined. Unlike reading the stage, this takes no lock.
+    /// Whether the cohort's stage is unchanged since this member joined. Unlike reading the stage, this takes no lock.
     fn is_unchanged(&self) -> bool {
         matches!(self.0.has_changed(), Ok(false))
     }
@@ -63,11 +63,11 @@ impl Member {
         let member = self.clone();
         let mut cohort = self.0.clone();
         async move {
-            // A task that is out of budget would not be registered by the first poll.
+            // Without `unconstrained`, the first poll would not register a task that has exhausted its tokio budget.
             let mut waiting = pin!(unconstrained(cohort.wait_for(|now| *now >= stage)));
             let mut registered: Option<Waker> = None;
-            // This is polled whenever its connection is, and a poll of the channel takes a lock that all connections
-            // share.
+            // This future is polled whenever its connection is. Avoid polling the channel, which takes a lock that all
+            // connections share.
             let reached = poll_fn(|context| {
                 if member.is_unchanged() && registered.as_ref().is_some_and(|known| known.will_wake(context.waker())) {
                     return Poll::Pending;
@@ -84,9 +84,9 @@ impl Member {
 
 /// The connections of all clients.
 pub(crate) struct OpenConnections {
-    /// The cohort of new connections; none while they wait in the backlog.
+    /// The cohort that new connections join. It is `None` while new connections are left in the backlog.
     current: watch::Sender<Option<Cohort>>,
-    /// Earlier cohorts. The drain of one may have been given up before its end.
+    /// Earlier cohorts, including any whose drain was canceled before it finished.
     ending: Mutex<Vec<Cohort>>,
 }
 
@@ -95,8 +95,8 @@ impl OpenConnections {
         Self { current: watch::Sender::new(Some(Cohort::default())), ending: Mutex::default() }
     }
 
-    /// A place for the next connection, once new ones are accepted. A listener takes it before it accepts, so that no
-    /// drain ends between the two.
+    /// Waits until new connections are accepted, and returns a membership for the next one. A listener calls this
+    /// before it accepts, so that a drain cannot finish between the two steps.
     pub(crate) async fn admit(&self) -> Member {
         let mut changes = self.current.subscribe();
         loop {
@@ -109,12 +109,12 @@ impl OpenConnections {
         }
     }
 
-    /// Ends the connections that are open now, while new ones are served.
+    /// Drains the currently open connections while continuing to serve new ones.
     pub(crate) async fn renew(&self, grace: Grace) {
         self.drain(Some(Cohort::default()), grace).await;
     }
 
-    /// Ends all connections, and leaves new ones in the backlog.
+    /// Drains all connections, and leaves new ones in the backlog.
     pub(crate) async fn close(&self, grace: Grace) {
         self.drain(None, grace).await;
     }

@@ -1,8 +1,8 @@
-//! Copies the heads of a client's requests over HTTP/1.1 before hyper parses them, because hyper forgets the case of
-//! names and refuses some targets.
+//! Copies HTTP/1.1 request heads before hyper parses them, because hyper discards the case of header names and rejects
+//! some request targets.
 //!
-//! The unusual bytes of a target are replaced one for one, so hyper alone decides where a request ends. A request whose
-//! copy is missing, or announces another body than hyper has found, is refused.
+//! Unusual bytes in a target are replaced one for one, so hyper alone decides where a request ends. A request is
+//! rejected if its copy is missing or declares a different body than hyper found.
 
 use std::{collections::VecDeque, mem};
 
@@ -16,13 +16,15 @@ use crate::{
 /// The first line of a client that speaks HTTP/2 without TLS (RFC 9113, 3.3).
 pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 
-/// Room for most heads.
+/// The initial capacity, which is enough for most heads.
 const HEAD_BYTES: usize = 1 << 10;
 
-/// The longest line around a chunk. hyper allows 16 KiB of extensions, and trailers as large as a default head.
+/// The longest chunk size line or trailer line. hyper allows 16 KiB of chunk extensions, and trailers as large as a
+/// default head.
 const CHUNK_LINE_BYTES_MAX: usize = 64 << 10;
 
-/// The most bytes of heads that wait for hyper. It reads less ahead, even with the largest `http.header_bytes_max`.
+/// The maximum total size of the heads that hyper has not parsed yet. hyper reads ahead less than this, even with the
+/// largest `http.header_bytes_max`.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
 /// What the next byte belongs to.
@@ -38,7 +40,7 @@ enum Part {
     /// The data of a chunk, and the line break after it.
     Chunk(u64),
     Trailer,
-    /// The connection does not speak HTTP/1.1 any more.
+    /// The connection no longer speaks HTTP/1.1.
     Ended,
 }
 
@@ -54,25 +56,26 @@ struct Head {
 #[derive(Debug, Default)]
 pub(crate) struct Http1Heads {
     part: Part,
-    /// The head that is arriving. Within a body, its bytes hold the current line.
+    /// The head that is being received. Inside a body, its buffer holds the current line.
     arriving: Head,
     line_start: usize,
     waiting: VecDeque<Head>,
     waiting_bytes: usize,
-    /// Requests for another protocol that have no answer yet. What follows them may be that protocol, and must not change.
+    /// The number of upgrade requests that have no response yet. The bytes after them may belong to the new protocol
+    /// and must not be modified.
     upgrades: usize,
     is_answering_upgrade: bool,
 }
 
 impl Http1Heads {
-    /// Takes the next bytes of the connection, and hides from hyper what it would refuse in a target.
+    /// Scans the next bytes of the connection, and masks any bytes in a request target that hyper would reject.
     pub(crate) fn scan(&mut self, mut bytes: &mut [u8]) {
         while !bytes.is_empty() {
             let taken = match self.part {
                 Part::Ended => return,
                 Part::Body(left) => self.skip(bytes.len(), left, Part::Body, Part::Method),
                 Part::Chunk(left) => self.skip(bytes.len(), left, Part::Chunk, Part::ChunkSize),
-                // Empty lines before a request mean nothing (RFC 9112, 2.2).
+                // Empty lines before a request are ignored (RFC 9112, 2.2).
                 Part::Method if self.arriving.bytes.is_empty() && matches!(bytes[0], b'\r' | b'\n') => 1,
                 _ => self.copy_part(bytes),
             };
@@ -86,7 +89,7 @@ impl Http1Heads {
         taken as usize
     }
 
-    /// Copies up to the end of the method or the line, and returns how many bytes that were.
+    /// Copies up to the end of the method or line, and returns the number of bytes consumed.
     fn copy_part(&mut self, bytes: &mut [u8]) -> usize {
         let end = memchr::memchr(if self.part == Part::Method { b' ' } else { b'\n' }, bytes);
         let taken = end.map_or(bytes.len(), |end| end + 1);
@@ -112,7 +115,7 @@ impl Http1Heads {
         taken
     }
 
-    /// Returns the next part, or nothing if this is not HTTP/1.1.
+    /// Returns the next part, or `None` if the input is not HTTP/1.1.
     fn finish_part(&mut self) -> Option<Part> {
         let head = &mut self.arriving;
         let line = &head.bytes[mem::replace(&mut self.line_start, head.bytes.len())..];
@@ -124,7 +127,7 @@ impl Http1Heads {
             Part::Field => {
                 let (name, value) = line.split_at(memchr::memchr(b':', line)?);
                 if name.eq_ignore_ascii_case(b"content-length") {
-                    // hyper refuses an invalid length, unless the body has chunks.
+                    // hyper rejects an invalid length unless the body is chunked.
                     head.length = leading_number(value[1..].trim_ascii(), 10).unwrap_or_default();
                 }
                 head.is_chunked |= name.eq_ignore_ascii_case(b"transfer-encoding");
@@ -154,7 +157,7 @@ impl Http1Heads {
         next
     }
 
-    /// Gives the request that hyper has just parsed its target and the case of its names.
+    /// Restores the original target and header name case of the request that hyper has just parsed.
     pub(crate) fn restore(&mut self, parsed: &mut Parts, body_bytes: Option<u64>) -> Result<(), InvalidTarget> {
         let head = self.waiting.pop_front().ok_or(InvalidTarget)?;
         self.waiting_bytes -= head.bytes.len();
@@ -173,14 +176,14 @@ impl Http1Heads {
         Ok(())
     }
 
-    /// Notes that the last restored request has its answer.
+    /// Records that the last restored request has a response.
     pub(crate) fn note_answer(&mut self) {
         if mem::take(&mut self.is_answering_upgrade) {
             self.upgrades -= 1;
         }
     }
 
-    /// Leaves all further bytes alone.
+    /// Stops scanning, so that all further bytes pass unchanged.
     pub(crate) fn end(&mut self) {
         *self = Self { part: Part::Ended, ..Self::default() };
     }

@@ -1,8 +1,8 @@
-//! Carries the target of each request over HTTP/2 past the h2 crate, which refuses some targets.
+//! Gets HTTP/2 request targets past the h2 crate, which rejects some of them.
 //!
-//! In each block of headers, `:path` becomes `/`, and its value moves to an ordinary field at the end. Nothing is
-//! decompressed for that. If the client adds its path to the table of HPACK (RFC 7541), the crate adds `/` at the same
-//! index. That entry is no larger, so the crate's table has every index that the client's has.
+//! In each header block, `:path` is replaced with `/` and its value moves to a regular field at the end. This needs no
+//! decompression. If the client adds its path to the HPACK table (RFC 7541), h2 adds `/` at the same index. That entry
+//! is never larger, so h2's table contains every index that the client's table has.
 
 use std::{collections::VecDeque, io};
 
@@ -26,32 +26,33 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
-/// The name `:path` as a string of HPACK, plain and in Huffman code.
+/// The name `:path` as an HPACK string, in plain and Huffman encoding.
 const PATH_NAMES: [&[u8]; 2] = [b"\x05:path", b"\x84\xb9\x58\xd3\x3f"];
 const STATIC_ENTRIES: usize = 61;
 
-/// A client's table has 4 KiB. An entry counts at least 32 bytes, and Huffman code takes less than 4 bytes for one.
+/// A client's table holds 4 KiB. Each entry counts as at least 32 bytes, and Huffman coding uses less than 4 bytes per
+/// input byte.
 const ENTRIES_MAX: usize = 128;
 const TABLE_BYTES_MAX: usize = 16 << 10;
 
 pub(super) struct Http2Paths {
-    /// How many more bytes pass unchanged.
+    /// The number of upcoming bytes that pass through unchanged.
     passing: usize,
-    /// The block whose end has not arrived.
+    /// The header block that is still being received.
     block: Option<Block>,
     block_bytes_max: usize,
     /// The rest of a rewritten block.
     output: Bytes,
-    /// The client's table, newest first: a path as it was encoded, or nothing for another field.
+    /// A mirror of the client's table, newest first. Each entry is an encoded path, or empty for any other field.
     table: VecDeque<Box<[u8]>>,
     table_bytes: usize,
 }
 
 struct Block {
-    /// The head of its first frame.
+    /// The header of the block's first frame.
     head: [u8; FRAME_HEAD_BYTES],
     payload: Vec<u8>,
-    /// Includes the heads of frames, so that empty frames count too.
+    /// Includes frame headers, so that empty frames count too.
     received: usize,
 }
 
@@ -60,7 +61,7 @@ impl Http2Paths {
         Self {
             passing: PREFACE_BYTES,
             block: None,
-            // A head that is somewhat too large should still get its status 431.
+            // A head that is moderately too large should still get a 431 response.
             block_bytes_max: 2 * header_bytes + FRAME_BYTES_MAX,
             output: Bytes::new(),
             table: VecDeque::new(),
@@ -68,7 +69,7 @@ impl Http2Paths {
         }
     }
 
-    /// Moves bytes from `input` to `buffer`, until that is full or a frame has to arrive further.
+    /// Moves bytes from `input` to `buffer` until the buffer is full or the input ends in an incomplete frame.
     pub(super) fn rewrite(&mut self, input: &mut &[u8], buffer: &mut ReadBuf<'_>) -> io::Result<()> {
         while buffer.remaining() > 0 {
             if !self.output.is_empty() {
@@ -86,7 +87,7 @@ impl Http2Paths {
             let Some(&head) = input.first_chunk::<FRAME_HEAD_BYTES>() else { break };
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
             let end = FRAME_HEAD_BYTES + length;
-            // The crate ends the connection for a frame that is too large, and tells the client why.
+            // h2 closes the connection on an oversized frame and tells the client why.
             if length > FRAME_BYTES_MAX || head[3] != HEADERS && self.block.is_none() {
                 self.passing = end;
                 continue;
@@ -98,7 +99,7 @@ impl Http2Paths {
         Ok(())
     }
 
-    /// Returns nothing if the frame breaks the protocol or a limit.
+    /// Returns `None` if the frame violates the protocol or a limit.
     fn add_frame(&mut self, head: [u8; FRAME_HEAD_BYTES], mut payload: &[u8]) -> Option<()> {
         let [_, _, _, kind, flags, stream @ ..] = head;
         let mut block = match self.block.take() {
@@ -138,7 +139,7 @@ impl Http2Paths {
                 rewritten.extend_from_slice(&field[..field.len() - rest.len()]);
             } else {
                 rewritten.extend_from_slice(if enters_table { b"\x44\x01/" } else { b"\x84" });
-                // The crate refuses a request with a second path.
+                // h2 rejects a request with a second path.
                 if path.is_empty() {
                     path = value.to_vec();
                 }
@@ -156,8 +157,8 @@ impl Http2Paths {
         Some(rewritten)
     }
 
-    /// Takes one field or one change of the table's size (RFC 7541, 6). Returns its encoded value if it is the path, and
-    /// otherwise no bytes.
+    /// Consumes one field or one table size update (RFC 7541, 6). Returns the encoded value if the field is the path,
+    /// and an empty slice otherwise.
     fn take_field<'a, 'block: 'a>(&'a self, rest: &mut &'block [u8]) -> Option<&'a [u8]> {
         let name_index = match *rest.first()? {
             0x80.. => return self.path_at(take_integer(rest, 0x7f)?),
@@ -194,14 +195,14 @@ impl Http2Paths {
     }
 }
 
-/// Gives a request the path that was moved out of its `:path`.
+/// Restores the path that was moved out of a request's `:path`.
 pub(super) fn restore(head: &mut Parts) -> Result<(), InvalidTarget> {
-    // A request without a path, such as CONNECT, is refused later.
+    // A request without a path, such as CONNECT, is rejected later.
     if head.uri.path() != "/" {
         return Ok(());
     }
     let carrier = const { HeaderName::from_static(CARRIER) };
-    // All but the last are the client's own.
+    // Only the last value was added here. Any others came from the client.
     let written = head.headers.get_all(&carrier).iter().next_back().cloned().ok_or(InvalidTarget)?;
     head.headers.remove(carrier);
     if !matches!(written.as_bytes(), [b'/' | b'?', ..] | b"*") {
@@ -218,7 +219,7 @@ pub(super) fn restore(head: &mut Parts) -> Result<(), InvalidTarget> {
     Ok(())
 }
 
-/// The frames of a block whose first frame had this head.
+/// Encodes a header block as frames. `head` is the header of the original first frame.
 fn frames(head: [u8; FRAME_HEAD_BYTES], mut payload: &[u8]) -> Vec<u8> {
     let [_, _, _, mut kind, mut flags, stream @ ..] = head;
     flags &= !(PADDED | END_HEADERS);
@@ -238,7 +239,8 @@ fn frames(head: [u8; FRAME_HEAD_BYTES], mut payload: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Takes an integer that begins in these bits of its first byte (RFC 7541, 5.1). The crate reads as many bytes at most.
+/// Consumes an integer whose prefix is the `mask` bits of the first byte (RFC 7541, 5.1). The length limit is the same
+/// as in h2.
 fn take_integer(rest: &mut &[u8], mask: u8) -> Option<usize> {
     let mut value = usize::from(rest.split_off_first()? & mask);
     if value < usize::from(mask) {
@@ -254,7 +256,7 @@ fn take_integer(rest: &mut &[u8], mask: u8) -> Option<usize> {
     None
 }
 
-/// Takes a string, together with the length in front of it.
+/// Consumes a string and returns it with its length prefix.
 fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let mut content = *rest;
     let length = take_integer(&mut content, 0x7f)?;

@@ -1,4 +1,4 @@
-//! A port at which HTTP clients are accepted, with TLS or without it.
+//! Accepts HTTP or HTTPS clients on one port and enforces the connection limits.
 
 use std::{
     convert::Infallible,
@@ -31,26 +31,26 @@ use super::{
 };
 use crate::{proxy::Proxy, tls::certificates::Certificates};
 
-/// A client may have this many connections for each request that it may have, because browsers keep idle ones open.
+/// A client's connection limit is this multiple of its request limit, because browsers keep idle connections open.
 const CONNECTIONS_PER_REQUEST: usize = 2;
 
-/// The most surplus connections, in total and of one client. A surplus connection exceeds a limit, and is accepted only
-/// so that its client can be told. Each takes a descriptor and perhaps a handshake, so further ones are closed at once.
+/// The limits on surplus connections, in total and per client. A surplus connection exceeds a regular limit and is
+/// accepted only to receive an error response. Each costs a file descriptor and possibly a handshake, so further
+/// connections are closed immediately.
 const SURPLUS_MAX: usize = 500;
 const SURPLUS_PER_CLIENT_MAX: usize = 100;
 
-/// The protocols that a client may ask for in a TLS handshake. The handshake fails if the client names none of them,
-/// and `curl --http1.0` names only the last.
+/// The ALPN protocols. The TLS handshake fails if the client offers none of them, and `curl --http1.0` offers only the
+/// last.
 const PROTOCOLS: [&str; 3] = ["h2", "http/1.1", "http/1.0"];
 
 /// The pause after a failed accept.
 const ERROR_PAUSE: Duration = Duration::from_secs(2);
 
-/// A port at which requests are accepted. Its socket and its counts of clients survive a restart of the task that
-/// accepts.
+/// A listening port. Its socket and client counts survive a restart of the accept task.
 pub(crate) struct HttpListener {
     pub(crate) port: Port,
-    /// The peers whose connections begin with a PROXY header.
+    /// The peers whose connections start with a PROXY header.
     balancers: TrustedSources,
     certificates: Arc<Certificates>,
     proxy: Arc<Proxy>,
@@ -58,7 +58,7 @@ pub(crate) struct HttpListener {
     open: Arc<OpenConnections>,
     /// Counts the connections that are within the limits.
     served: Arc<Limiter>,
-    /// Counts the connections that are only told that they exceed a limit.
+    /// Counts the connections that only receive an error because they exceed a limit.
     surplus: Arc<Limiter>,
     state: Mutex<State>,
 }
@@ -121,12 +121,12 @@ impl HttpListener {
         Ok(socket)
     }
 
-    /// Closes the port for good, as soon as no task accepts on it.
+    /// Closes the port permanently, as soon as no task is accepting on it.
     pub(crate) fn close(&self) {
         *lock(&self.state) = State::Closed;
     }
 
-    /// Accepts clients for ever. Each client gets a task of its own, so its connection goes on if this task ends.
+    /// Accepts clients forever. Each client gets its own task, so its connection survives if this task ends.
     pub(super) async fn accept(self: Arc<Self>, socket: Arc<Socket>) -> Infallible {
         let Socket { listener, tls, .. } = &*socket;
         loop {
@@ -152,8 +152,8 @@ impl HttpListener {
         }
     }
 
-    /// Reads the PROXY header of a balancer's connection, and then serves the visitor that it names. Until then the
-    /// connection counts as one of the balancer.
+    /// Reads the PROXY header from a load balancer's connection, and then serves the client that the header names.
+    /// Until then, the connection is counted for the load balancer.
     fn spawn_behind_balancer(
         self: &Arc<Self>,
         mut tcp: TcpStream,
@@ -171,7 +171,7 @@ impl HttpListener {
             drop(place);
             match visitor {
                 Ok(visitor) => listener.spawn_client(tcp, visitor, tls, member),
-                // Health checks only connect and leave.
+                // Health checks just connect and disconnect.
                 Err(error) if error == ProxyHeaderError::Ended || !listener.policy.logs => {}
                 Err(error) => tracing::info!(%peer, "a connection from http.proxy_protocol_from was closed: {error}"),
             }
@@ -195,7 +195,7 @@ impl HttpListener {
         }
     }
 
-    /// Counts a connection as served, or else as surplus. Returns `None` if there is no room for it in either.
+    /// Counts a connection as served or, failing that, as surplus. Returns `None` if both limits are reached.
     fn find_place(&self, peer: IpAddr, is_proxy: bool) -> Option<Place> {
         if let Some(permit) = self.served.acquire(peer, is_proxy) {
             return Some(Place { _permit: permit, overload: None });

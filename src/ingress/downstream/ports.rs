@@ -1,4 +1,4 @@
-//! The host's ports and certificates, as the actor of the ingress uses them.
+//! Implements `IngressHost`, through which the ingress actor uses the host's ports and certificates.
 
 use std::{convert::Infallible, future::pending, sync::Arc};
 
@@ -9,7 +9,7 @@ use postroad_host::system::signals;
 use super::listener::HttpListener;
 use crate::tls::certificates::Follower;
 
-/// This outlasts the actor's restarts.
+/// The listeners and certificates, which survive restarts of the actor.
 pub(crate) struct HttpPorts {
     pub(crate) listeners: Vec<Arc<HttpListener>>,
     pub(crate) certificates: Arc<Follower>,

@@ -1,8 +1,10 @@
-//! Reads the PROXY header with which a TCP balancer names its visitor, and no byte of what follows (DB-30).
+//! Reads the PROXY header in which a TCP load balancer identifies its client, without consuming any later bytes
+//! (DB-30).
 //!
-//! Unlike links and the database balancer, the ingress also reads version 1, since some rented balancers send no other.
+//! Unlike links and the database balancer, the ingress also accepts version 1, because some hosted load balancers
+//! support nothing else.
 //!
-//! A fuzz target includes this file, so it uses nothing else of the crate.
+//! A fuzz target includes this file, so it must not use anything else from the crate.
 
 use std::{
     future::poll_fn,
@@ -23,10 +25,10 @@ use tokio::{
 
 const VERSION_1: [u8; 6] = *b"PROXY ";
 
-/// The protocol allows 107 bytes for the whole line of version 1.
+/// The protocol limits a complete version 1 line to 107 bytes.
 const LINE_BYTES_MAX: usize = 107 - VERSION_1.len();
 
-/// A connection that can show the bytes that have arrived without taking them.
+/// A connection whose received bytes can be inspected without consuming them.
 pub(super) trait Peek: AsyncRead + Unpin {
     fn poll_arrived(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>>;
 }
@@ -37,7 +39,7 @@ impl Peek for TcpStream {
     }
 }
 
-/// Returns the visitor's address, or that of `peer` for a connection of the balancer itself.
+/// Returns the client's address, or the address of `peer` if the load balancer opened the connection for itself.
 pub(super) async fn read_visitor(tcp: &mut impl Peek, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
     timeout(PROXY_HEADER_TIMEOUT, read_header(tcp, peer)).await.map_err(|_| ProxyHeaderError::Late)?
 }
@@ -78,7 +80,7 @@ fn parse_line(line: &[u8], peer: IpAddr) -> Option<IpAddr> {
     let words: Vec<&str> = str::from_utf8(line).ok()?.strip_suffix("\r\n")?.split(' ').collect();
     match words[..] {
         ["UNKNOWN", ..] => Some(peer),
-        // Balancers with both families may name addresses of either, whatever the first word says.
+        // Dual-stack load balancers may send addresses of either family, regardless of the first word.
         ["TCP4" | "TCP6", source, destination, source_port, destination_port] => {
             destination.parse::<IpAddr>().ok()?;
             source_port.parse::<u16>().ok()?;

@@ -1,6 +1,7 @@
-//! Serves one connection of a client: TLS, then HTTP/1.1 or HTTP/2.
+//! Serves one client connection: first TLS, then HTTP/1.1 or HTTP/2.
 //!
-//! Most connections are idle most of the time. So every large future is boxed, and the task of an idle one stays small.
+//! Most connections are idle most of the time, so every large future is boxed to keep the task of an idle connection
+//! small.
 
 mod http1;
 mod http2;
@@ -29,21 +30,21 @@ use tokio_io_timeout::TimeoutStream;
 use super::{body::LINGER, client::Client, client_stream::ClientStream, drain::Stage};
 use crate::proxy::Proxy;
 
-/// How many bytes of an answer are buffered for a client that reads slowly.
+/// The maximum number of response bytes that are buffered for a slow client.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// How many unsent bytes the kernel buffers for such a client. It would otherwise keep megabytes.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// How long a TLS handshake may take: a few round trips over a slow line.
+/// The TLS handshake timeout, which allows a few round trips on a slow network.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a drain leaves an idle connection over HTTP/1.1 open. A request that crosses the close is lost, and its
-/// client cannot tell whether it was done (RFC 9112, 9.5). A busy client asks again sooner, and is told to close in the
-/// answer.
+/// How long a drain keeps an idle HTTP/1.1 connection open. A request that races with the close is lost, and the client
+/// cannot tell whether it was processed (RFC 9112, 9.5). A busy client sends its next request sooner than this, and the
+/// response tells it to close.
 const IDLE_GRACE: Duration = Duration::from_millis(250);
 
-/// The same for a TLS handshake and for a first request, which clients do not repeat.
+/// The corresponding grace period for a TLS handshake and a first request, which clients do not retry.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
@@ -70,7 +71,7 @@ async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) ->
     let Some(tls) = tls else {
         return Some(ClientStream::new(tcp, client, false));
     };
-    // Its state is large, and clients without TLS have no need to allocate it.
+    // Box the handshake because its state is large and plain HTTP clients do not need it.
     let accepting = Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake(tcp, client, tls)));
     let accepted = tokio::select! {
         biased;
@@ -79,7 +80,7 @@ async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) ->
     };
     match accepted {
         Ok(Ok(stream)) => return stream,
-        // Health checks and port scans only connect and leave, which is another kind of error.
+        // Health checks and port scans just connect and disconnect, which produces a different error kind.
         Ok(Err(error)) if client.policy.logs && error.kind() == ErrorKind::InvalidData => {
             tracing::info!(client = %client.address, %error, "TLS handshake failed");
         }
@@ -89,7 +90,7 @@ async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) ->
     None
 }
 
-/// Returns nothing if the client speaks HTTP without TLS.
+/// Performs the TLS handshake. Returns `None` if the client sent plain HTTP.
 async fn handshake(
     tcp: Pin<Box<TimeoutStream<TcpConnection>>>,
     client: &Arc<Client>,
@@ -97,7 +98,7 @@ async fn handshake(
 ) -> io::Result<Option<ClientStream>> {
     let mut first = [0];
     TimeoutStream::get_ref(&*tcp).peek(&mut first).await?;
-    // A method begins with a capital, and a TLS record never does.
+    // An HTTP method starts with an uppercase letter, and a TLS record never does.
     if first[0].is_ascii_uppercase() {
         log_refusal(client, StatusCode::BAD_REQUEST, "it was sent to http.listen_tls without TLS");
         close(ClientStream::new(tcp, client, false), client, Some(NEEDS_TLS)).await;
@@ -119,15 +120,15 @@ async fn drained(client: &Client) {
     sleep(if client.activity.steps() > 0 { IDLE_GRACE } else { FIRST_REQUEST_GRACE }).await;
 }
 
-/// The log's line for a request whose head cannot be read.
+/// Logs a request whose head could not be read.
 fn log_refusal(client: &Client, status: StatusCode, reason: &str) {
     if client.policy.logs {
         tracing::info!(client = %client.address, status = status.as_u16(), reason, "HTTP request");
     }
 }
 
-/// Ends a connection over HTTP/1.1. `refusal` is set if the client may still be sending a request. It holds the
-/// unwritten rest of the answer.
+/// Closes an HTTP/1.1 connection. `refusal` is set if the client may still be sending a request, and holds the
+/// unwritten rest of the response.
 async fn close(mut stream: ClientStream, client: &Client, refusal: Option<&'static [u8]>) {
     lock(&client.heads).end();
     let closing = async {

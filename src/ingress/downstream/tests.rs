@@ -1,4 +1,4 @@
-//! Damaged input for the code that sees a client's bytes before the parsers do.
+//! Feeds corrupted input to the code that processes a client's bytes before the HTTP parsers do.
 
 use tokio::io::ReadBuf;
 
@@ -7,7 +7,7 @@ use crate::path::target::is_unusual;
 
 const SEEDS: u64 = 5_000;
 
-/// Replaces up to three bytes, with any byte or with another of the input.
+/// Replaces up to three bytes, each with a random byte or another byte of the input.
 fn damage(input: &[u8], seed: u64) -> Vec<u8> {
     let mut state = seed;
     let mut draw = || {

@@ -1,32 +1,32 @@
-//! The target of a request as its client wrote it.
+//! Preserves a request target exactly as the client wrote it.
 //!
-//! Clients send `"`, `<`, `>`, a backtick and text that is not UTF-8 without escapes, and other proxies pass that on. A
-//! `Uri` cannot hold these bytes. So such a request is routed and logged by its escaped target, and the written one
-//! travels beside it to the program.
+//! Clients send `"`, `<`, `>`, backticks and invalid UTF-8 unescaped, and other proxies forward them. A `Uri` cannot
+//! hold these bytes. Such a request is routed and logged by its escaped target, and the original target is carried
+//! alongside it to the replica.
 
 use hyper::{Uri, http::request::Parts};
 use percent_encoding::percent_encode_byte;
 
-/// The path and the query of a target that no `Uri` can hold.
+/// The path and query of a target that a `Uri` cannot hold.
 #[derive(Clone, Debug)]
 pub(crate) struct WrittenTarget {
     path: Vec<u8>,
-    /// With its question mark, or empty.
+    /// The query including its question mark, or empty.
     query: Vec<u8>,
 }
 
-/// A target that no program may get.
+/// A target that must not be forwarded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InvalidTarget;
 
-/// Whether a `Uri` may refuse or drop this visible byte.
+/// Whether a `Uri` may reject or drop this printable byte.
 pub(crate) const fn is_unusual(byte: u8) -> bool {
     matches!(byte, b'"' | b'<' | b'>' | b'`' | b'#' | 0x80..)
 }
 
-/// Gives a request the target that was hidden from its parser.
+/// Restores the request target that was hidden from the parser.
 pub(crate) fn restore(head: &mut Parts, written: &[u8]) -> Result<(), InvalidTarget> {
-    // These bytes go into the first line of a request, where a space or a line break would begin something else.
+    // These bytes go into the request line, where a space or line break would start a new element.
     if written.iter().any(|byte| *byte == b' ' || byte.is_ascii_control()) {
         return Err(InvalidTarget);
     }
@@ -37,7 +37,7 @@ pub(crate) fn restore(head: &mut Parts, written: &[u8]) -> Result<(), InvalidTar
     head.uri = Uri::try_from(written).or_else(|_| Uri::try_from(escape(written))).map_err(|_| InvalidTarget)?;
     let path_end = memchr::memchr2(b'?', b'#', written).unwrap_or(written.len());
     let (mut path, mut query) = written.split_at(path_end);
-    // Programs disagree on whether a `#` ends the path, so what follows it could lead to another workload's address.
+    // Applications disagree on whether `#` ends the path, so the text after it could reach another workload's address.
     if query.starts_with(b"#") {
         query = &[];
     }
@@ -49,13 +49,13 @@ pub(crate) fn restore(head: &mut Parts, written: &[u8]) -> Result<(), InvalidTar
     Ok(())
 }
 
-/// Appends the target that a program gets over HTTP/1.1.
+/// Appends the target to send to the replica over HTTP/1.1.
 pub(crate) fn write(bytes: &mut Vec<u8>, head: &Parts) {
     let Some(written) = head.extensions.get::<WrittenTarget>() else {
         bytes.extend_from_slice(head.uri.path_and_query().map_or("/", |target| target.as_str()).as_bytes());
         return;
     };
-    // A path that was normalized for its workload must stay so.
+    // A path that was normalized for its workload must stay normalized.
     if escape(&written.path) == head.uri.path() {
         bytes.extend_from_slice(&written.path);
     } else {

@@ -1,6 +1,5 @@
-//! The real ACME port (RFC 8555). `postroad_cluster::certificate::orderer` decides each step.
-//!
-//! - `transport`: its requests
+//! The real implementation of the ACME client port (RFC 8555). `postroad_cluster::certificate::orderer` decides each
+//! step, and `transport` sends the HTTPS requests.
 
 mod transport;
 
@@ -25,12 +24,12 @@ use postroad_trust::SecretValue;
 use self::transport::Transport;
 use super::certificates::Held;
 
-/// How an order is polled while the authority validates or issues. The order's deadline ends the wait before this does.
+/// The polling policy while the CA validates or issues. The order's deadline expires before this timeout does.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(ORDER_LEASE);
 
 const IN_SEQUENCE: &str = "the steps of an order come in their sequence";
 
-/// Reaches authorities over HTTPS.
+/// An ACME client that connects to certificate authorities over HTTPS.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemAcme;
 
@@ -60,7 +59,8 @@ struct SystemOrder {
 }
 
 impl SystemOrder {
-    /// The token of the challenge, unless the name is proven. The library fetches the authorization only once.
+    /// Returns the challenge token, or `None` if the name is already validated. The library fetches the authorization
+    /// only once.
     async fn token(&mut self, responds: bool) -> Result<Option<String>, Setback> {
         let mut authorizations = self.order.as_mut().expect(IN_SEQUENCE).authorizations();
         let authorization = authorizations.next().await.transpose().map_err(setback)?;
@@ -119,7 +119,7 @@ impl AcmeOrder for SystemOrder {
             if order.poll_ready(&POLLING).await.map_err(setback)? == OrderStatus::Ready {
                 return Ok(());
             }
-            // The reason is with the challenge.
+            // The error details are attached to the challenge.
             let mut authorizations = order.authorizations();
             let problem = match authorizations.next().await.transpose().map_err(setback)? {
                 Some(mut authorization) => authorization
@@ -160,7 +160,7 @@ impl AcmeOrder for SystemOrder {
     }
 }
 
-/// The authority's words are cut here, since they enter the actor's journal.
+/// Converts the CA's problem document. Its text is truncated here, because it is stored in the actor's journal.
 fn refused(problem: &Problem) -> Setback {
     let kind = problem.r#type.as_deref().and_then(|kind| kind.rsplit(':').next()).unwrap_or("unknown");
     let detail = cleaned(problem.detail.as_deref().unwrap_or("no details"), FAILURE_CHARS_MAX);

@@ -1,6 +1,7 @@
-//! The certificates that this node shows to HTTP clients: those in its files, and those that the cluster has ordered.
+//! The certificates that this node presents to HTTP clients. They come from local files or were ordered by the cluster.
 //!
-//! - `files`: which files there are; `table`: which certificate a client gets
+//! - `files` loads the certificate files.
+//! - `table` selects the certificate for a client.
 
 mod files;
 mod table;
@@ -32,18 +33,18 @@ use tokio::task::spawn_blocking;
 pub(crate) use self::table::Held;
 use self::{files::Files, table::Table};
 
-/// Checks the files as a start would.
+/// Validates the files in the same way as at startup.
 pub(crate) fn check(config: &Http) -> Result<(), Failure> {
     let files = Files::of(config).read();
     files.obstacle().or_else(|| files.failures().next()).cloned().map_or(Ok(()), Err)
 }
 
-/// Gives each client the certificate of the name that it asks for.
+/// Selects each client's certificate by the server name that it requests.
 #[derive(Debug)]
 pub(crate) struct Certificates(RwLock<Result<Table, Failure>>);
 
 impl Certificates {
-    /// Accepts TLS connections for these application protocols, unless the configuration keeps the port closed.
+    /// Returns a TLS acceptor for these ALPN protocols. Fails if a configuration error keeps the port closed.
     pub(crate) fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsAcceptor, Failure> {
         read(&self.0).as_ref().map_err(Failure::clone)?;
         let served = Arc::clone(self);
@@ -54,20 +55,21 @@ impl Certificates {
     }
 }
 
-/// Keeps the certificates in step with the files and the node's snapshot, whenever the actor of the ingress says so.
+/// Keeps the served certificates in sync with the files and the node's snapshot. The ingress actor triggers each
+/// update.
 pub(crate) struct Follower {
     node: Arc<NodeHandle>,
     pub(crate) served: Arc<Certificates>,
     files: Mutex<Files>,
-    /// The certificates from the cluster, each with the key that has decrypted it.
+    /// The certificates from the cluster, each with the id of the key that decrypted it.
     ordered: Mutex<BTreeMap<String, (SecretKeyId, Arc<Held>)>>,
-    /// What the node reports of each name, if it accepts no TLS.
+    /// The source to report for every name if this node has no TLS listener.
     without_tls: Option<Source>,
     accepts_plain: bool,
 }
 
 impl Follower {
-    /// Reads the certificates at once, so that the first client and the first report have them.
+    /// Loads the certificates immediately, so that they are available for the first client and the first report.
     pub(crate) fn new(config: &Http, node: &Arc<NodeHandle>) -> Arc<Self> {
         let has_proxy = config.trusted_proxies != TrustedSources::default();
         let without_tls = if has_proxy { Source::Proxy } else { Source::NoListener };
@@ -90,7 +92,7 @@ impl Follower {
         }
     }
 
-    /// Gives clients the certificates of the last reading and of the present snapshot, and reports them.
+    /// Starts serving the certificates from the last file scan and the current snapshot, and reports them.
     pub(crate) fn serve(&self) -> Served {
         let snapshot = self.node.context().snapshot();
         let empty = CertificateView::default();
@@ -115,14 +117,14 @@ impl Follower {
         };
         let ends = report.hosts.values().filter_map(|shown| Some(shown.validity?.expires));
         let expires_in = ends.filter(|end| *end > now).min().map(|end| end.since(now));
-        // In this order, so that no status shows a certificate that clients do not get yet.
+        // The order matters. The status must not show a certificate before clients receive it.
         *write(&self.served.0) = files.obstacle().cloned().map_or(Ok(table), Err);
         self.node.components().certificates.note_shown(report);
         Served { is_blocked: files.obstacle().is_some(), lacks_key: !is_complete, expires_in }
     }
 
-    /// Decrypts the new certificates. Until the key of one has arrived, the previous certificate stays in use.
-    /// Returns whether the node could open all.
+    /// Decrypts new certificates. Until a certificate's decryption key arrives, the previous certificate stays in use.
+    /// Returns whether all keys were available.
     fn open(&self, view: &CertificateView) -> bool {
         let mut ordered = lock(&self.ordered);
         ordered.retain(|host, _| view.hosts.contains_key(host));

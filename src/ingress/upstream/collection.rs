@@ -1,24 +1,25 @@
-//! Decides how much of a request's body is collected before a replica gets the request.
+//! Decides how much of a request body is buffered before the request is sent to a replica.
 //!
-//! Programs on WSGI and CGI read a body by its `Content-Length`, and take one without it for empty. So a small body
-//! without a length is collected and gets one. But the client of a stream may wait for the answer before it sends more.
+//! WSGI and CGI applications read a body by its `Content-Length`, and treat a body without one as empty. A small body
+//! without a length is therefore buffered and given one. However, a streaming client may wait for the response before
+//! it sends more.
 
 use std::time::Duration;
 
 use hyper::{header, http::request::Parts};
 
-/// The largest body that is kept in memory, so that it can be sent again.
+/// The largest body that is kept in memory so that the request can be retried.
 pub(super) const HELD_BYTES_MAX: usize = 64 << 10;
 
-/// The largest body that is collected to give it a length, unless `--request-buffer` asks for more. It is also the
-/// largest that nginx accepts by default.
+/// The largest body that is buffered to determine its length, unless `--request-buffer` is larger. This is also nginx's
+/// default body size limit.
 const MEASURED_BYTES_MAX: u64 = 1 << 20;
 
-/// How long the client of an unknown type of body may pause, and may take in all, before that counts as a stream.
+/// The longest pause, and the longest total time, before a body of unknown type is treated as a stream.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The beginnings of the types of content that are sent as streams.
+/// The prefixes of streaming content types.
 const STREAMS: [&str; 7] = [
     "application/grpc",
     "application/connect+",
@@ -29,7 +30,7 @@ const STREAMS: [&str; 7] = [
     "text/event-stream",
 ];
 
-/// The suffixes of the content types that are of use only as a whole.
+/// The suffixes of content types that are useful only when complete.
 const DOCUMENTS: [&str; 4] = ["/x-www-form-urlencoded", "/form-data", "json", "xml"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +40,10 @@ pub(crate) struct Collection {
     pub(super) patience: Patience,
 }
 
-/// For how long a body is waited for.
+/// How long to wait for the rest of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Patience {
-    /// Only what has arrived is taken. For most gRPC calls that is the whole body.
+    /// Use only the data that has already arrived. For most gRPC calls, that is the entire body.
     None,
     Limited {
         pause: Duration,
@@ -62,7 +63,7 @@ impl Collection {
         }
         let named = head.headers.get(header::CONTENT_TYPE).and_then(|named| named.to_str().ok()?.split(';').next());
         let kind = named.unwrap_or_default().trim().to_ascii_lowercase();
-        // A program that speaks HTTP/2 needs no length.
+        // An application that speaks HTTP/2 needs no length.
         if STREAMS.iter().any(|start| kind.starts_with(start)) || is_http2 && asked_bytes.is_none() {
             return Self { bytes_max: held, patience: Patience::None };
         }

@@ -1,4 +1,4 @@
-//! The result of sending a request to one replica, in either protocol.
+//! The result types for sending a request to one replica over HTTP/1.1 or HTTP/2.
 
 use std::{
     error::Error,
@@ -17,26 +17,26 @@ use postroad_actors::workload::routing::{forward, stream::ReplicaStream};
 use super::upload::Upload;
 use crate::downstream::body::BodyError;
 
-/// How many bytes of an answer are read ahead of the client. This also limits the size of its head.
+/// How many bytes of a response are read ahead of the client. This also limits the size of the response head.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a request of this method says its length even if that is 0 (RFC 9110, 8.6).
+/// Whether a request with this method sends `Content-Length` even if it is 0 (RFC 9110, 8.6).
 pub(crate) fn has_body(method: &Method) -> bool {
     matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }
 
-/// The head of a replica's answer, or why there is none.
+/// A replica's response, or the reason why there is none.
 pub(crate) type Answered = Result<Response<Content>, Unanswered>;
 
-/// Why a replica has not answered.
+/// Why a replica did not respond.
 pub(crate) type Unanswered = forward::Unanswered<Upload, BodyError>;
 
-/// Why the body of an answer has ended too early.
+/// Why a response body ended prematurely.
 pub(crate) type ContentError = Box<dyn Error + Send + Sync>;
 
-/// The body of an answer.
+/// A response body.
 pub(crate) enum Content {
-    /// The whole body has arrived.
+    /// The complete body.
     Whole(Bytes),
     Arriving(Pin<Box<dyn Body<Data = Bytes, Error = ContentError> + Send>>),
     /// The connection has switched to another protocol. These are the first bytes of that protocol.

@@ -1,6 +1,7 @@
-//! Sends each try of a request in the right version of HTTP. [`forward`] decides which replicas get it, and how often.
+//! Sends each attempt of a request with the right HTTP version. [`forward`] chooses the replicas and decides on
+//! retries.
 //!
-//! Each client's connection holds room for the future of a request, so the futures of HTTP/2 are boxed.
+//! Every client connection reserves space for a request's future, so the HTTP/2 futures are boxed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,7 +32,7 @@ pub(crate) struct Forwarder {
     answer_timeout: Duration,
 }
 
-/// A replica's answer, or the status that this host answers with and its reason.
+/// A replica's response, or the error status that the ingress returns and its reason.
 pub(crate) type Forwarded = forward::Forwarded<Response<Content>, (StatusCode, String)>;
 
 impl Forwarder {
@@ -47,12 +48,13 @@ impl Forwarder {
         }
     }
 
-    /// The operator's page for a route that nothing serves.
+    /// Returns the custom error page for a route.
     pub(crate) fn page(&self, route: &HttpRoute) -> Option<Bytes> {
         self.pages.of(&route.workload).cloned()
     }
 
-    /// `note_try` learns the node and the number of each try as it begins, since the client may not wait for its end.
+    /// Forwards a request. `note_try` receives the node and number of each attempt when it starts, because the client
+    /// may disconnect before it ends.
     pub(crate) async fn pass(
         &self,
         route: &HttpRoute,
@@ -89,7 +91,7 @@ impl Forwarder {
         Forwarded { answer, node, tries }
     }
 
-    /// Sends the request to a replica, and waits for the head of its answer.
+    /// Sends the request to a replica and waits for the response head.
     async fn send(
         &self,
         connection: Connection<http2::Connection>,
@@ -102,7 +104,8 @@ impl Forwarder {
         let http2 = self.replicas.http2.as_ref();
         let state = upload.state();
         let interims = interims.of_try();
-        // A slow answer is no failure, so the replica keeps the request. While it is silent, others get new ones.
+        // A slow response is not a failure, so the request stays with this replica. While the replica is unresponsive,
+        // new requests go to others.
         let response = tokio::select! {
             biased;
             answered = async {

@@ -1,7 +1,7 @@
-//! Sends one request to one replica over HTTP/1.1, and reads the answer.
+//! Sends one request to one replica over HTTP/1.1 and reads the response.
 //!
-//! The client's task reads and writes the replica's connection itself. So a request costs no task and no channel, and
-//! an idle connection holds no buffer.
+//! The client's task reads and writes the replica's connection directly. A request therefore needs no extra task or
+//! channel, and an idle connection holds no buffer.
 
 mod decode;
 mod encode;
@@ -37,28 +37,28 @@ use crate::{
 };
 
 thread_local! {
-    /// The buffer into which a thread reads from all its connections. Only the bytes that have arrived are copied out.
+    /// A per-thread read buffer that all connections share. Only the received bytes are copied out.
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; BUFFER_BYTES_MAX].into());
 }
 
 pub(crate) type Pool = Arc<ReplicaPool<ReplicaStream>>;
 
-/// A connection while it carries a request and its answer.
+/// A connection with a request in flight.
 struct Exchange {
     stream: ReplicaStream,
-    /// Bytes of the request that the connection has not taken yet.
+    /// Request bytes that have not been written yet.
     unwritten: Bytes,
     /// The part of the request's body that follows `unwritten`.
     upload: Option<Box<Upload>>,
     /// Whether the request's body is sent in chunks.
     is_chunked: bool,
-    /// Bytes of the answer that have arrived, and are not decoded yet.
+    /// Response bytes that have been received but not decoded.
     unread: Bytes,
     /// Whether the connection may carry another request after this one.
     is_reusable: bool,
 }
 
-/// The body of an answer that is still arriving when its head is passed on.
+/// A response body that is still arriving when the head is forwarded.
 struct Arriving {
     /// `None` once the body has ended.
     exchange: Option<Exchange>,
@@ -68,8 +68,8 @@ struct Arriving {
     streak: Streak,
 }
 
-/// Sends a request and waits for the head of its answer. The connection goes to `pool` once the request and the
-/// answer are both complete.
+/// Sends a request and waits for the response head. The connection returns to `pool` once both the request and the
+/// response are complete.
 pub(crate) async fn exchange(
     mut stream: ReplicaStream,
     head: &Parts,
@@ -80,8 +80,8 @@ pub(crate) async fn exchange(
     let encode::Beginning { bytes, is_chunked, is_last } = encode::beginning(head, &upload, pool.is_some());
     let has_body = !upload.is_end_stream();
     stream.expect(upload.size_hint().lower());
-    // The task yields so that the other ready requests get this far, and all are written in a row. Their replica then
-    // sleeps less between them, and waking it is a large part of the cost of a small request.
+    // Yield so that other ready requests also reach this point and are written in a batch. The replica then sleeps less
+    // between requests, and waking it is a large part of the cost of a small request.
     tokio::task::yield_now().await;
     let unwritten = match poll_fn(|waker| Pin::new(&mut stream).poll_write(waker, &bytes)).await {
         Ok(written) if written == bytes.len() => Bytes::new(),
@@ -93,14 +93,14 @@ pub(crate) async fn exchange(
     let mut exchange = Exchange { stream, unwritten, upload, is_chunked, unread: Bytes::new(), is_reusable: !is_last };
     let Head { mut response, written, framing, keeps_open } =
         poll_fn(|waker| exchange.poll_head(waker, &head.method, &mut interims)).await?;
-    // A client of HTTP/1 gets the names of the headers in the case in which the replica has written them.
+    // HTTP/1 clients receive header names in the case that the replica used.
     if head.version != Version::HTTP_2
         && let Some(spelling) = Spelling::of_head(&mut &written[..])
     {
         response.extensions_mut().extend(spelling.for_hyper());
     }
     let status = response.status();
-    // A program that refuses a request may leave its body unread, and would then take that body for the next request.
+    // An application that rejects a request may leave the body unread, and would then parse it as the next request.
     let may_have_left_body = has_body && !status.is_success();
     if !keeps_open || may_have_left_body {
         exchange.is_reusable = false;
@@ -109,14 +109,14 @@ pub(crate) async fn exchange(
     Ok(response.map(|()| content))
 }
 
-/// The part of a body that is still to come. The data that has arrived is dropped, because [`encode::beginning`] has
-/// put it behind the request's head.
+/// Returns the part of the body that has not arrived yet. The buffered data is dropped, because [`encode::beginning`]
+/// has already appended it to the request head.
 fn rest_after_beginning(mut upload: Upload) -> Option<Box<Upload>> {
     upload.data.clear();
     if upload.is_held() { None } else { Some(Box::new(upload)) }
 }
 
-/// The bytes that carry a frame of a request's body. `is_last` says whether the body ends with this frame.
+/// Encodes one frame of a request body. `is_last` is true if the body ends with this frame.
 fn encode_frame(frame: Option<Frame<Bytes>>, is_chunked: bool, is_last: bool) -> Bytes {
     if !is_chunked {
         let Some(frame) = frame else { return Bytes::new() };
@@ -133,18 +133,19 @@ fn encode_frame(frame: Option<Frame<Bytes>>, is_chunked: bool, is_last: bool) ->
     bytes.into()
 }
 
-/// Whether another head follows one with this status. After a switch of protocols none does.
+/// Whether another head follows a head with this status. No head follows a protocol switch.
 fn is_interim(status: StatusCode) -> bool {
     status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS
 }
 
-/// The failure of a request that the replica may have carried out.
+/// Creates the error for a request that the replica may have processed.
 fn failed_after_sending(reason: &str) -> Unanswered {
     Unanswered::Sent(reason.to_owned())
 }
 
 impl Exchange {
-    /// Goes on sending the request, and reads up to the head of the final answer. Interim answers go to `interims`.
+    /// Continues sending the request, and reads up to the head of the final response. Interim responses go to
+    /// `interims`.
     fn poll_head(
         &mut self,
         waker: &mut Context<'_>,
@@ -165,7 +166,7 @@ impl Exchange {
         }
     }
 
-    /// Reads until one whole head has arrived, of an interim answer or of the final one.
+    /// Reads until the complete head of an interim or final response has arrived.
     fn poll_next_head(&mut self, waker: &mut Context<'_>, method: &Method) -> Poll<Result<Head, Unanswered>> {
         loop {
             if !self.unread.is_empty() {
@@ -185,7 +186,7 @@ impl Exchange {
         }
     }
 
-    /// Turns the connection into the body of the answer whose head was just read.
+    /// Turns the connection into the body of the response whose head was just read.
     fn into_content(mut self, status: StatusCode, framing: Framing, pool: Option<&Pool>) -> Content {
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return Content::Switched(Box::new(self.stream), self.unread);
@@ -203,16 +204,16 @@ impl Exchange {
         Content::Arriving(Box::pin(body))
     }
 
-    /// Sends the request until the client has no more of it, or the replica takes no more. This never waits, so that
-    /// the answer can be read meanwhile.
+    /// Writes as much of the request as the client has sent and the replica accepts. This never blocks, so the response
+    /// can be read concurrently.
     fn send(&mut self, waker: &mut Context<'_>) -> Result<(), BodyError> {
         loop {
             while !self.unwritten.is_empty() {
                 match Pin::new(&mut self.stream).poll_write(waker, &self.unwritten) {
                     Poll::Pending => return Ok(()),
                     Poll::Ready(Ok(written)) if written > 0 => self.unwritten.advance(written),
-                    // A failed write is no error, because a replica may answer early and close. If the replica has not
-                    // answered, the next read fails.
+                    // A failed write is not an error, because a replica may respond early and close. If it did not
+                    // respond, the next read fails.
                     Poll::Ready(_) => self.abandon_sending(),
                 }
             }
@@ -227,21 +228,21 @@ impl Exchange {
         }
     }
 
-    /// Drops the rest of the request, after which the connection cannot carry another.
+    /// Discards the rest of the request. The connection cannot be reused afterwards.
     fn abandon_sending(&mut self) {
         self.unwritten = Bytes::new();
         self.upload = None;
         self.is_reusable = false;
     }
 
-    /// Appends more of the answer to `unread`. Returns false at the end of the connection.
+    /// Appends more of the response to `unread`. Returns false at EOF.
     fn poll_fill(&mut self, waker: &mut Context<'_>, streak: &Streak) -> Poll<Result<bool, ContentError>> {
         let Self { stream, unread, .. } = self;
         if unread.len() >= BUFFER_BYTES_MAX {
             return Poll::Ready(Err("the headers of its answer are larger than 64 KiB".into()));
         }
         let mut room = BUFFER_BYTES_MAX - unread.len();
-        // While many answers wait for their clients, only a fast client gets large reads.
+        // While many responses are waiting for their clients, only fast clients get large reads.
         if read_ahead::is_crowded() && !streak.is_fast() {
             room = room.min(SMALL_READ_BYTES);
         }
@@ -253,10 +254,10 @@ impl Exchange {
         })
     }
 
-    /// Puts the connection into the pool or closes it, once the answer is complete.
+    /// Returns the connection to the pool or closes it, once the response is complete.
     fn finish(self, pool: Option<&Pool>) {
         if self.upload.is_some() || !self.unwritten.is_empty() {
-            // Dropping the stream resets the connection, so the program sees that the request was cut off.
+            // Dropping the stream resets the connection, so the application sees that the request was truncated.
             return;
         }
         let may_reuse = self.is_reusable && self.unread.is_empty();

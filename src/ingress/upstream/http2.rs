@@ -1,7 +1,7 @@
-//! One request to one replica over HTTP/2 without TLS, as gRPC needs it.
+//! Sends one request to one replica over cleartext HTTP/2 (h2c), which gRPC requires.
 //!
-//! A connection carries one request at a time. So the replica's node can refuse a request without harm to another, and
-//! a replica's load is the number of its requests.
+//! A connection carries one request at a time. The replica's node can therefore reject a request without affecting
+//! others, and a replica's load equals its number of requests.
 
 use std::{
     future::poll_fn,
@@ -50,30 +50,31 @@ use crate::{
     read_ahead::Streak,
 };
 
-/// How much a replica may send ahead of the client: 20 MB/s over a round trip of 50 ms.
+/// The flow control window for responses. It allows 20 MB/s at a round-trip time of 50 ms.
 const WINDOW_BYTES: u32 = 1 << 20;
 
-/// The same for a client that has not proven fast: the window with which HTTP/2 begins (RFC 9113, 6.9.2).
+/// The window for a client that has not proven to be fast. It is HTTP/2's initial window (RFC 9113, 6.9.2).
 const SMALL_WINDOW_BYTES: u32 = 65_535;
 
-/// Permits for the large window, for connections whose client has not proven fast. So a quiet node loses no round trip,
-/// and a crowd of slow clients holds only 16 MiB.
+/// Permits that give the large window to connections whose client has not proven to be fast. A lightly loaded node thus
+/// loses no round trip, and many slow clients hold only 16 MiB in large windows.
 static LARGE_WINDOWS: Semaphore = Semaphore::const_new(16);
 
-/// How long a connection that is no longer wanted has to cancel its request and to close in order.
+/// How long a dropped connection has to cancel its request and close gracefully.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// The limit of streams until the replica's settings replace it. No replica sends this value, so it means no settings.
+/// The stream limit until the replica's settings arrive. No replica sends this value, so it indicates that no settings
+/// were received.
 const STREAMS_UNKNOWN: usize = usize::MAX - 1;
 
 pub(crate) type Pool = Arc<ReplicaPool<Connection>>;
 
-/// A connection. Its own tasks run it until this is dropped.
+/// A connection to a replica. Background tasks drive it until this value is dropped.
 pub(crate) struct Connection {
     sender: SendRequest<Bytes>,
     stream: SharedStream,
     owner: watch::Sender<()>,
-    /// How fast the client reads. It is carried over from one answer of a busy connection to the next.
+    /// How fast the client reads. The value carries over between responses on a busy connection.
     streak: Streak,
     is_client_fast: Arc<AtomicBool>,
 }
@@ -84,13 +85,13 @@ struct SharedStream {
     bodies: Arc<Bodies>,
 }
 
-/// The body of an answer.
+/// A response body.
 struct Arriving {
     body: Received,
     /// `None` once the body has ended.
     connection: Option<Connection>,
     upload: Option<Arc<UploadState>>,
-    /// A client gets trailers over HTTP/1.1 only if the answer has no length.
+    /// An HTTP/1.1 client receives trailers only if the response has no length.
     announces_trailers: bool,
     pool: Option<Pool>,
 }
@@ -120,7 +121,8 @@ pub(crate) async fn open(
     }
 }
 
-/// Runs a connection, and keeps its window at what the client's speed justifies. Its errors come with the answer, too.
+/// Drives a connection and adapts its window to the client's speed. Errors are ignored here, because the response
+/// reports them too.
 async fn run(mut connection: client::Connection<SharedStream>, bodies: Arc<Bodies>, is_client_fast: Arc<AtomicBool>) {
     let permit = LARGE_WINDOWS.try_acquire();
     let mut was_large = false;
@@ -137,7 +139,8 @@ async fn run(mut connection: client::Connection<SharedStream>, bodies: Arc<Bodie
     .await;
 }
 
-/// Sends a request and waits for the head of its answer. The connection goes to `pool` once both are complete.
+/// Sends a request and waits for the response head. The connection returns to `pool` once both the request and the
+/// response are complete.
 pub(crate) async fn exchange(
     mut connection: Connection,
     head: &Parts,
@@ -154,7 +157,7 @@ pub(crate) async fn exchange(
     };
     let state = upload.state();
     connection.send_body(sending, upload);
-    // An error here comes again with the final answer.
+    // An error here is reported again by the final response.
     while let Some(Ok(interim)) = poll_fn(|waker| answer.poll_informational(waker)).await {
         interims.add(interim).map_err(|reason| Unanswered::Sent(reason.to_owned()))?;
     }
@@ -176,7 +179,7 @@ pub(crate) async fn exchange(
     if announces_trailers {
         head.headers.remove(header::CONTENT_LENGTH);
     }
-    // A call that fails at once has its status in the head, and the client has to see that nothing follows.
+    // A call that fails immediately has its status in the head, and the client must see that nothing follows.
     let has_ended = body.is_end_stream();
     let mut body =
         Arriving { body, connection: Some(connection), upload: state, announces_trailers, pool: pool.cloned() };
@@ -189,7 +192,8 @@ pub(crate) async fn exchange(
     Ok(Response::from_parts(head, content))
 }
 
-/// The head as HTTP/2 has it: the host is in the target, and the length is that of the body that is sent.
+/// Converts the head to HTTP/2. The host moves into the target, and the length is set from the body that is actually
+/// sent.
 fn request(head: &Parts, upload: &Upload) -> Option<Request<()>> {
     let uri = Uri::builder().scheme(Scheme::HTTP).authority(head.headers.get(header::HOST)?.as_bytes());
     let uri = uri.path_and_query(head.uri.path_and_query()?.clone()).build().ok()?;
@@ -225,9 +229,9 @@ impl Connection {
         });
     }
 
-    /// A body that is still arriving gets a task, since it must flow whether or not the client reads the answer. That task
-    /// ends soon after the connection. It would otherwise wait for a replica that reads nothing, and keep it from learning
-    /// that the client is gone.
+    /// Sends the request body. A body that is still arriving gets its own task, because it must flow whether or not the
+    /// client reads the response. That task ends soon after the connection is dropped. Otherwise it would wait for a
+    /// replica that is not reading, and keep the replica from noticing that the client is gone.
     fn send_body(&self, mut sending: SendStream<Bytes>, mut upload: Upload) {
         if !upload.is_held() {
             return self.spawn(async move { http2_body::send(&mut sending, &mut upload).await });
@@ -256,7 +260,8 @@ impl Reusable for Connection {
 }
 
 impl Arriving {
-    /// A request whose body has failed resets its stream, and so fails its answer too.
+    /// A failed request body resets the stream and so fails the response too. In that case, this returns the body's
+    /// error.
     fn cause_of(&self, error: h2::Error) -> ContentError {
         match self.upload.as_ref().and_then(|upload| upload.end()) {
             Some(Err(of_client)) => of_client.into(),

@@ -1,4 +1,4 @@
-//! The requests of socket.io, whose sessions live in one replica and consist of many requests.
+//! Recognizes socket.io requests. A socket.io session consists of many requests, and its state lives in one replica.
 
 use hyper::{Method, header::HeaderValue, http::request::Parts};
 
@@ -8,13 +8,13 @@ fn has_parameter(head: &Parts, start: &str) -> bool {
     head.uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter.starts_with(start)))
 }
 
-/// The client's address, if the request belongs to a session or begins one. Each such request names the protocol's
-/// version in the parameter `EIO`.
+/// Returns the client's address if the request starts or belongs to a session. Every such request has the protocol
+/// version in the `EIO` parameter.
 pub(super) fn session(head: &Parts) -> Option<&[u8]> {
     has_parameter(head, "EIO=").then(|| head.headers.get(REAL_IP).map_or(&[][..], HeaderValue::as_bytes))
 }
 
-/// Whether a request of a session waits for news.
+/// Whether a session's request is a long poll.
 pub(super) fn is_long_poll(head: &Parts) -> bool {
     head.method == Method::GET && has_parameter(head, "transport=polling")
 }

@@ -1,4 +1,5 @@
-//! The part of a collected body that does not fit in memory. Its file has no name, so it is gone with the process.
+//! Stores the part of a buffered request body that does not fit in memory. The file is unlinked, so it disappears when
+//! the process exits.
 
 use std::{
     env,
@@ -21,16 +22,17 @@ use postroad_runtime::locks::lock;
 use rustix::fs::fstatvfs;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// What all such files of a node may hold, so that slow clients cannot fill its disk: twice the largest buffer.
+/// The total size limit of a node's spool files, so that slow clients cannot fill the disk. It is twice the largest
+/// request buffer.
 const ALL_BYTES_MAX: u64 = 2 * postroad_cluster::workload::limits::REQUEST_BUFFER_BYTES_MAX;
 
-/// They also take at most half of the free space above this, which the node's own data may need.
+/// Spool files also use at most half of the free disk space above this reserve, which the node's own data may need.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// How much is written or read at once.
+/// The size of each read or write.
 pub(super) const PIECE_BYTES: usize = 64 << 10;
 
-/// What the files of a node share.
+/// The disk usage that all spool files of a node share.
 #[derive(Default)]
 pub(crate) struct SpoolRoom {
     bytes: AtomicU64,
@@ -38,7 +40,7 @@ pub(crate) struct SpoolRoom {
 }
 
 impl SpoolRoom {
-    /// Any client can cause this, so it is logged only once a minute.
+    /// Logs a spool error at most once a minute, because any client can cause one.
     pub(super) fn warn(&self, error: &io::Error) {
         let mut warned_at = lock(&self.warned_at);
         if warned_at.is_none_or(|at| at.elapsed() >= Duration::from_mins(1)) {
@@ -57,11 +59,11 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// `/tmp` is not used unasked, because many hosts keep it in memory.
+    /// Creates a file in `TMPDIR` or `/var/tmp`. `/tmp` is not the default, because many hosts keep it in memory.
     pub(super) async fn create(room: &Arc<SpoolRoom>) -> io::Result<Self> {
         let file = spawn_blocking(|| {
             let folder = PathBuf::from(env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into()));
-            // Not `O_TMPFILE`, which the file systems of many containers lack.
+            // Avoid `O_TMPFILE`, which the file systems of many containers do not support.
             let path = folder.join(format!("postroad-body-{:x}", RandomState::new().hash_one(())));
             let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
             let unnamed = file.and_then(|file| fs::remove_file(&path).map(|()| file));
@@ -71,7 +73,7 @@ impl Spool {
         Ok(Self { file, room: Arc::clone(room), written: 0, read: 0, reading: None })
     }
 
-    /// After an error, what was written before can still be read.
+    /// Appends a chunk. After an error, the data written so far can still be read.
     pub(super) async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         let file = Arc::clone(&self.file);
         let at = self.written;

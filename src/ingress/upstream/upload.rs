@@ -1,4 +1,5 @@
-//! The body of a request on its way to a replica.
+//! A request body on its way to a replica. It may be buffered in memory, spooled to disk, streamed, or a combination of
+//! these.
 
 use std::{
     future::poll_fn,
@@ -24,11 +25,11 @@ use super::{
 };
 use crate::downstream::body::{BodyError, RequestBody};
 
-/// The progress of a body that is passed on as it arrives.
+/// The progress of a streamed body.
 #[derive(Debug)]
 pub(crate) struct UploadState {
     end: OnceLock<Result<(), BodyError>>,
-    /// When the replica last took a part of it. `None` while the replica waits for the client.
+    /// When the replica last accepted data. It is `None` while the replica is waiting for the client.
     taken_at: Mutex<Option<Instant>>,
 }
 
@@ -42,7 +43,8 @@ impl UploadState {
         self.end.get().copied()
     }
 
-    /// Waits until the replica has taken nothing for `limit`, because it has all of the body or has stopped reading.
+    /// Waits until the replica has accepted no data for `limit`, because it has the complete body or has stopped
+    /// reading.
     pub(crate) async fn rests_for(&self, limit: Duration) {
         loop {
             let left = lock(&self.taken_at).map_or(limit, |at| limit.saturating_sub(at.elapsed()));
@@ -63,11 +65,11 @@ impl UploadState {
     }
 }
 
-/// What has arrived of a body, and what is still to come.
+/// The buffered start of a body, and the source of the rest.
 #[derive(Default)]
 pub(crate) struct Upload {
     pub(crate) data: Bytes,
-    /// Set only once the whole body has arrived.
+    /// Set only once the complete body has arrived.
     pub(crate) trailers: Option<Box<HeaderMap>>,
     rest: Option<Box<Rest>>,
 }
@@ -75,13 +77,13 @@ pub(crate) struct Upload {
 /// The parts of a body that follow its first bytes, in their order.
 struct Rest {
     spool: Option<Spool>,
-    /// What was collected and is not in the file.
+    /// Buffered data that is not in the spool file.
     tail: Bytes,
     body: RequestBody,
     state: Arc<UploadState>,
 }
 
-/// The next frame of a body. Nothing if it has ended, or is no longer waited for.
+/// Returns the next frame of a body, or `None` if the body has ended or the wait has timed out.
 async fn next_frame(
     body: &mut RequestBody,
     patience: Patience,
@@ -100,7 +102,8 @@ async fn next_frame(
     }
 }
 
-/// Returns whether the piece is in the file. If not, the replica gets the rest of the body as it arrives.
+/// Writes a chunk to the spool file and returns whether that succeeded. If not, the rest of the body is streamed to the
+/// replica.
 async fn spill(spool: &mut Option<Spool>, piece: Bytes, room: &Arc<SpoolRoom>) -> bool {
     let written = match spool {
         Some(spool) => spool.write(piece).await,
@@ -110,7 +113,7 @@ async fn spill(spool: &mut Option<Spool>, piece: Bytes, room: &Arc<SpoolRoom>) -
 }
 
 impl Upload {
-    /// Collects as much of a body as is to come before its replica gets the request.
+    /// Buffers as much of a body as `rule` requires before the request is sent to a replica.
     pub(crate) async fn read(
         mut body: RequestBody,
         rule: Collection,

@@ -1,5 +1,5 @@
-//! A client's connection over HTTP/1.1. An idle one gives up hyper's state and buffers, and gets new ones with its next
-//! request.
+//! Serves an HTTP/1.1 client connection. An idle connection releases hyper's state and buffers, and allocates new ones
+//! for its next request.
 
 use std::{
     convert::Infallible,
@@ -89,7 +89,7 @@ pub(super) async fn serve(mut stream: ClientStream, client: &Arc<Client>, proxy:
     }
 }
 
-/// Serves requests over HTTP/1.1. Returns the stream when its client pauses, and nothing when the connection has ended.
+/// Serves HTTP/1.1 requests. Returns the stream when the client pauses, or `None` when the connection has ended.
 async fn until_paused(
     stream: ClientStream,
     client: &Arc<Client>,
@@ -102,7 +102,7 @@ async fn until_paused(
     let proxy = Arc::clone(proxy);
     let service = service_fn(move |request| answer(&proxy, &asking, request));
     let mut builder = http1::Builder::new();
-    // The head is timed by the caller, because hyper would make a timer for each request.
+    // The caller enforces the header timeout, because hyper would create a timer for each request.
     builder.header_read_timeout(None).max_header_size(limits.header_bytes);
     builder.max_buf_size(BUFFER_BYTES_MAX.max(limits.header_bytes));
     let mut connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
@@ -117,7 +117,7 @@ async fn until_paused(
                 () = client.member.reaches(Stage::Cut) => return None,
             }
         }
-        // A new parser would take the rest of an unread body for a request.
+        // A new parser would mistake the rest of an unread body for a request.
         quiet = activity.quiet(limits, |now| !now.has_unread_body()) => {
             let parts = connection.into_parts().filter(|_| quiet == Quiet::Paused)?;
             let mut stream = parts.io.into_inner();
@@ -132,7 +132,7 @@ async fn until_paused(
         }
         Err(error) if error.is_parse() => log_refusal(client, StatusCode::BAD_REQUEST, &error.to_string()),
         Ok(()) if activity.has_unread_body() || activity.is_uploading() => {}
-        // Clients end connections as they like, so other errors are not logged.
+        // Clients may disconnect in any way, so other errors are not logged.
         _ => return None,
     }
     let stream = connection.into_parts()?.io.into_inner();
@@ -170,9 +170,9 @@ fn answer(
             .await
         };
         if has_interim {
-            // hyper flushes after each poll, and the flush writes the interim answers. There is no flush while the
-            // client has yet to read an earlier answer. They are dropped then, since they must not follow the final
-            // answer.
+            // hyper flushes after each poll, and the flush writes the interim responses. It does not flush while the
+            // client is still reading an earlier response. In that case they are dropped, because they must not follow
+            // the final response.
             yield_now().await;
             *lock(&client.interim_bytes) = Vec::new();
         }

@@ -1,4 +1,5 @@
-//! A client's connection over HTTP/2. Each request has a task, so that one connection can use several processors.
+//! Serves an HTTP/2 client connection. Each request runs in its own task, so that one connection can use several CPU
+//! cores.
 
 use std::{
     future::poll_fn,
@@ -34,14 +35,15 @@ use crate::{
     proxy::{Answer, Proxy},
 };
 
-/// Requests of one connection at a time over HTTP/2: what browsers expect at least (RFC 9113, 6.5.2).
+/// The maximum number of concurrent streams per connection. Browsers expect at least this many (RFC 9113, 6.5.2).
 const STREAMS_MAX: u32 = 100;
 
-/// What a client may send ahead of the replicas over HTTP/2. A stream gets half, so that one whose replica does not
-/// read leaves room for the others.
+/// The connection's flow control window. Each stream gets half, so that a stream whose replica is not reading leaves
+/// capacity for the others.
 const WINDOW_BYTES: u32 = 1 << 20;
 
-/// It sends no pings to find clients that are gone: a ping waits behind the data that a slow client has yet to read.
+/// Serves the connection. It sends no keepalive pings, because a ping would queue behind the data that a slow client
+/// has not read yet.
 pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Arc<Proxy>) {
     let limits = &client.policy.limits;
     let activity = &client.activity;
@@ -56,14 +58,13 @@ pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Ar
             }
         }
     }
-    // Its two GOAWAY frames are a round trip apart, so no request crosses the close (RFC 9113, 6.8).
+    // The two GOAWAY frames are a round trip apart, so no request races with the close (RFC 9113, 6.8).
     connection.graceful_shutdown();
     tokio::select! {
         biased;
         () = accept(&mut connection, client, proxy) => {}
         () = client.member.reaches(Stage::Cut) => {}
-        // The second waits for the answer to a ping, which never comes from a client that does not read while it is
-        // idle.
+        // The second GOAWAY waits for a ping reply, which never comes if the client does not read while it is idle.
         _ = activity.quiet(limits, |now| !now.was_blocked_lately()) => {}
     }
 }
@@ -86,7 +87,7 @@ async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connecti
     }
 }
 
-/// Runs the connection until it ends. Clients end connections as they like, so an error is not logged.
+/// Drives the connection until it ends. Clients may disconnect in any way, so errors are not logged.
 async fn accept(connection: &mut Connection<ClientStream, Piece>, client: &Arc<Client>, proxy: &Arc<Proxy>) {
     let mut poll_accept = |waker: &mut Context<'_>| {
         let accepted = connection.poll_accept(waker);
@@ -121,13 +122,13 @@ fn respond(
             let mut answering = pin!(proxy.answer(&open.client, Request::from_parts(head, body), &interims));
             poll_fn(|waker| {
                 let polled = answering.as_mut().poll(waker);
-                // The crate would send an interim answer even after a reset.
+                // h2 would send an interim response even after a reset.
                 if sender.poll_reset(waker).is_ready() {
                     return Poll::Ready(None);
                 }
                 for mut interim in interims.take() {
                     http2_body::keep_out_of_table(interim.headers_mut());
-                    // It refuses only the fields of a connection, and those were removed.
+                    // h2 rejects only connection-specific headers, which have already been removed.
                     let _ = sender.send_informational(interim);
                 }
                 polled.map(Some)

@@ -1,4 +1,4 @@
-//! The HTTPS requests of an order, with bounds on everything that the authority sends.
+//! Sends the HTTPS requests of an ACME order, and limits everything that the CA sends back.
 
 use std::{
     pin::Pin,
@@ -19,16 +19,16 @@ use postroad_runtime::locks::lock;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
-/// How long one request may take. An authority issues the certificate within one.
+/// The timeout of one request. A CA issues the certificate within a single request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The largest answer. The answer with the certificate chain has a few KiB.
+/// The maximum response size. The response with the certificate chain is a few KiB.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone)]
 pub(super) struct Transport {
     client: web::Client,
-    /// How long the authority has asked to be left alone, in its last error.
+    /// The `Retry-After` delay from the CA's last error.
     retry_after: Arc<Mutex<Duration>>,
 }
 
@@ -92,13 +92,13 @@ impl HttpClient for Transport {
     }
 }
 
-/// The library panics on a directory or a `newNonce` that is no URL.
+/// Validates a URL. The library panics if the directory or `newNonce` is not a valid URL.
 fn check_url(url: &str) -> Result<(), String> {
     url.parse::<Uri>().map(drop).map_err(|error| format!("the authority's directory has an invalid URL: {error}"))
 }
 
-/// Describes an error that the library would not understand. It reads a problem document (RFC 8555, 6.7) only in the
-/// answer to a POST, and takes a redirect for a success.
+/// Describes an error that the library would not understand. It parses a problem document (RFC 8555, 6.7) only in the
+/// response to a POST, and it treats a redirect as success.
 fn unexpected(method: &Method, path: &str, status: StatusCode, body: &Value) -> Option<String> {
     let is_understood = method == Method::POST && !status.is_redirection() && body["type"].is_string();
     let detail = body["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();

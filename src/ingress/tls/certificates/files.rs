@@ -1,4 +1,4 @@
-//! The certificates in this host's files: `http.certificate`, and those in the directory `http.certificates`.
+//! Loads certificates from this host's files: `http.certificate` and the `http.certificates` directory.
 
 use std::{
     collections::BTreeMap,
@@ -12,28 +12,29 @@ use postroad_host::{config::http::Http, output::errors::Failure, system::certifi
 
 use super::table::Held;
 
-/// The most entries of the directory. All are read twice a minute, and a wrong path must not make that a burden.
+/// The maximum number of directory entries. All entries are read twice a minute, and a wrong path must not make that
+/// expensive.
 const ENTRIES_MAX: usize = 4_000;
 
 const LAYOUT: &str = "The directory http.certificates holds only NAME.pem, NAME.crt or NAME.cer with NAME.key, and \
                       directories with fullchain.pem and privkey.pem. All are PEM: the chain, leaf first, and its key";
 
-/// The certificates that the files held when they were last usable.
+/// The last usable version of each certificate file.
 #[derive(Clone, Default)]
 pub(super) struct Files {
     /// `http.certificate` and `http.key`.
     fallback: Option<(PathBuf, PathBuf)>,
     directory: Option<PathBuf>,
-    /// Why the keys of the configuration do not fit each other.
+    /// Set if the configuration keys are inconsistent.
     misconfigured: Option<Failure>,
     /// The usable certificates, by path.
     held: BTreeMap<PathBuf, Arc<Held>>,
-    /// Why the last reading could not use a certificate, by its path.
+    /// The errors of the last scan, by certificate path.
     failures: BTreeMap<PathBuf, Failure>,
 }
 
 impl Files {
-    /// The files that a configuration names. They are not read yet.
+    /// Collects the paths from a configuration, without reading the files.
     pub(super) fn of(config: &Http) -> Self {
         let wrong = if config.certificate.is_some() != config.key.is_some() {
             Some(("only one of http.certificate and http.key is set", "Set both, or neither"))
@@ -55,7 +56,8 @@ impl Files {
         }
     }
 
-    /// Reads all files again. A certificate that has become unusable stays as it was, since it may be half written.
+    /// Rereads all files. If a file has become unusable, its previous certificate is kept, because the file may be
+    /// partially written.
     pub(super) fn read(mut self) -> Self {
         let mut held = BTreeMap::new();
         let mut failures = BTreeMap::new();
@@ -100,7 +102,7 @@ impl Files {
         self.fallback.as_ref().map(|(certificate, _)| certificate)
     }
 
-    /// `http.certificate`.
+    /// Returns the certificate from `http.certificate`.
     pub(super) fn fallback(&self) -> Option<&Arc<Held>> {
         self.held.get(self.fallback_path()?)
     }
@@ -113,7 +115,8 @@ impl Files {
         self.misconfigured.iter().chain(self.failures.values())
     }
 
-    /// What keeps the TLS port closed: a wrong configuration, or an `http.certificate` that was never usable.
+    /// Returns the error that keeps the TLS port closed: an invalid configuration, or an `http.certificate` that was
+    /// never usable.
     pub(super) fn obstacle(&self) -> Option<&Failure> {
         let never_usable = self.fallback_path().filter(|path| !self.held.contains_key(*path));
         self.misconfigured.as_ref().or_else(|| self.failures.get(never_usable?))
@@ -142,7 +145,7 @@ fn load(certificate: &Path, key: PathBuf, is_fallback: bool) -> Result<Held, Fai
     }
 }
 
-/// The file of each certificate in a directory, with the file of its key.
+/// Maps each certificate file in a directory to its key file.
 fn list(directory: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
     let entries = fs::read_dir(directory)?.take(ENTRIES_MAX + 1).collect::<io::Result<Vec<_>>>()?;
     if entries.len() > ENTRIES_MAX {
@@ -153,7 +156,7 @@ fn list(directory: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
     let pair = |path: PathBuf| {
         if path.is_dir() {
             let chain = path.join("fullchain.pem");
-            // A directory that this user cannot enter is reported, and not skipped.
+            // An inaccessible directory is reported instead of skipped.
             return (!matches!(chain.try_exists(), Ok(false))).then(|| (chain, path.join("privkey.pem")));
         }
         let key = Some(path.with_extension("key")).filter(|key| !matches!(key.try_exists(), Ok(false)));

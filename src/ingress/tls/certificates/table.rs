@@ -1,4 +1,4 @@
-//! Which certificate a client gets for the name that it asks for.
+//! Selects the certificate for the server name that a client requests.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -11,7 +11,7 @@ use postroad_trust::server_names;
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(super) key: Arc<CertifiedKey>,
-    /// The names for which it is shown, in lower case.
+    /// The lowercase names for which the certificate is served.
     pub(super) names: Vec<String>,
     pub(crate) validity: Validity,
     pub(super) source: Source,
@@ -24,7 +24,7 @@ impl Held {
         Ok(Self { key, names, validity, source })
     }
 
-    /// Reads the key and the chain that the cluster has ordered for a name. They are shown for no other name.
+    /// Parses the key and chain that the cluster ordered for `host`. The certificate is served only for that name.
     pub(crate) fn ordered(host: &str, pem: &[u8]) -> Result<Self, String> {
         let mut held = Self::new(certificate::from_pem(pem)?, Source::Acme)?;
         held.names.retain(|name| name == host);
@@ -35,7 +35,7 @@ impl Held {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     by_name: BTreeMap<String, Vec<Arc<Held>>>,
-    /// `http.certificate`, for the clients that no other one fits.
+    /// `http.certificate`, which is used when no other certificate matches.
     fallback: Option<Arc<Held>>,
 }
 
@@ -50,8 +50,13 @@ impl Table {
         Self { by_name, fallback: fallback.cloned() }
     }
 
-    /// The best certificate that names a host: a valid one first, then a file, then the name itself before a wildcard,
-    /// and then the one that lasts longest. A wildcard stands for exactly one label (RFC 6125, 6.4.3).
+    /// Returns the best certificate for a host. A wildcard matches exactly one label (RFC 6125, 6.4.3). In order of
+    /// priority, it prefers:
+    ///
+    /// 1. a valid certificate
+    /// 2. a certificate from a file
+    /// 3. an exact name over a wildcard
+    /// 4. the latest expiry
     fn naming(&self, host: &str, now: WallTime) -> Option<&Held> {
         let under =
             |name: &str, is_exact| self.by_name.get(name).into_iter().flatten().map(move |held| (held, is_exact));
@@ -64,7 +69,7 @@ impl Table {
         best.map(|(held, _)| &**held)
     }
 
-    /// The certificate for a client that asks for this name, or for no name.
+    /// Returns the certificate for a client that requests this server name, or no name.
     pub(super) fn for_client(&self, asked: Option<&str>, now: WallTime) -> Option<&Held> {
         let host = asked.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
         host.and_then(|host| self.naming(&host, now)).or(self.fallback.as_deref())
@@ -74,11 +79,11 @@ impl Table {
     pub(super) fn for_address(&self, host: &str, now: WallTime) -> Option<&Held> {
         let fallback = self.fallback.as_deref();
         if host == "*" {
-            // Nobody knows which names clients will ask for, so any file may do.
+            // The names that clients will request are unknown, so any certificate file qualifies.
             let files = self.by_name.values().flatten().filter(|held| held.source == Source::File);
             fallback.or_else(|| files.max_by_key(|held| held.validity.expires).map(|held| &**held))
         } else if host.parse::<IpAddr>().is_ok() {
-            // A client names no IP address in its handshake (RFC 6066, 3).
+            // Clients do not send an IP address as the server name (RFC 6066, 3).
             fallback.filter(|held| held.names.iter().any(|name| name == host))
         } else {
             self.naming(host, now)

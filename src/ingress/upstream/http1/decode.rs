@@ -1,6 +1,6 @@
-//! Reads answers in HTTP/1.1 (RFC 9112). Whatever leaves the end of an answer in doubt is an error.
+//! Parses HTTP/1.1 responses (RFC 9112). Anything that makes the end of a response ambiguous is an error.
 //!
-//! A fuzz target includes this file, so it uses nothing else of the crate.
+//! A fuzz target includes this file, so it must not use anything else from the crate.
 
 use std::mem::MaybeUninit;
 
@@ -13,23 +13,23 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
 };
 
-/// The most fields of a head or of trailers. A page has some twenty, and one for each cookie.
+/// The maximum number of header or trailer fields. A typical page has about twenty, plus one per cookie.
 const FIELDS_MAX: usize = 200;
 
-/// Why an answer cannot be read.
+/// Why a response cannot be parsed.
 pub(super) type Invalid = &'static str;
 
-/// The head of an answer.
+/// A response head.
 pub(super) struct Head {
     pub(super) response: Response<()>,
-    /// As the replica has written it.
+    /// The raw bytes of the head.
     pub(super) written: Bytes,
     pub(super) framing: Framing,
-    /// Whether the replica takes another request on the connection.
+    /// Whether the replica accepts another request on the connection.
     pub(super) keeps_open: bool,
 }
 
-/// What comes next of a body.
+/// The state of the body decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
     /// The body ends after this many bytes.
@@ -44,7 +44,7 @@ pub(super) enum Framing {
 /// A body that has ended.
 pub(super) const ENDED: Framing = Framing::Length(0);
 
-/// Takes a head from the bytes, unless they do not hold all of it yet.
+/// Consumes a head from `unread`. Returns `None` if the head is incomplete.
 pub(super) fn head(unread: &mut Bytes, method: &Method) -> Result<Option<Head>, Invalid> {
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
@@ -68,11 +68,12 @@ pub(super) fn head(unread: &mut Bytes, method: &Method) -> Result<Option<Head>, 
     let headers = response.headers_mut();
     let mut keeps_open = is_current && !has_token(headers, header::CONNECTION, b"close");
     let framing = if method == Method::HEAD || status.is_informational() || matches!(status.as_u16(), 204 | 304) {
-        // A program that announces a body here may also send it, ahead of its next answer. Only 304 names a length by rule.
+        // An application that declares a body here may also send it before its next response. Only a 304 is expected to
+        // declare a length.
         let is_empty = matches!(length(headers), Ok(None | Some(0))) || status == StatusCode::NOT_MODIFIED;
         keeps_open &= is_empty && !headers.contains_key(header::TRANSFER_ENCODING);
         if status == StatusCode::NO_CONTENT {
-            // Clients of HTTP/2 refuse such an answer if it has a length.
+            // HTTP/2 clients reject a 204 response that has a length.
             headers.remove(header::CONTENT_LENGTH);
         }
         ENDED
@@ -87,9 +88,9 @@ pub(super) fn head(unread: &mut Bytes, method: &Method) -> Result<Option<Head>, 
     Ok(Some(Head { response, written, framing, keeps_open: keeps_open && framing != Framing::UntilClose }))
 }
 
-/// The values share the memory of `bytes`, in which the fields were found.
+/// Builds a header map without copying the values, which point into `bytes`.
 fn header_map(bytes: &Bytes, fields: &[Header<'_>]) -> Result<HeaderMap, Invalid> {
-    // One more field is added later: the request's id.
+    // The request id is added later as one more field.
     let mut headers = HeaderMap::with_capacity(fields.len() + 1);
     for Header { name, value } in fields {
         let name = HeaderName::from_bytes(name.as_bytes()).ok();
@@ -109,14 +110,15 @@ fn has_token(headers: &HeaderMap, name: HeaderName, token: &[u8]) -> bool {
     tokens(headers, name).any(|listed| listed.eq_ignore_ascii_case(token))
 }
 
-/// Whether a body is still encoded once its chunks are joined. The next hop would not be told so (RFC 9112, 6.1).
+/// Whether a body is still encoded after dechunking. The next hop would not be told about that encoding (RFC 9112,
+/// 6.1).
 pub(crate) fn has_unknown_coding(headers: &HeaderMap) -> bool {
     let mut codings =
         tokens(headers, header::TRANSFER_ENCODING).filter(|coding| !coding.eq_ignore_ascii_case(b"identity"));
     codings.next().is_some_and(|first| !first.eq_ignore_ascii_case(b"chunked")) || codings.next().is_some()
 }
 
-/// The announced length. If it is repeated, it has to be the same, and is passed on once.
+/// Returns the declared length. Repeated values must be equal, and are collapsed into one.
 fn length(headers: &mut HeaderMap) -> Result<Option<u64>, Invalid> {
     let number = |digits: &[u8]| {
         let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
@@ -140,7 +142,7 @@ fn length(headers: &mut HeaderMap) -> Result<Option<u64>, Invalid> {
 }
 
 impl Framing {
-    /// Takes the next frame of the body from the bytes. There is none if the body has ended, or needs more bytes.
+    /// Consumes the next body frame from `unread`. Returns `None` if the body has ended or more bytes are needed.
     pub(super) fn next(&mut self, unread: &mut Bytes) -> Result<Option<Frame<Bytes>>, Invalid> {
         const INVALID_CHUNK: Invalid = "its answer has an invalid chunk";
         while *self != ENDED && !unread.is_empty() {
@@ -155,7 +157,7 @@ impl Framing {
                     };
                     return Ok(Some(Frame::data(unread.split_to(taken as usize))));
                 }
-                // The parser would take an empty line for the last chunk.
+                // The parser would mistake an empty line for the last chunk.
                 Self::ChunkSize if !unread[0].is_ascii_hexdigit() => return Err(INVALID_CHUNK),
                 Self::ChunkSize => {
                     let parsed = httparse::parse_chunk_size(unread).map_err(|_| INVALID_CHUNK)?;
@@ -190,7 +192,8 @@ impl Framing {
 mod tests {
     use super::*;
 
-    /// The body with its trailers, and whether the connection can be reused, if the bytes come so many at a time.
+    /// Decodes a response that arrives `step` bytes at a time. Returns the body with its trailers, and whether the
+    /// connection can be reused.
     fn read(answer: &str, step: usize) -> Result<(String, bool), Invalid> {
         let (mut unread, mut known, mut body) = (Bytes::new(), None, String::new());
         for piece in answer.as_bytes().chunks(step) {

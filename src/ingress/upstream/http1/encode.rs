@@ -1,7 +1,8 @@
-//! Writes requests and interim answers as HTTP/1.1 (RFC 9112).
+//! Encodes requests and interim responses as HTTP/1.1 (RFC 9112).
 //!
-//! Their parts are checked targets and values of the `http` crate, which hold no line break. The length of a body is always
-//! written here and never copied, so the replica sees the same end of each request as this node.
+//! The inputs are validated targets and `http` crate values, which cannot contain line breaks. The body length is
+//! always computed here and never copied from the client, so the replica and this node agree on where each request
+//! ends.
 
 use std::io::Write as _;
 
@@ -19,15 +20,15 @@ use crate::{
     upstream::{exchange::has_body, upload::Upload},
 };
 
-/// Room for the head of most requests.
+/// The initial capacity, which is enough for most request heads.
 const HEAD_BYTES: usize = 1 << 10;
 
 /// The first bytes of a request.
 pub(super) struct Beginning {
-    /// Its head, and what has arrived of its body.
+    /// The head, followed by the part of the body that has already arrived.
     pub(super) bytes: Vec<u8>,
     pub(super) is_chunked: bool,
-    /// Whether the connection can take no further request.
+    /// Whether this must be the last request on the connection.
     pub(super) is_last: bool,
 }
 
@@ -59,8 +60,8 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
         }
         None => field(&mut bytes, Spelling::spell(spelling, &header::TRANSFER_ENCODING), b"chunked"),
     }
-    // The connection is not reused if the end of a message is in doubt. The replica's node does not parse chunks. A
-    // program may send a body in answer to HEAD, and may mistake the body of a GET for the next request.
+    // Do not reuse the connection if the end of a message is ambiguous. The replica's node does not parse chunks. An
+    // application may send a body in response to HEAD, and may mistake the body of a GET for the next request.
     let is_in_doubt = length.is_none_or(|length| length > 0 && head.method.is_safe()) || head.method == Method::HEAD;
     let is_last = !may_reuse || switches || logs_in || is_in_doubt;
     if is_last && !switches {
@@ -89,7 +90,7 @@ pub(crate) fn interim_answer(bytes: &mut Vec<u8>, answer: &Response<()>) {
     bytes.extend_from_slice(b"\r\n");
 }
 
-/// Writes nothing for no data, since an empty chunk would end the body.
+/// Encodes a chunk. Empty data writes nothing, because an empty chunk would end the body.
 pub(super) fn chunk(bytes: &mut Vec<u8>, data: &[u8]) {
     if !data.is_empty() {
         write!(bytes, "{:x}\r\n", data.len()).expect("a vector takes all bytes");
@@ -106,12 +107,12 @@ pub(super) fn last_chunk(bytes: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
     bytes.extend_from_slice(b"\r\n");
 }
 
-/// Programs that name headers as CGI does cannot tell an underscore from a hyphen.
+/// Also matches underscores, because applications with CGI-style header names cannot tell them from hyphens.
 fn is_framing(name: &HeaderName) -> bool {
     matches!(name.as_str(), "content-length" | "content_length" | "transfer-encoding" | "transfer_encoding")
 }
 
-/// After these two schemes a server may take all later requests of the connection for those of the same user (RFC 4559, 6).
+/// With NTLM or Negotiate, a server may attribute all later requests on the connection to the same user (RFC 4559, 6).
 fn authenticates_connection(credentials: &[u8]) -> bool {
     let scheme = credentials.split(|byte| *byte == b' ').next().unwrap_or_default();
     scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate")
@@ -131,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    // The replica's node finds the next request exactly where this node says that one may follow.
+    // The replica's node must find the next request exactly where this node allows one to follow.
     #[test]
     fn a_request_has_the_length_of_its_body_whatever_its_client_has_said() {
         let sum = Some(Box::new(HeaderMap::from_iter([(HeaderName::from_static("sum"), HeaderValue::from(7))])));
