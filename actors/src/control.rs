@@ -1,23 +1,42 @@
-//! The control plane, as a capability of a node: its connections to control nodes, and its member of their Raft group.
+//! The actors and tasks that implement the control plane on a node: its connections to control nodes and, on a control
+//! node, its member of the Raft group.
 //!
-//! - [`context`]: what its actors share
-//! - `connections`: the connections to control nodes, over which snapshots come; `reporting`: how reports go
-//! - `leader`: what only the leader does; `level`: how the format level rises; `expulsion`: how revoked members go
-//! - `verdicts`: how the vote on relays enters the log
-//! - `clock`: when a node follows its host's clock after a jump
-//! - [`service`]: what a control node answers; `inbound`: to whom, and how much; `joining`: hosts that join
-//! - `poll`: when it sends a snapshot; `publisher`: how it builds one; `signer`: how it signs
-//! - `reports`: what it keeps of reports; `forward`: how it passes them to the leader
-//! - [`client`]: how control nodes call each other; [`remote`]: how one node reads a page of another, or has it act
-//! - `tunnel`: how a control node gets a stream to any node
-//! - `certificate`: how a node gets its next certificate; [`renewal`]: the same at an operator's request
-//! - `role`: how a node takes the role that the cluster has given it
-//! - `stale_policy`: what a relay tells the audit when it reconnects; `pinning`: whom a control node keeps trusting
-//! - [`secrets`]: how a secret is set; [`secret_keys`]: how its key gets to the nodes that may have it
-//! - [`archives`]: how the archive of a release gets to a node
-//! - `search`: how a node finds a restored control node; `evidence`: what it shows that of the time before
-//! - `log_trace`: trace spans of entries of the Raft log
-//! - [`status`] and `problems`: its part of `status`
+//! On every node:
+//!
+//! - [`context`]: the state shared by these actors
+//! - `connections`: the connections to control nodes, which deliver snapshots
+//! - `reporting`: sends this node's reports
+//! - `clock`: decides when to follow a jump in the host's clock
+//! - `certificate`: renews the node's certificate
+//! - [`renewal`]: does the same at an operator's request
+//! - `role`: adopts the role that the cluster has assigned
+//! - `stale_policy`: audits how long a relay ran on an old policy
+//! - `search`: finds a restored control node
+//! - `evidence`: shows a restored control node the node's last snapshot
+//! - [`remote`]: calls the API of another node
+//! - [`secret_keys`]: distributes the keys of secrets to authorized nodes
+//! - [`archives`]: distributes release archives
+//! - [`status`] and `problems`: the control plane sections of `status`
+//!
+//! On control nodes:
+//!
+//! - [`service`]: handles requests from nodes
+//! - `inbound`: tracks connected nodes and limits their resource use
+//! - `joining`: handles hosts that join
+//! - `poll`, `publisher`, `signer`: decide when to send a snapshot, build it, and sign it
+//! - `reports`, `forward`: hold reports and forward them to the leader
+//! - [`client`]: calls other control nodes
+//! - `tunnel`: opens a stream to any node
+//! - `pinning`: keeps trusting the agreed control nodes if a snapshot falsely revokes them
+//! - [`secrets`]: sets secrets
+//! - `log_trace`: records trace spans for Raft log entries
+//!
+//! On the leader:
+//!
+//! - `leader`: the actor for the leader's duties
+//! - `level`: raises the format level
+//! - `expulsion`: removes revoked members from the Raft group
+//! - `verdicts`: writes the results of the vote on relays to the log
 
 pub mod archives;
 pub(crate) mod backup;

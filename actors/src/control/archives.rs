@@ -1,6 +1,7 @@
-//! How the archives of releases travel. Only control nodes are reachable by all, so they keep the archives, and each
-//! node pulls one over the connections that it has. A control node needs no trust for this: the receiver checks the
-//! hash.
+//! Distributes release archives to nodes.
+//!
+//! Only control nodes are reachable from every node, so they store the archives, and each node downloads over its
+//! existing connections. The control node does not have to be trusted, because the receiver verifies the hash.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,26 +21,28 @@ use crate::ports::{
     sleep,
 };
 
-/// The pause after no control node had the archive. One that lacks it begins to fetch it when it is asked.
+/// The pause after a round in which no control node had the archive. A control node that does not have it starts
+/// fetching it when asked.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a control node that could not fetch an archive for others fetches none. It bounds the lines in its log.
+/// How long a control node stops fetching archives for others after a failure. This limits log noise.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// How often an archive is fetched although its hash was wrong. The first try may have continued the bytes of another
-/// control node, and each further try asks the next control node first.
+/// The maximum number of downloads that may end with a wrong hash. The first attempt may have resumed from another
+/// control node's bytes, and each retry starts with the next control node.
 const DAMAGED_MAX: usize = 4;
 
-/// The releases on this host.
+/// Returns the store of releases on this host.
 ///
 /// # Errors
-/// When the node was started without that port.
+///
+/// Fails if the node was started without a release store.
 pub fn store(context: &ControlContext) -> Result<&Arc<dyn ReleaseStore>, Refusal> {
     let missing = || Refusal::new(code::RELEASE_UNAVAILABLE, "this node keeps no releases", "Ask another node");
     context.releases_here.as_ref().ok_or_else(missing)
 }
 
-/// Answers the request for a part.
+/// Handles a request for part of an archive.
 pub(super) async fn give(
     context: &Arc<ControlContext>,
     id: Digest,
@@ -53,8 +56,8 @@ pub(super) async fn give(
         let bytes = store.read(id, offset.min(held.bytes), ARCHIVE_PART_BYTES).await?;
         return Ok(ArchivePart::Found { total: held.bytes, bytes });
     }
-    // Plain nodes share one permit to fetch, and control nodes have another. Any node may ask for any hash, and must
-    // not be able to hold up an upload that way.
+    // Plain nodes share one fetch permit, and control nodes have a separate one. Any node may request any hash, and
+    // must not be able to block an upload that way.
     let fetching = Arc::clone(&context.fetching_archive[usize::from(is_for_control)]);
     if fetch_missing && let Ok(permit) = fetching.try_acquire_owned() {
         let context = Arc::clone(context);
@@ -69,12 +72,12 @@ pub(super) async fn give(
     Ok(ArchivePart::Missing { received: held.bytes })
 }
 
-/// Has every other control node fetch an archive that this one has, and returns how far each is.
+/// Asks every other control node to fetch an archive that this node has, and returns the progress of each.
 pub async fn spread(context: &Arc<ControlContext>, id: Digest) -> BTreeMap<NodeId, Result<Held, String>> {
     let mut asking = JoinSet::new();
     for other in sources(context) {
         let context = Arc::clone(context);
-        // The offset is beyond the end, so that the answer carries no bytes.
+        // The offset is past the end, so the response carries no data.
         let request = ControlRequest::ArchiveRead { id, offset: u64::MAX, fetch_missing: true };
         asking.spawn(async move {
             let held = ask(&context, other, &request, CALL_TIMEOUT).await.map(|part| match part {
@@ -120,14 +123,14 @@ async fn ask(
     }
 }
 
-/// The fetching of one archive.
+/// The download of one archive.
 struct Download<'a> {
     context: &'a ControlContext,
     id: Digest,
-    /// Its size, where the log has said it.
+    /// The archive's size, if the log has recorded it.
     total: Option<u64>,
-    /// Whether this node needs it itself. Only then does it wait, and make others fetch: two control nodes would
-    /// otherwise keep each other looking for an archive that nobody has.
+    /// Whether this node needs the archive itself. Only then does it wait and ask others to fetch it. Otherwise two
+    /// control nodes would keep each other searching for an archive that nobody has.
     is_own: bool,
 }
 
@@ -138,7 +141,7 @@ impl Download<'_> {
         let mut damaged = 0;
         let mut furthest = 0;
         let mut progressed = node.now();
-        // Nodes begin with different control nodes, which spreads the load.
+        // Nodes start with different control nodes to spread the load.
         let mut first = node.me.0 as usize;
         let mut why = "this node is connected to no control node".to_owned();
         loop {
@@ -175,7 +178,8 @@ impl Download<'_> {
         }
     }
 
-    /// Takes parts from one control node until the archive is whole. Otherwise it returns why that node gave no more.
+    /// Downloads parts from one control node. Returns `None` once the archive is complete, or the reason why that node
+    /// stopped providing parts.
     async fn pull(&self, store: &dyn ReleaseStore, source: NodeId) -> Result<Option<String>, Refusal> {
         let id = self.id;
         let mut held = store.held(self.id).await?;
@@ -187,7 +191,7 @@ impl Download<'_> {
                 Ok(ArchivePart::Missing { .. }) => return Ok(Some(format!("{source} does not have it"))),
                 Err(why) => return Ok(Some(why)),
             };
-            // With short parts, a control node could keep this node busy for ever.
+            // Reject short parts, with which a control node could keep this node busy forever.
             let expected = total.saturating_sub(held.bytes).min(ARCHIVE_PART_BYTES);
             if *known.get_or_insert(total) != total || bytes.len() as u64 != expected {
                 return Ok(Some(format!("{source} has sent a part of the wrong size")));

@@ -1,4 +1,4 @@
-//! The backup of a running cluster's state. `recovery` restores it.
+//! Takes a backup of a running cluster's state, which `recovery` can restore.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,8 @@ use crate::context::NodeContext;
 /// The first level at which nodes follow a restored control node.
 const LEVEL: Level = Level(2);
 
-/// Everything that a new control node needs beside the authority. It has no private key of any node, so it gives no
-/// rights in the cluster. It does reveal every secret.
+/// Everything that a new control node needs, apart from the authority (the cluster's root CA). It contains no node's
+/// private key, so it grants no access to the cluster, but it does reveal every secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     pub state: ClusterState,
@@ -39,14 +39,15 @@ impl Message for Backup {
 }
 
 impl Backup {
-    /// Takes a backup on a control node. Also returns the secrets whose keys no control node has given.
+    /// Takes a backup on a control node. Also returns the secrets whose keys no control node could provide.
     ///
     /// # Errors
-    /// On another node, and below format level 2.
+    ///
+    /// Fails if this is not a control node, or below format level 2.
     pub async fn take(context: &ControlContext) -> Result<(Self, Vec<Name>), Refusal> {
         let group = context.group().ok_or_else(client::not_control)?;
         postroad_cluster::capability::ClusterInfo::check_level(&*group.state(), LEVEL)?;
-        // Before the keys are fetched, so that they include those of this state.
+        // Copy the state before fetching keys, so that the keys cover this state.
         let state = ClusterState::clone(&group.state());
         secret_keys::fetch_missing(context).await;
         let held = state.sealed().filter_map(|sealed| context.node.keyring.get(sealed.key));
@@ -63,7 +64,7 @@ impl Backup {
         codec::encode(self)
     }
 
-    /// The backup as its file has it before the encryption. `node` has taken it.
+    /// Returns the backup's file contents before encryption. `node` is the node that took the backup.
     #[doc(hidden)]
     #[must_use]
     pub fn to_document(&self, node: &NodeContext) -> BackupDocument {

@@ -1,5 +1,7 @@
-//! How a node gets its next certificate. A control node issues its own; every other one is given it by a control node:
-//! over an open connection, or, once the last one has expired and nobody accepts it any more, by proving its key.
+//! Renews a node's certificate.
+//!
+//! A control node issues its own certificate. Any other node requests one from a control node over an open connection.
+//! If its certificate has already expired and is no longer accepted, the node proves possession of its key instead.
 
 use std::{
     fmt,
@@ -28,26 +30,26 @@ use postroad_trust::{Fingerprint, Subject, TrustError};
 use super::ControlContext;
 use crate::{context::NodeContext, identity::NodeIdentity};
 
-/// Why a node has no new certificate.
+/// Why a certificate renewal failed.
 #[derive(Debug)]
 pub(crate) enum RenewError {
     /// No control node is connected.
     NoControl,
-    /// A control node refused.
+    /// A control node rejected the request.
     Refused(NodeId, Refusal),
-    /// A control node answered something else.
+    /// A control node sent an unexpected response.
     Unexpected(NodeId),
-    /// A control node did not answer.
+    /// A control node did not respond.
     Call(CallError),
-    /// The certificate has expired, and no control node gave another one.
+    /// The certificate has expired, and no control node issued a new one.
     Join(JoinError),
-    /// There is no socket to ask from.
+    /// No socket could be opened for the request.
     Socket(std::io::Error),
     /// The new certificate is invalid, or was not issued.
     Untrusted(TrustError),
-    /// The new certificate is another node's.
+    /// The new certificate belongs to another node.
     OtherNode,
-    /// The new certificate was not stored.
+    /// The new certificate could not be stored.
     Store(StoreError),
 }
 
@@ -67,7 +69,8 @@ impl fmt::Display for RenewError {
     }
 }
 
-/// A certificate for this node by its own issuing key; `None` if the authority has certified none.
+/// Issues a certificate for this node with its own issuing key. Returns `None` if the authority has not certified such
+/// a key.
 pub(crate) fn issue_own(
     identity: &NodeIdentity,
     wall: WallTime,
@@ -78,7 +81,7 @@ pub(crate) fn issue_own(
     Some(issuer.and_then(|issuer| issuer.issue(&subject, identity.key().public(), wall, entropy)))
 }
 
-/// Gets a certificate for the present key, stores it and uses it from now on.
+/// Obtains a certificate for the current key, stores it, and starts using it.
 pub(crate) async fn renew(control: &ControlContext) -> Result<Certificate, RenewError> {
     let node = &control.node;
     let identity = node.stored_identity();
@@ -91,7 +94,7 @@ pub(crate) async fn renew(control: &ControlContext) -> Result<Certificate, Renew
     install(node, chain)
 }
 
-/// Asks each connected control node.
+/// Requests a certificate from each connected control node in turn.
 pub(super) async fn by_connection(
     control: &ControlContext,
     identity: &NodeIdentity,
@@ -109,36 +112,36 @@ pub(super) async fn by_connection(
     Err(last)
 }
 
-/// Proves the key to any control node that is reached.
+/// Requests a certificate from any reachable control node by proving possession of the key.
 async fn by_key(node: &NodeContext, identity: &NodeIdentity) -> Result<Vec<Vec<u8>>, RenewError> {
     let controls: Vec<String> = identity.controls.values().cloned().collect();
     Ok(Claimant::of(node, identity).ask(&controls).await?.chain)
 }
 
-/// A node that asks control nodes for a certificate by its key alone.
+/// A node that requests a certificate from control nodes using only its key.
 pub(crate) struct Claimant<'a> {
     pub(crate) identity: &'a NodeIdentity,
     pub(crate) network: &'a Arc<dyn Network>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    /// The local address to ask from.
+    /// The local address to send from.
     pub(crate) local: IpAddr,
 }
 
 impl<'a> Claimant<'a> {
-    /// A node that runs.
+    /// Creates a claimant for a running node.
     pub(crate) fn of(node: &'a NodeContext, identity: &'a NodeIdentity) -> Self {
         let clock = node.clock.clone();
         let entropy = Arc::clone(&node.entropy);
         Self { identity, network: &node.network, clock, entropy, local: node.settings.outbound.ip() }
     }
 
-    /// Asks the control nodes at these addresses, one after the other.
+    /// Tries the control nodes at these addresses in turn.
     pub(crate) async fn ask(&self, controls: &[String]) -> Result<Joined, RenewError> {
         self.claim(controls, JoinClaim::Key { node: self.identity.node, key: self.identity.key() }).await
     }
 
-    /// The same with any proof.
+    /// Like `ask`, with any kind of proof.
     pub(crate) async fn claim(&self, controls: &[String], claim: JoinClaim) -> Result<Joined, RenewError> {
         let udp = self.network.udp_bind(SocketAddr::new(self.local, 0)).map_err(RenewError::Socket)?;
         let clock = Arc::clone(&self.clock);
@@ -158,7 +161,7 @@ impl<'a> Claimant<'a> {
     }
 }
 
-/// The addresses of each control node, and those that have none with the reason.
+/// Resolves each control node's address. Returns the resolved addresses, and the failures with their reasons.
 pub(crate) async fn resolve(network: &dyn Network, seeds: &[String]) -> (Vec<Vec<SocketAddr>>, Vec<(String, String)>) {
     let mut found = Vec::new();
     let mut failed = Vec::new();
@@ -172,7 +175,7 @@ pub(crate) async fn resolve(network: &dyn Network, seeds: &[String]) -> (Vec<Vec
     (found, failed)
 }
 
-/// Uses a new certificate from now on, in open connections too.
+/// Installs a new certificate, which also applies to open connections.
 pub(crate) fn install(context: &NodeContext, chain: Vec<Vec<u8>>) -> Result<Certificate, RenewError> {
     let key = context.stored_identity().key();
     let trust = context.credentials.trust.current();

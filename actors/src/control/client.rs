@@ -1,6 +1,6 @@
-//! Sends requests to other control nodes: Raft's messages, and commands for the leader.
+//! Sends requests to other control nodes, such as Raft messages and commands for the leader.
 //!
-//! There is one connection to each control node, which is dialled when it is first needed.
+//! There is one connection to each control node, which is dialed on first use.
 
 use std::{
     borrow::Borrow,
@@ -36,20 +36,20 @@ use crate::{
     ports::sleep,
 };
 
-/// Why a control node gave no answer.
+/// Why a request to a control node got no response.
 #[derive(Debug)]
 pub enum ControlError {
-    /// This node is not up yet, or not any more.
+    /// This node has not started yet, or has stopped.
     NotUp,
     /// This node does not know the control node's address.
     NoAddress(NodeId),
     /// The connection was not established.
     Dial(DialError),
-    /// Dialling the control node took too long.
+    /// Dialing the control node timed out.
     Silent(NodeId),
-    /// The request was sent and got no answer. The control node may have acted on it.
+    /// The request was sent but got no response. The control node may have acted on it.
     Call(CallError),
-    /// The control node's release does not know the request.
+    /// The control node's release does not support the request.
     Older(NodeId),
 }
 
@@ -69,8 +69,8 @@ impl fmt::Display for ControlError {
 impl std::error::Error for ControlError {}
 
 impl ControlError {
-    /// The refusal that this error stands for, if the control node has closed the connection because this node was
-    /// removed. The close often comes before the response that would have said so.
+    /// Converts this error to a `Refusal` if the control node closed the connection because this node was removed. The
+    /// close often arrives before the response that would have said so.
     #[must_use]
     pub fn removal(&self) -> Option<Refusal> {
         let closed = match self {
@@ -99,7 +99,7 @@ pub struct ControlClient {
 }
 
 impl ControlClient {
-    /// The client gets its context late, because the context holds the consensus, which is built with the client.
+    /// Sets the context after construction, because the context holds the consensus, which is built with the client.
     pub(crate) fn set_node(&self, context: &Arc<ControlContext>) {
         let _ = self.context.set(Arc::downgrade(context));
     }
@@ -113,7 +113,7 @@ impl ControlClient {
         self.context.get().and_then(Weak::upgrade).ok_or(ControlError::NotUp)
     }
 
-    /// The open connection to a control node, or else a new one.
+    /// Returns the open connection to a control node, dialing a new one if needed.
     pub(super) async fn connection(&self, to: NodeId) -> Result<Connection, ControlError> {
         let context = self.live_context()?;
         let slot = Arc::clone(lock(&self.open).entry(to).or_default());
@@ -150,7 +150,7 @@ impl ControlClient {
     }
 
     /// Like [`Self::ask`], for a request that depends on the format level. `choose` gets the highest level that both
-    /// ends read, and returns `None` if that level has no such request.
+    /// ends support, and returns `None` if that level has no such request.
     pub(super) async fn ask_with<R: Borrow<ControlRequest>>(
         &self,
         to: NodeId,
@@ -163,7 +163,7 @@ impl ControlClient {
         connection.call_at::<ControlRequest, _>(level, request.borrow(), within).await.map_err(ControlError::Call)
     }
 
-    /// The release of each node, as this control node and all others that answer in time have heard it.
+    /// Returns each node's release, merged from this control node and all others that respond in time.
     pub async fn announcements(self: &Arc<Self>, context: &ControlContext) -> Announcements {
         let controls = context.group().map(|group| group.state().controls()).unwrap_or_default();
         let mut asking = JoinSet::new();
@@ -186,14 +186,14 @@ impl ControlClient {
                     announced.insert(node, Announced::now(Release::unannounced()));
                 }
                 Some(_) => {}
-                // All have answered, or the time is up.
+                // All have responded, or the timeout has expired.
                 None => return announced,
             }
         }
     }
 }
 
-/// A control node's address: from the cluster's state if that has it, or else from this node's stored identity.
+/// Looks up a control node's address in the cluster's state, falling back to this node's stored identity.
 fn address(context: &ControlContext, to: NodeId) -> Option<String> {
     let agreed = context.consensus.as_ref().and_then(|consensus| consensus.state().controls().remove(&to));
     agreed.or_else(|| context.node.stored_identity().controls.remove(&to))
@@ -216,16 +216,17 @@ impl RaftTransport for ControlTransport {
     }
 }
 
-/// Sends a command to the leader, wherever it is, and returns the outcome.
+/// Sends a command to the current leader and returns the outcome.
 ///
-/// If there is no leader, this waits for an election. Once the group has been without one for [`AWAIT_LEADER_TIMEOUT`],
-/// it refuses at once. A command that may have taken effect is never sent again.
+/// If there is no leader, this waits for an election. Once the group has had no leader for [`AWAIT_LEADER_TIMEOUT`], it
+/// fails immediately. A command that may have taken effect is never resent.
 ///
 /// # Errors
-/// A refusal that says why the leader was not reached, and whether the command may still take effect.
+///
+/// The error says why the leader was not reached, and whether the command may still take effect.
 pub(crate) async fn propose(context: &ControlContext, command: Command) -> Result<Outcome, Refusal> {
     let result = send_to_leader(context, command).await;
-    // If the cluster's format level is too low, the refusal should name the nodes whose releases hold it back.
+    // If the cluster's format level is too low, the error should list the nodes whose releases hold it back.
     if let Ok(Outcome::Refused(refusal)) | Err(refusal) = &result
         && refusal.code == code::LEVEL_TOO_LOW
         && let Some(group) = context.group()
@@ -236,8 +237,8 @@ pub(crate) async fn propose(context: &ControlContext, command: Command) -> Resul
     result
 }
 
-/// Proposes the command here, and forwards it if another node leads. Tries again until it reaches a leader or the time
-/// is up.
+/// Proposes the command locally, and forwards it if another node is the leader. Retries until it reaches a leader or
+/// times out.
 async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Outcome, Refusal> {
     let consensus = context.consensus.as_ref().ok_or_else(not_control)?;
     let deadline = context.node.now().saturating_add(AWAIT_LEADER_TIMEOUT);
@@ -267,12 +268,12 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
     }
 }
 
-/// How an attempt to forward a command to the leader has ended.
+/// The result of forwarding a command to the leader.
 enum Forwarded {
     Answered(Outcome),
-    /// The command was refused, or may have taken effect. It must not be sent again.
+    /// The command was rejected, or may have taken effect. It must not be resent.
     Failed(Refusal),
-    /// No leader has received the command, so it may be sent again.
+    /// No leader received the command, so it is safe to resend.
     NotDelivered(Refusal),
 }
 
@@ -299,15 +300,17 @@ async fn forward(context: &ControlContext, leader: NodeId, command: &Command) ->
 
 /// Proposes an action that concerns this node itself.
 ///
-/// A member of the Raft group sends it to the leader. Any other node sends it to a control node that it is connected
-/// to, which forwards it. This waits up to [`AWAIT_LEADER_TIMEOUT`] for a control node that accepts it.
+/// A member of the Raft group sends it to the leader. Any other node sends it to a connected control node, which
+/// forwards it. This waits up to [`AWAIT_LEADER_TIMEOUT`] for a control node to accept it.
 ///
 /// # Errors
-/// The cluster's refusal, `CERTIFICATE_REVOKED` if this node was removed, or that no control node accepted it.
+///
+/// Fails if the cluster rejects the action, if no control node accepts it, or with `CERTIFICATE_REVOKED` if this node
+/// was removed.
 pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(), Refusal> {
     let command = Command { at: context.node.wall(), proposer: context.node.me, expected: None, action };
-    // A control node that knows no leader goes the way of an ordinary node. It may be able to reach the others although
-    // they cannot reach it.
+    // A control node that knows of no leader takes the same path as an ordinary node. It may be able to reach the
+    // others even though they cannot reach it.
     if context.group().is_some_and(|group| group.leader().is_some()) {
         return match propose(context, command).await? {
             Outcome::Refused(refusal) => Err(refusal),
@@ -323,7 +326,7 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
             match answer.map_err(ControlError::Call) {
                 Ok(ControlResponse::Outcome(Outcome::Refused(refusal))) => return Err(refusal),
                 Ok(ControlResponse::Outcome(_)) => return Ok(()),
-                // Another control node would refuse too. That includes a revoked certificate, which all of them reject.
+                // Any other control node would reject it too. That includes a revoked certificate.
                 Ok(ControlResponse::Refused(refusal))
                     if !refusal.code.kind().may_help_elsewhere() || refusal.code == code::CERTIFICATE_REVOKED =>
                 {
@@ -345,7 +348,7 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
     }
 }
 
-/// The hint for when no control node has led for as long as an election may take.
+/// The hint shown when there has been no leader for longer than an election should take.
 const START_CONTROLS: &str = "Start the control nodes that are down. See which they are, and how to go on if they are lost \
                               for good: postroad status";
 
@@ -358,7 +361,7 @@ fn no_leader(found: &str, hint: &str) -> Refusal {
     Refusal::new(code::NO_LEADER, format!("the leader was not reached: {found}"), hint)
 }
 
-/// The refusal of what only a control node can do.
+/// The error for an operation that only a control node can perform.
 #[must_use]
 pub fn not_control() -> Refusal {
     Refusal::new(
@@ -368,7 +371,7 @@ pub fn not_control() -> Refusal {
     )
 }
 
-/// How long the other control nodes may take to name the releases that they know. It is short because a command waits.
+/// How long to wait for the other control nodes' release announcements. It is short because a command is waiting.
 const RELEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request to the leader may take.
@@ -387,7 +390,7 @@ mod tests {
             (ClosedBy::Peer, "STOPPING", "it quotes an error (CERTIFICATE_REVOKED)", false),
             // This node has closed the connection because the control node was removed.
             (ClosedBy::Local, "CERTIFICATE_REVOKED", "n2 was removed", false),
-            // Anybody on the way can forge the close of a handshake.
+            // Anyone on the network path can forge a close during the handshake.
             (ClosedBy::Network, "CERTIFICATE_REVOKED", "n1 was removed", false),
         ] {
             let failure = CallFailure::Closed(CloseReason { by, code: code.to_owned(), reason: reason.to_owned() });

@@ -1,8 +1,8 @@
-//! When a node follows its host's clock after that has jumped forward.
+//! Decides when a node follows a forward jump in its host's clock.
 //!
-//! A node's time never goes back, so it does not follow a jump by itself. But the jump may be the correction of a clock
-//! that was behind when the host started. So the node follows once another control node has that time, and the leader also
-//! once the hosts of most nodes have it.
+//! A node's time never goes back, so it does not follow a jump automatically. However, the jump may correct a clock
+//! that was behind at boot. The node therefore follows once another control node confirms the new time. The leader also
+//! follows once the hosts of most nodes have that time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,20 +15,20 @@ use postroad_core::time::{MonotonicTime, WallTime};
 use super::{ControlContext, certificate::Claimant};
 use crate::{addresses, ports::sleep};
 
-/// How often a node checks its host's clock while it reaches the cluster. A delay then does little harm.
+/// How often a node checks its host's clock while it can reach the cluster, when a delay does little harm.
 const LOOK_INTERVAL: Duration = Duration::from_mins(1);
 
-/// How often it checks while it does not reach the cluster, because its wrong time may be the cause.
+/// How often it checks while it cannot reach the cluster, because its wrong time may be the cause.
 const LOOK_INTERVAL_CUT_OFF: Duration = Duration::from_secs(5);
 
-/// The least time between two rounds of questions. Each costs the control nodes a handshake and a certificate.
+/// The minimum time between two rounds of requests. Each round costs the control nodes a handshake and a certificate.
 const ASK_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The longest jump that the only node of a cluster follows, which nobody can confirm. That covers a wrong time zone and
-/// a night without power, and no certificate expires by it.
+/// The largest jump that a single-node cluster follows without confirmation. It covers a wrong time zone or an
+/// overnight power outage, and is too short to expire a certificate.
 const LONE_JUMP_MAX: Duration = Duration::from_hours(24);
 
-/// Runs for as long as the node does.
+/// Watches the host's clock for the lifetime of the node.
 pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
     let node = &context.node;
     let host = context.node.clock.of_host();
@@ -46,7 +46,7 @@ pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
                     seconds,
                     "the cluster confirms that the host's clock was set forward, so this node follows"
                 );
-                // Its certificate may be due now.
+                // The certificate may now be due for renewal.
                 if let Some(root) = addresses::node(&node.registry) {
                     let _ = root.send(node::Event::RenewTimer);
                 }
@@ -62,8 +62,8 @@ fn is_cut_off(context: &ControlContext) -> bool {
         || context.group().is_some_and(|group| group.leader().is_none())
 }
 
-/// Whether this node leads, and the clocks of most hosts are about `jump` ahead of its time, as its own host's clock
-/// is. After a power cut all control nodes may have started behind, and then none can confirm another's time.
+/// Whether this node is the leader and most hosts' clocks are, like its own host's, about `jump` ahead of its time.
+/// After a power outage all control nodes may have started with a slow clock, and then none can confirm another's time.
 fn most_hosts_share(context: &ControlContext, jump: Duration) -> bool {
     let Some((group, reports)) = context.group().zip(context.fleet_reports()) else { return false };
     let others = reports.iter().filter(|(node, _)| **node != context.node.me);
@@ -72,9 +72,10 @@ fn most_hosts_share(context: &ControlContext, jump: Duration) -> bool {
     2 * (sharing + 1) > group.state().nodes.len() && (sharing > 0 || jump <= LONE_JUMP_MAX)
 }
 
-/// The host's time, if another control node has it too. That one signs its time into a new certificate.
+/// Returns the host's time if another control node confirms it, by signing its own time into a new certificate.
 ///
-/// The node asks by the host's clock, since by its own time the control nodes' certificates may not be valid yet.
+/// The request uses the host's clock, because the control nodes' certificates may not be valid yet by the node's own
+/// time.
 async fn ask(context: &ControlContext) -> Option<WallTime> {
     let node = &context.node;
     let identity = context.node.stored_identity();

@@ -1,4 +1,4 @@
-//! What a node starts, changes and stops for the control plane.
+//! Connects the control plane to the node's lifecycle: starting its actors, applying snapshots, and shutting down.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl Component for ControlContext {
     }
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
-        // The leader waits to hear how drains and new relays affect this node.
+        // The leader is waiting to hear how drains and new relays affect this node.
         if before.is_some_and(|before| before.content.relays != after.content.relays) {
             self.report_soon.notify_waiters();
         }
@@ -81,7 +81,7 @@ impl Component for ControlContext {
         problems::find(status, input, collector);
     }
 
-    /// A leader that merely exits leaves the cluster without one until an election has timed out.
+    /// Steps down first, because a leader that simply exits leaves the cluster leaderless until the election timeout.
     async fn prepare_handover(&self) {
         let has_successor = |group: &&Consensus| group.is_leader() && group.status().voters.len() > 1;
         if let Some(group) = self.consensus.as_ref().filter(has_successor)

@@ -1,6 +1,6 @@
-//! The actor of this node's connections to control nodes.
+//! The actor for this node's connections to control nodes.
 //!
-//! Over each connection the node fetches snapshots, sends its reports, and answers the control node's requests.
+//! On each connection, the node fetches snapshots, sends its reports, and serves the control node's requests.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -54,9 +54,9 @@ type Me = Handle<ControlConnections>;
 /// Carries out the effects of the connections to control nodes.
 pub(crate) struct ControlHandler {
     context: Arc<ControlContext>,
-    /// The control node at the other end of each connection in use, by the connection's number.
+    /// The control node at the other end of each active connection, by connection ID.
     open: BTreeMap<u64, NodeId>,
-    /// Set while no control node answers.
+    /// Set while no control node is reachable.
     search: Option<Search>,
 }
 
@@ -80,13 +80,13 @@ impl ControlHandler {
         let timed_out = Event::DialFailed { node, reason, removed: false };
         let work = async move {
             let expect = ExpectedPeer { node: Some(node), role: Role::Control };
-            // A node that runs late because it is overloaded gives the connection more time.
+            // An overloaded node that is lagging uses longer timeouts for the connection.
             let is_late = !context.node.clock.grace().is_zero();
             let transport = if is_late { transport::patient_control() } else { transport::control() };
             match dial::dial(&context.node, &address, Protocol::Control, expect, transport).await {
                 Ok(connection) => Event::Connected { node, connection: context.node.connections.add(connection) },
                 Err(error) => {
-                    // Another control node may answer at this address.
+                    // A different control node may be at this address now.
                     if let Some(found) = error.other_node() {
                         search::add_control(&context, found, &address);
                     }
@@ -125,7 +125,7 @@ impl ControlHandler {
         });
     }
 
-    /// Asks a relay for a control node now and then, for as long as dials fail.
+    /// Periodically asks a relay for a control node's address while dials keep failing.
     fn search_if_due(&mut self, me: &Me) {
         if self.context.consensus.is_some() || !self.context.connections().is_empty() {
             return;
@@ -149,13 +149,13 @@ impl ControlHandler {
     }
 }
 
-/// If a poll takes at least this long, the control node has waited for the next snapshot. That snapshot is then brand
-/// new.
+/// If a poll takes at least this long, the control node was waiting for the next snapshot, so that snapshot is fresh.
 const SNAPSHOT_AWAITED: Duration = Duration::from_secs(1);
 
-/// Long-polls for one snapshot after the other. Returns the reason when the connection is of no more use.
+/// Long-polls for snapshots in a loop. Returns the reason once the connection is no longer usable.
 async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection) -> String {
-    // The version of this control node's last snapshot, if that was refused for good. It is not asked for again (CA-7).
+    // The version of this control node's last snapshot if it was permanently rejected, so that it is not requested
+    // again (CA-7).
     let mut refused = Version(0);
     // Set when a delta could not be applied.
     let mut wants_whole = false;
@@ -169,11 +169,11 @@ async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection)
         let asked = context.node.now();
         let answer = tokio::select! {
             biased;
-            // Another control node has sent the snapshot, so this poll is withdrawn and the next one begins.
+            // Another control node delivered the snapshot, so cancel this poll and start the next.
             () = other_snapshot_accepted, if matches!(request, ControlRequest::SnapshotPoll(_)) => continue,
             answer = connection.call::<ControlRequest, ControlResponse>(&request, SNAPSHOT_POLL) => answer,
         };
-        // A snapshot that came at once may be older, but every renewal of the leases makes a new one.
+        // A snapshot that arrived immediately may be older, but every lease renewal produces a new one.
         let was_awaited = context.node.now().duration_since(asked) >= SNAPSHOT_AWAITED;
         let age_max = if was_awaited { Duration::ZERO } else { POLICY_LEASE_RENEW_INTERVAL * 2 };
         match answer {
@@ -199,7 +199,8 @@ async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection)
                 let origin = Origin { trace, digest: Some(digest) };
                 refused = receive(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
             }
-            // A timeout may only mean that the control node is busy. The reports find out whether it works at all.
+            // A timeout may only mean that the control node is busy. Sending reports detects whether it is working at
+            // all.
             Ok(ControlResponse::Unchanged) | Err(CallError { failure: CallFailure::TimedOut(_), .. }) => {}
             Ok(ControlResponse::Refused(refusal)) => {
                 tracing::debug!(%refusal, "cannot fetch a snapshot");
@@ -214,7 +215,7 @@ async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection)
     }
 }
 
-/// The request for a snapshot after version `have`, from a node that has the content of `base`.
+/// Builds the request for a snapshot after version `have`, from a node that has the content of `base`.
 fn poll_request(
     context: &ControlContext,
     connection: &Connection,
@@ -230,8 +231,8 @@ fn poll_request(
         Some((hash, digest)) if Some(hash) == content_hash => Some(digest),
         _ => None,
     };
-    // The control node that signed `base` is preferred for as long as it is connected. Any other one has different
-    // bytes for the same content, and would have to send it whole.
+    // Prefer the control node that signed `base` while it is connected. Any other control node has different bytes for
+    // the same content, and would have to send all of it.
     let is_spare = match base.and_then(|held| held.active.signer) {
         Some(signer) => signer != connection.node() && context.connections().contains_key(&signer),
         None => false,
@@ -239,15 +240,15 @@ fn poll_request(
     ControlRequest::SnapshotPoll(SnapshotPoll { have, content_hash, digest, is_spare })
 }
 
-/// What comes with a snapshot, outside of its signature.
+/// Unsigned metadata that accompanies a snapshot.
 #[derive(Clone, Copy, Default)]
 struct Origin {
     trace: Option<TraceId>,
     digest: Option<ContentDigest>,
 }
 
-/// Accepts a snapshot, or notes its refusal and pauses. `held` is the version that the node had when it asked. Returns
-/// the snapshot's version if it is refused for good.
+/// Accepts a snapshot, or records its rejection and pauses. `held` is the version that the node had when it polled.
+/// Returns the snapshot's version if the rejection is permanent.
 async fn receive(
     context: &Arc<ControlContext>,
     connection: &Connection,
@@ -257,8 +258,8 @@ async fn receive(
     origin: Origin,
 ) -> Option<Version> {
     let Err(error) = verify_and_accept(context, connection, signed, age_max, origin).await else { return None };
-    // It is no problem if another control node was quicker. That can only be so if the node's version has changed
-    // since.
+    // It is not an error if another control node was faster, which is possible only if the node's version has changed
+    // since the poll.
     let is_overtaken =
         error.is_overtaken() && context.node.snapshot().is_some_and(|active| active.header.version != held);
     let version = codec::decode::<SnapshotHeader>(&signed.header).ok().map(|header| header.version);
@@ -300,13 +301,13 @@ async fn verify_and_accept(
     Ok(())
 }
 
-/// Makes what this thread does part of the trace of a snapshot's changes. The guard must not be held across an `await`.
+/// Adds this thread's work to the trace of a snapshot's changes. The guard must not be held across an `await`.
 fn enter_trace(connection: &Connection, trace: Option<TraceId>) -> ContextGuard {
     let by = Some(connection.node().to_string().into());
     ContextGuard::new(TraceContext { trace, by })
 }
 
-/// Keeps the reason for `status`. Only the first refusal since a snapshot was accepted is logged.
+/// Records the reason for `status`. Only the first rejection since the last accepted snapshot is logged.
 fn note_refused(context: &ControlContext, reason: &str, is_newer: bool) {
     if context.node.set_refused_snapshot(RefusedSnapshot { reason: reason.to_owned(), is_newer }) {
         tracing::warn!(reason, "snapshot refused, the last good one stays in use");

@@ -1,5 +1,5 @@
-//! What the actors of the control plane share on a node: its connections to control nodes, and its member of the Raft
-//! group.
+//! Defines the state shared by a node's control plane actors, including its connections to control nodes and its member
+//! of the Raft group.
 
 use std::{
     collections::BTreeMap,
@@ -31,12 +31,13 @@ use crate::{
     ports::{links::PeerStream, release::ReleaseStore},
 };
 
-/// The most tunnels that begin at a node, pass it or end there. They leave most streams of a connection to requests.
+/// The maximum number of tunnels that start at, pass through or end at a node. The limit leaves most of a connection's
+/// streams for requests.
 pub(super) const TUNNELS_MAX: usize = CALLS_PER_PEER_MAX / 2;
 
 /// Handles API requests that come over the control protocol.
 pub trait ApiHandler: Send + Sync {
-    /// Answers one request with a status and a JSON body.
+    /// Handles one request, and returns a status and a JSON body.
     fn answer(
         &self,
         method: String,
@@ -44,26 +45,27 @@ pub trait ApiHandler: Send + Sync {
         body: Vec<u8>,
     ) -> Pin<Box<dyn Future<Output = (u16, Vec<u8>)> + Send>>;
 
-    /// Whether other nodes may request it: every member may read pages, control nodes may also act for their consoles.
+    /// Whether other nodes may make this request. Any member may read pages, and control nodes may also run actions for
+    /// their consoles.
     fn is_open_to_nodes(&self, method: &str, path: &str) -> bool;
 
-    /// Whether of other members only operators and control nodes may read this page, which may hold secrets.
+    /// Whether remote access to this page is limited to operators and control nodes, because it may contain secrets.
     fn is_for_operators(&self, path: &str) -> bool;
 
-    /// Serves a stream from a control node, in a task of its own. By default it is closed.
+    /// Serves a stream from a control node in its own task. The default implementation closes the stream.
     #[doc(hidden)]
     fn serve_tunnel(&self, _stream: Box<dyn PeerStream>) {}
 
-    /// Reads a node's page with the last lines of its replica. By default there are none.
+    /// Fetches the last lines of output of a workload's replica on a node. The default implementation returns none.
     #[doc(hidden)]
     fn last_output(&self, _node: NodeId, _workload: Name) -> Pin<Box<dyn Future<Output = Vec<String>> + Send>> {
         Box::pin(async { Vec::new() })
     }
 }
 
-/// What the actors of the control plane share.
+/// The state shared by the control plane actors.
 pub struct ControlContext {
-    /// What all capabilities of the node share.
+    /// The state shared by all capabilities of the node.
     pub node: Arc<NodeContext>,
     /// The member of the Raft group, on control nodes.
     pub consensus: Option<Consensus>,
@@ -71,20 +73,20 @@ pub struct ControlContext {
     pub client: Arc<ControlClient>,
     /// The releases on this host.
     pub releases_here: Option<Arc<dyn ReleaseStore>>,
-    /// Held while this control node fetches an archive for a plain node, and for a control node.
+    /// The permits for fetching an archive on behalf of a plain node (index 0) and a control node (index 1).
     pub(super) fetching_archive: [Arc<Semaphore>; 2],
     pub(super) tunnels: Arc<Semaphore>,
     connections: RwLock<BTreeMap<NodeId, Connection>>,
     api: OnceLock<Arc<dyn ApiHandler>>,
     reporter: OnceLock<Weak<dyn Reporter>>,
-    /// Notified when the next report should not wait for its interval.
+    /// Notified when the next report should be sent early.
     pub(super) report_soon: Arc<Notify>,
     removed: Notify,
-    /// The releases that this control node has heard of.
+    /// The release announcements that this control node has received.
     pub(super) releases: Mutex<Releases>,
     /// The reports that this control node has to forward to the leader.
     pub(super) reports: ReportQueue,
-    /// Through which control node a report of this node has last reached the leader, and when it was made.
+    /// The control node through which this node's last report reached the leader, and when that report was made.
     pub(super) last_delivery: Mutex<Option<(NodeId, MonotonicTime)>>,
     /// The hash of the last content that came with a digest, and that digest.
     pub(super) digest: Mutex<Option<([u8; 32], ContentDigest)>>,
@@ -92,19 +94,19 @@ pub struct ControlContext {
     pub(super) role: RoleTaking,
 }
 
-/// How far this node has taken the role that its snapshot gives it.
+/// This node's progress in adopting the role from its snapshot.
 #[derive(Default)]
 pub(super) struct RoleTaking {
-    /// Why it has not.
+    /// Why the role has not been adopted yet.
     pub(super) obstacle: Mutex<Option<String>>,
-    /// Notified when it has stored another role.
+    /// Notified when a new role has been stored.
     pub(super) stored: Notify,
 }
 
-/// The latest pinning of the control nodes' keys that the audit lacks.
+/// The latest pinning of the control nodes' keys that has not been audited yet.
 #[derive(Default)]
 pub(super) struct UnauditedPinning {
-    /// Who has signed the snapshot that was refused.
+    /// The signer of the rejected snapshot.
     pub(super) signer: Mutex<Option<NodeId>>,
     pub(super) noted: Notify,
 }
@@ -116,7 +118,7 @@ impl fmt::Debug for ControlContext {
 }
 
 impl ControlContext {
-    /// The context of a node without a connection yet.
+    /// Creates a context with no connections.
     pub(crate) fn new(
         node: Arc<NodeContext>,
         consensus: Option<Consensus>,
@@ -147,42 +149,44 @@ impl ControlContext {
         context
     }
 
-    /// The member of the Raft group once it has received the log; before its promotion a control node gets none.
+    /// Returns the Raft member once it has received the log. A control node receives no log before it is promoted.
     pub fn group(&self) -> Option<&Consensus> {
         self.consensus.as_ref().filter(|consensus| consensus.state().cluster.is_some())
     }
 
-    /// The cluster's format level, as far as this node knows it. The level never falls, so an outdated one is safe to write.
+    /// The cluster's format level, as far as this node knows. The level never decreases, so it is safe to write at an
+    /// outdated one.
     pub fn level(&self) -> Level {
         let of_snapshot = self.node.snapshot().map_or(Level::FIRST, |accepted| accepted.content.level);
         self.group().map_or(of_snapshot, |group| group.state().level)
     }
 
-    /// The release of this node, and of those that report to this control node, or through others while it leads.
+    /// Returns the releases of this node and of the nodes that report to it. On the leader, that includes nodes that
+    /// report through other control nodes.
     pub fn announced(&self) -> Announcements {
         let mut announced = lock(&self.releases).announced(self.node.now());
         announced.insert(self.node.me, Announced::now(self.node.settings.release.clone()));
         announced
     }
 
-    /// The last report of each node, if this node leads.
+    /// Returns each node's latest report, if this node is the leader.
     pub(super) fn fleet_reports(&self) -> Option<BTreeMap<NodeId, FleetReport>> {
         self.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
         let (leader, _) = addresses::leader(&self.node.registry)?.published()?;
         Some(leader.reports.iter().map(|(node, report)| (*node, FleetReport::clone(report))).collect_map())
     }
 
-    /// The control nodes say that this node was removed from the cluster.
+    /// Signals that the control nodes say this node was removed from the cluster.
     pub(super) fn note_removal(&self) {
         self.removed.notify_one();
     }
 
-    /// Waits until this node was removed from the cluster.
+    /// Waits until this node is removed from the cluster.
     pub async fn removed(&self) {
         self.removed.notified().await;
     }
 
-    /// Sets what composes this node's reports; the first one stays.
+    /// Sets the source of this node's reports. Only the first call has an effect.
     pub(crate) fn report_by(&self, reporter: Weak<dyn Reporter>) {
         let _ = self.reporter.set(reporter);
     }
@@ -196,7 +200,7 @@ impl ControlContext {
         read(&self.connections).clone()
     }
 
-    /// The address of each control node, with why it was not reached last.
+    /// Lists each control node's address with its last dial error.
     #[doc(hidden)]
     pub fn dial_failures(&self) -> Vec<String> {
         let state = crate::addresses::control(&self.node.registry).and_then(|handle| handle.published());
@@ -212,7 +216,7 @@ impl ControlContext {
         write(&self.connections).remove(&node);
     }
 
-    /// Sets the handler of API requests that come over the control protocol; the first one stays.
+    /// Sets the handler for API requests that arrive over the control protocol. Only the first call has an effect.
     pub fn serve_api(&self, api: Arc<dyn ApiHandler>) {
         let _ = self.api.set(api);
     }

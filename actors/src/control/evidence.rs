@@ -1,5 +1,6 @@
-//! After a restore, each node shows the control node its last snapshot before it gets a new one. So no node that knew
-//! of a removal or of a newer lease ever acts on the backup's older one.
+//! Collects each node's last snapshot after a restore, before the node gets a new one.
+//!
+//! This ensures that a node that knew of a removal or a newer lease never acts on the backup's older state.
 
 use postroad_cluster::{
     command::{Action, Command, Outcome},
@@ -19,7 +20,7 @@ use super::{
 };
 use crate::context::NodeContext;
 
-/// This node's snapshot as it was signed.
+/// Returns this node's snapshot in its signed form.
 pub(super) fn show(node: &NodeContext) -> ControlResponse {
     let whole = |held: HeldSnapshot| {
         Some(SignedSnapshot { content: Some(held.signed?.to_vec()), ..SignedSnapshot::clone(&*held.signature?) })
@@ -28,11 +29,12 @@ pub(super) fn show(node: &NodeContext) -> ControlResponse {
     signed.map_or(ControlResponse::Unchanged, |signed| ControlResponse::Snapshot(Box::new(signed)))
 }
 
-/// If a node's last snapshot is from between the backup and the restore, fetches it and proposes the changes that it
+/// If a node's last snapshot dates from between the backup and the restore, fetches it and proposes the changes that it
 /// proves.
 ///
 /// # Errors
-/// If the node or the leader did not answer. The node then has to ask again.
+///
+/// Fails if the node or the leader does not respond. The node then has to poll again.
 pub(super) async fn collect(
     context: &ControlContext,
     inbound: &InboundConnections,
@@ -53,7 +55,7 @@ pub(super) async fn collect(
         ControlResponse::Snapshot(signed) => verify(&context.node, &state, peer, &signed),
         _ => Err("it has not kept the signature".to_owned()),
     };
-    // An invalid snapshot is only logged. Refusing the node would protect nothing, because it can always withhold its
+    // An invalid snapshot is only logged. Rejecting the node would protect nothing, because it can always withhold its
     // snapshot.
     let snapshot = snapshot.inspect_err(|reason| {
         tracing::warn!(node = %peer.node, reason, "the node's snapshot from before the restore proves nothing");
@@ -64,7 +66,7 @@ pub(super) async fn collect(
     if let Outcome::Refused(refusal) = client::propose(context, command).await? {
         return Err(refusal);
     }
-    // A follower answers from its own state, which may lack the entry yet.
+    // A follower responds from its own state, which may not have the entry yet.
     let applied = group.read_index().await;
     applied.map(drop).map_err(|error| Refusal::new(code::NO_LEADER, error.to_string(), "It asks again"))
 }

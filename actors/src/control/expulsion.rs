@@ -1,5 +1,6 @@
-//! The leader takes revoked nodes out of the Raft group. The re-enrolment of a control node leaves one there, and so does
-//! a removal whose leader was lost halfway. It does the same with a node that has got another role.
+//! On the leader, removes nodes from the Raft group that were revoked or are no longer control nodes.
+//!
+//! Re-enrolling a control node leaves a revoked member in the group, and so does a removal whose leader failed halfway.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,8 +10,8 @@ use postroad_raft::Consensus;
 use super::ControlContext;
 use crate::ports::sleep;
 
-/// The pause before each attempt. `control remove` takes its node out itself within that time, and would fail if the
-/// leader came first.
+/// The pause before each attempt. `control remove` removes its node itself within this time, and would fail if the
+/// leader got there first.
 const PAUSE: Duration = Duration::from_secs(3);
 
 fn revoked_member(consensus: &Consensus) -> Option<NodeId> {

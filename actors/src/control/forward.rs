@@ -1,5 +1,7 @@
-//! Forwards reports to the leader, one call at a time. A call for each report would use up the connection's open
-//! requests whenever the whole fleet reports at once, and commands and votes would fail.
+//! Forwards reports to the leader in batches, one call at a time.
+//!
+//! One call per report would exhaust the connection's request limit whenever the whole fleet reports together, and
+//! commands and votes would fail.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +18,7 @@ use postroad_raft::Consensus;
 
 use super::{ControlContext, client::LEADER_TIMEOUT, reports::QueuedReport};
 
-/// Forwards what is queued, for as long as it is polled.
+/// Forwards queued reports for as long as the future is polled.
 pub(super) async fn forward_reports(context: Arc<ControlContext>, consensus: Consensus) {
     let mut leadership = consensus.leadership();
     let mut encoders = BTreeMap::new();
@@ -28,7 +30,7 @@ pub(super) async fn forward_reports(context: Arc<ControlContext>, consensus: Con
         if std::mem::replace(&mut term, leading.term) != term {
             encoders.clear();
         }
-        // A leader that is gone must not hold up the reports for the next one.
+        // A dead leader must not delay the reports for its successor.
         let is_delivered = tokio::select! {
             biased;
             is_delivered = send(&context, leader, &mut encoders, &batch) => is_delivered,
@@ -40,14 +42,14 @@ pub(super) async fn forward_reports(context: Arc<ControlContext>, consensus: Con
     }
 }
 
-/// Returns whether the leader has taken the reports.
+/// Returns whether the leader accepted the reports.
 async fn send(
     context: &ControlContext,
     leader: NodeId,
     encoders: &mut BTreeMap<NodeId, DeltaEncoder>,
     batch: &[QueuedReport],
 ) -> bool {
-    // The second attempt has whole reports, for a leader that lacks the previous ones.
+    // The second attempt sends full reports, for a leader that does not have the previous ones.
     for _ in 0..2 {
         let forwarded = |queued: &QueuedReport| ForwardedReport {
             from: queued.from,

@@ -1,5 +1,5 @@
-//! The nodes that are connected to this control node, and each one's share of its resources. The shares keep a
-//! compromised node from starving the others.
+//! Tracks the nodes that are connected to this control node, and limits each node's share of its resources. The limits
+//! keep a compromised node from starving the others.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,10 +27,10 @@ pub(crate) struct InboundConnections {
     pub(crate) requests: Semaphore,
 }
 
-/// One node.
+/// The connections and resource share of one node.
 #[derive(Debug, Default)]
 struct Inbound {
-    /// The newest last.
+    /// The open connections, oldest first.
     open: VecDeque<Connection>,
     share: Arc<NodeShare>,
 }
@@ -42,8 +42,8 @@ impl Default for InboundConnections {
 }
 
 impl InboundConnections {
-    /// Adds a connection and returns what its node may use. Of too many connections of a node the oldest is closed: it
-    /// is usually one that the node has lost.
+    /// Adds a connection and returns its node's resource share. If the node has too many connections, the oldest is
+    /// closed, because the node has usually lost it already.
     pub(crate) fn add(&self, connection: &Connection, now: MonotonicTime) -> Arc<NodeShare> {
         let mut nodes = lock(&self.nodes);
         nodes.retain(|_, inbound| {
@@ -60,7 +60,7 @@ impl InboundConnections {
         Arc::clone(&inbound.share)
     }
 
-    /// Removes the connections of a node that have ended.
+    /// Removes a node's closed connections.
     pub(crate) fn remove(&self, connection: &Connection) {
         if let Some(inbound) = lock(&self.nodes).get_mut(&connection.node()) {
             inbound.open.retain(|open| open.close_reason().is_none());
@@ -74,21 +74,21 @@ impl InboundConnections {
     }
 }
 
-/// When a node got its last snapshot, and of which version.
+/// The time and version of the last snapshot that a node received.
 #[derive(Debug, Default)]
 pub(crate) struct LastSnapshot {
     pub(crate) at: MonotonicTime,
     pub(crate) version: Version,
 }
 
-/// What one node may use of this control node at a time, over all of its connections.
+/// The resources of this control node that one node may use concurrently, across all of its connections.
 #[derive(Debug)]
 pub(crate) struct NodeShare {
     pages: Semaphore,
     snapshot: tokio::sync::Mutex<LastSnapshot>,
-    /// Its last poll, which says what it has.
+    /// The node's last poll, which shows which snapshot it has.
     pub(super) poll: Mutex<Option<SnapshotPoll>>,
-    /// When it has proposed something lately.
+    /// The times of the node's recent proposals.
     proposals: tokio::sync::Mutex<VecDeque<MonotonicTime>>,
 }
 
@@ -109,8 +109,8 @@ impl NodeShare {
         self.pages.acquire().await.expect("nobody closes this semaphore")
     }
 
-    /// Waits until a node that has the version `have` may get a snapshot: each is made and signed for it alone. Only
-    /// one that asks again for what it got has to wait.
+    /// Waits until a node with version `have` may get a snapshot, because each one is built and signed individually.
+    /// Only a node that asks again for a snapshot that it was already sent is delayed.
     pub(crate) async fn snapshot(&self, clock: &dyn Clock, have: Version) -> MutexGuard<'_, LastSnapshot> {
         let last = self.snapshot.lock().await;
         if have < last.version {
@@ -119,11 +119,14 @@ impl NodeShare {
         last
     }
 
-    /// Begins a proposal, which ends when the guard is dropped. A node proposes what concerns itself, one thing at a
-    /// time and seldom; each costs all control nodes a write and a check of all snapshots.
+    /// Starts a proposal, which ends when the guard is dropped.
+    ///
+    /// A node proposes only changes about itself, one at a time and rarely. Each one costs every control node a write
+    /// and a check of all snapshots.
     ///
     /// # Errors
-    /// `TOO_MANY`, if another one is under way or there were too many lately.
+    ///
+    /// Returns `TOO_MANY` if another proposal is in progress or the rate limit is exceeded.
     pub(crate) fn propose(&self, now: MonotonicTime) -> Result<MutexGuard<'_, VecDeque<MonotonicTime>>, Refusal> {
         let refuse = |found: String| Err(Refusal::new(code::TOO_MANY, found, "Try again in a minute"));
         let Ok(mut recent) = self.proposals.try_lock() else {

@@ -1,5 +1,7 @@
-//! What a control node answers to hosts without a valid certificate: they join, or return by their key. It
-//! issues the certificates of members too.
+//! Handles requests from hosts without a valid certificate, which either join the cluster or return by proving their
+//! key.
+//!
+//! This module also issues certificates for existing members.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
@@ -24,7 +26,7 @@ use postroad_trust::{PeerIdentity, PublicKey, Subject, TokenVerifier};
 use super::{client, service::ControlService};
 use crate::ports::sleep;
 
-/// Why a control node that runs is not re-enrolled.
+/// The error for an attempt to re-enroll a control node that is still running.
 #[doc(hidden)]
 #[must_use]
 pub fn still_runs(name: &Name) -> Refusal {
@@ -36,7 +38,7 @@ pub fn still_runs(name: &Name) -> Refusal {
 }
 
 impl ControlService {
-    /// Answers a host that has no valid certificate.
+    /// Serves a host that has no valid certificate.
     pub(crate) async fn join(self: Arc<Self>, joiner: Joiner) {
         let from = joiner.remote_address();
         match handle_join(joiner, &Joining { service: &self, from: from.ip().to_canonical() }).await {
@@ -53,7 +55,7 @@ impl ControlService {
         }
     }
 
-    /// Refuses a re-enrolment from another host than its token names (RP-52).
+    /// Rejects a re-enrollment from any host other than the one in its token (RP-52).
     async fn check_host(&self, token: TokenId, from: IpAddr) -> Result<(), Refusal> {
         let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
         let holder = state.tokens.get(&token).map(|record| &record.holder);
@@ -75,7 +77,7 @@ impl ControlService {
         ))
     }
 
-    /// Refuses to replace a control node that answers: the majority may depend on it.
+    /// Refuses to replace a control node that is still responding, because quorum may depend on it.
     async fn check_silent(&self, token: TokenId) -> Result<(), Refusal> {
         let context = &self.context;
         let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
@@ -97,7 +99,8 @@ impl ControlService {
     async fn enrolled(&self, token: TokenId, enrolment: Enrolment, from: IpAddr) -> Result<JoinResponse, Refusal> {
         self.check_host(token, from).await?;
         self.check_silent(token).await?;
-        // Before anything is committed: a control node that cannot issue must not use up a token.
+        // Check this before committing anything, so that a control node that cannot issue certificates does not use up
+        // a token.
         self.issuer()?;
         let public = enrolment.public;
         let Outcome::Enrolled { node, roles } = self.propose(Action::Enrol { token, enrolment }, None).await? else {
@@ -146,7 +149,7 @@ impl ControlService {
     }
 }
 
-/// One joiner at a control node.
+/// One join attempt at a control node.
 struct Joining<'a> {
     service: &'a ControlService,
     from: IpAddr,

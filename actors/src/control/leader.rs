@@ -49,8 +49,8 @@ impl LeaderHandler {
         });
     }
 
-    /// Has the log say which relays are offline, at each renewal of the leases. Only the leader hears them, and the next
-    /// one must know when their policies end (RP-48).
+    /// Records in the log which relays are offline, at each lease renewal. Only the leader hears from all relays, and
+    /// its successor must know when their policies expire (RP-48).
     fn record_offline_relays(&self, me: &Me) {
         let context = Arc::clone(&self.context);
         let consensus = self.consensus.clone();
@@ -102,7 +102,7 @@ fn agreed(state: &ClusterState, consensus: &Consensus) -> Event {
     }
 }
 
-/// Notifies the actor of changes of the leader and of the cluster's state, for as long as it lives.
+/// Notifies the actor of leadership and state changes for as long as the actor lives.
 async fn follow(consensus: Consensus, me: Me) {
     let mut leadership = consensus.leadership();
     let mut applied = consensus.applied();

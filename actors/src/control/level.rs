@@ -1,4 +1,5 @@
-//! Raising the cluster's format level: by the leader after the waiting time, or at once for an operator.
+//! Raises the cluster's format level, either automatically on the leader after the waiting period, or immediately at an
+//! operator's request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,13 +17,14 @@ use postroad_runtime::locks::lock;
 use super::{ControlContext, client, service::ControlService};
 use crate::ports::sleep;
 
-/// How long every member has to announce its release again: one report may be late.
+/// How long to wait for every member to announce its release again. This allows for one late report.
 const ANNOUNCEMENTS_TIMEOUT: Duration = REPORT_INTERVAL.saturating_mul(2);
 
-/// How often the other control nodes are asked meanwhile.
+/// How often the other control nodes are polled during that wait.
 const ANNOUNCEMENTS_PAUSE: Duration = Duration::from_millis(500);
 
-/// Raises the level whenever this node leads and that is due. It ends at the highest level that this node reads.
+/// Raises the level whenever this node is the leader and a raise is due. Returns once the cluster is at the highest
+/// level that this node supports.
 pub(super) async fn raise_when_due(context: Arc<ControlContext>, consensus: Consensus) {
     let node = &context.node;
     let mut term = 0;
@@ -40,7 +42,7 @@ pub(super) async fn raise_when_due(context: Arc<ControlContext>, consensus: Cons
         if releases::behind(&state, &heard_from_now_on(&context, &state).await, state.level.next()).is_some() {
             continue;
         }
-        // An update may have begun while the nodes were heard.
+        // An update may have started during the wait for announcements.
         if consensus.state().updates.holds_level() {
             continue;
         }
@@ -51,15 +53,15 @@ pub(super) async fn raise_when_due(context: Arc<ControlContext>, consensus: Cons
     }
 }
 
-/// What the members announce after this call has begun. An earlier announcement may be of a node that has stopped since, in
-/// order to go back to its previous release.
+/// Collects the announcements that members make after this call starts. An earlier announcement may come from a node
+/// that has since stopped in order to downgrade.
 async fn heard_from_now_on(context: &ControlContext, state: &ClusterState) -> Announcements {
     let node = &context.node;
     let next = state.level.next();
     let began = node.now();
     loop {
         let mut announced = context.client.announcements(context).await;
-        // Waiting changes nothing for a node that is older or silent.
+        // Waiting does not help if a node runs an older release or is not reporting.
         if releases::behind(state, &announced, next).is_some() {
             return announced;
         }
@@ -73,11 +75,12 @@ async fn heard_from_now_on(context: &ControlContext, state: &ClusterState) -> An
 }
 
 impl ControlService {
-    /// Raises the level now, as far as every member reads. Returns the levels before and after, which are the same if the
-    /// cluster is at the highest level of this release already.
+    /// Raises the level now, to the highest level that every member supports. Returns the levels before and after,
+    /// which are equal if the cluster is already at this release's highest level.
     ///
     /// # Errors
-    /// `LEVEL_TOO_LOW` with the nodes that are behind, or why the leader was not reached.
+    ///
+    /// Returns `LEVEL_TOO_LOW` with the nodes that are behind, or an error if the leader cannot be reached.
     pub async fn raise_level(&self) -> Result<(Level, Level), Refusal> {
         let context = &self.context;
         let state = context.group().ok_or_else(client::not_control)?.state();

@@ -1,4 +1,4 @@
-//! Trace spans of entries of the Raft log.
+//! Records trace spans for proposing and applying Raft log entries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,9 +9,10 @@ use postroad_raft::{Consensus, ProposeError};
 use super::ControlContext;
 use crate::trace::TraceSpan;
 
-/// Proposes a command to this member of the group as part of the present trace, and records a span. The command gets
-/// this node's time, since the cluster's never goes back: only the leader's clock may move it, and only as far as a
-/// majority of the group agrees.
+/// Proposes a command to the local Raft member as part of the current trace, and records a span.
+///
+/// The command is stamped with this node's time. The cluster's time never goes back, so only the leader's clock may
+/// advance it, and only as far as a majority of the group agrees.
 pub(crate) async fn propose(
     context: &ControlContext,
     consensus: &Consensus,
@@ -26,7 +27,7 @@ pub(crate) async fn propose(
         let (outcome, failed) = match &proposed {
             Ok((index, Outcome::Refused(refusal))) => (format!("entry {index}: {}", refusal.code), true),
             Ok((index, _)) => (format!("entry {index}"), false),
-            // Not a failure: the caller then asks that leader.
+            // This is not a failure, because the caller then asks that leader.
             Err(ProposeError::NotLeader { leader: Some(leader) }) => (format!("{leader} leads"), false),
             Err(error) => (error.to_string(), true),
         };
@@ -38,7 +39,7 @@ pub(crate) async fn propose(
     proposed
 }
 
-/// Records a span for each traced entry of the log once this member has applied it, for as long as it lives.
+/// Records a span for each traced log entry once this member has applied it. Runs for the lifetime of the member.
 pub(crate) async fn record_applied_entries(context: Arc<ControlContext>, consensus: Consensus) {
     let mut applied = consensus.applied();
     let mut seen = 0;

@@ -1,7 +1,8 @@
-//! A control node trusts the control nodes that the cluster has agreed on, whatever a snapshot says (RP-51).
+//! Makes a control node keep trusting the control nodes in the replicated state, even if a snapshot revokes them
+//! (RP-51).
 //!
-//! One control node signs a snapshot. If it revoked the others there, they would refuse each other, and could never agree
-//! on its removal.
+//! A snapshot is signed by a single control node. If that node could revoke the others in a snapshot, they would reject
+//! each other and could never agree to remove it.
 
 use std::sync::Arc;
 
@@ -17,18 +18,19 @@ fn revokes_a_signer(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
     state.issuers.keys().any(|signer| snapshot.content.revoked_nodes.contains(signer))
 }
 
-/// Whether the state, without being brought up to date, proves that a snapshot falsely revokes a control node. It does
-/// if the state is at least as new, or if the snapshot revokes its own recipient, since a removed node gets no
-/// snapshot.
+/// Whether the local state, even if it is behind, proves that a snapshot falsely revokes a control node. It does if the
+/// state is at least as new as the snapshot, or if the snapshot revokes its own recipient, because a removed node gets
+/// no snapshot.
 fn is_disproved(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
     let ActiveSnapshot { header, content, .. } = snapshot;
     revokes_a_signer(snapshot, state)
         && (header.version <= state.version || content.revoked_nodes.contains(&header.recipient))
 }
 
-/// Whether a snapshot that has just arrived revokes a control node that the cluster has not removed.
+/// Whether a newly arrived snapshot revokes a control node that the cluster has not removed.
 ///
-/// Without a leader that may be unknown, and then the snapshot counts: it may be the only news of a stolen control node.
+/// Without a leader this may be impossible to tell. The snapshot is then accepted, because it may be the only notice
+/// that a control node was stolen.
 pub(super) async fn refuses(context: &ControlContext, snapshot: &ActiveSnapshot) -> bool {
     let Some(group) = context.group().filter(|group| revokes_a_signer(snapshot, &group.state())) else { return false };
     let is_false = is_disproved(snapshot, &group.state())
@@ -56,7 +58,7 @@ fn pin(context: &ControlContext, state: &ClusterState, refused: &ActiveSnapshot)
     context.pinning.noted.notify_one();
 }
 
-/// Writes a line to the log and the audit when the control nodes' keys have been pinned. It sleeps otherwise.
+/// Writes a log line and an audit entry each time the control nodes' keys are pinned.
 pub(super) async fn audit(context: Arc<ControlContext>) {
     loop {
         context.pinning.noted.notified().await;

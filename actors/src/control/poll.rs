@@ -1,4 +1,4 @@
-//! How a control node answers a node that waits for its next snapshot.
+//! Handles a node's long poll for its next snapshot on a control node.
 
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ use super::{
 };
 use crate::ports::sleep;
 
-/// A poll is answered a round trip before its deadline, so that the answer arrives in time.
+/// A poll gets its response one round trip before the deadline, so that the response arrives in time.
 const ANSWER_MARGIN: Duration = Duration::from_millis(500);
 
-/// A node that waits, and what the control node answers it with.
+/// A polling node, and everything that the control node needs to respond to it.
 pub(super) struct Waiter<'a> {
     pub(super) node: NodeId,
-    /// The highest format level that it reads.
+    /// The highest format level that the node supports.
     pub(super) reads: Level,
     pub(super) takes_deltas: bool,
     pub(super) share: &'a NodeShare,
@@ -38,10 +38,13 @@ pub(super) struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Waits until the node lacks something, and returns its snapshot. Returns none if the deadline comes first.
+    /// Waits until the node's snapshot is out of date, and returns the update. Returns `None` if the deadline comes
+    /// first.
     ///
     /// # Errors
-    /// If the node was removed, or does not read the cluster's format level, or this control node may no longer sign.
+    ///
+    /// Fails if the node was removed or does not support the cluster's format level, or if this control node may no
+    /// longer sign.
     pub(super) async fn answer(
         &self,
         mut poll: SnapshotPoll,
@@ -65,7 +68,7 @@ impl Waiter<'_> {
             }
         }
         if poll.is_spare {
-            // The node usually withdraws the poll meanwhile.
+            // The node usually cancels the poll during this delay.
             tokio::select! {
                 biased;
                 () = sleep(self.clock, SPARE_DELAY) => {}
@@ -82,7 +85,8 @@ impl Waiter<'_> {
             .publisher
             .update(self.consensus, &self.signer, self.node, poll.content_hash, self.takes_deltas)
             .ok_or_else(|| Refusal::new(code::NODE_UNKNOWN, "this node was removed from the cluster", "Join again"))?;
-        // It has lost its role during the wait. Nobody would accept the grants that it has just signed.
+        // This control node may have lost its role during the wait, and nobody would accept the grants that it just
+        // signed.
         if !self.consensus.state().issuers.contains_key(&self.signer.node) {
             return Err(Refusal::new(code::NOT_CERTIFIED, "this node signs no more", "Ask another control node"));
         }

@@ -1,4 +1,5 @@
-//! Problems of the control plane: the group, unreachable nodes, and this node's connections to control nodes.
+//! Detects control plane problems for `status`: the health of the Raft group, unreachable nodes, and this node's
+//! connections to control nodes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,10 +19,11 @@ use crate::{
     problem::{ProblemCollector, Severity, at_once, lasting, some},
 };
 
-/// Voters below which losing one stops every change.
+/// With fewer voters than this, losing one loses quorum.
 const VOTERS_SAFE: usize = 3;
 
-/// How long a member's lost entries stay a problem. The leader has repaired them, but somebody should learn of it.
+/// How long a member's lost log entries are reported as a problem. The leader has repaired them, but an operator should
+/// still find out.
 const REVERSION_SHOWN: Duration = Duration::from_hours(1);
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -90,7 +92,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
                 "Make sure that more than half of them run and reach each other, then: postroad control list".to_owned()
             }
         };
-        // A node that the others have given up must not be led to found a second cluster.
+        // Do not advise a node that the others have removed to start a second cluster.
         if collector.has("CONTROL_DISOWNED") {
             "Another control node refuses this one as removed. If that is right, switch this node off"
                 .clone_into(&mut hint);
@@ -111,7 +113,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         let hint = "Find the leader with postroad control list, then run postroad status there";
         collector.add(lasting(Severity::Degraded, "CONTROL_LEADER_SILENT"), "control", message, hint);
     }
-    // A stopped member hears nobody, so it would take every other one for lost.
+    // A stopped member hears from nobody, so it would report every other member as lost.
     if control.stopped.is_some() {
         return;
     }
@@ -133,7 +135,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
     }
 }
 
-/// The next step with the hosts that the fleet has, in the order in which `setup` would take it.
+/// Suggests the next step toward three voters with the fleet's existing hosts, in the order that `setup` would use.
 fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String {
     if let Some(lost) = control.members.iter().find(|member| input.awaits_host(member.id)) {
         return format!("Put a host in the place of a lost one: {}", replacement(input, &lost.name));
@@ -156,8 +158,8 @@ fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String
     format!("Add more: {add}; or make {0} one: postroad node role {0} control{advertise} --authority FILE", node.name)
 }
 
-/// The command that recovers from the operator's machine, which comes before the steps by hand. `off` is what follows its
-/// first `--off`. There is none below the format level that it needs.
+/// Returns the `recover` command for the operator's machine, which a hint lists before the manual steps. `off` is the
+/// text after the first `--off`. The result is empty below the format level that the command needs.
 fn recover_or(input: &StatusInput<'_>, off: &str) -> String {
     let state = input.agreed.as_ref().filter(|state| state.level >= Level(4));
     match state.and_then(|state| state.cluster.as_ref()) {
@@ -166,7 +168,7 @@ fn recover_or(input: &StatusInput<'_>, off: &str) -> String {
     }
 }
 
-/// The commands that give a node a new host.
+/// Returns the commands that move a node to a new host.
 fn replacement(input: &StatusInput<'_>, node: &str) -> String {
     format!("{}postroad node re-enroll {node}", recover_or(input, &format!("{node}=root@HOST")))
 }
@@ -212,7 +214,7 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
 
 /// `joined` is the number of control nodes.
 fn promotion(collector: &mut ProblemCollector<'_>, member: &Member, joined: usize) {
-    // Two voters would stop when either fails, so `setup` gives the second control node no vote.
+    // With two voters, losing either one loses quorum, so `setup` gives the second control node no vote.
     let awaits_third = !member.votes && joined < VOTERS_SAFE;
     if !member.certified || !member.votes && !awaits_third {
         let name = &member.name;
@@ -228,7 +230,7 @@ fn promotion(collector: &mut ProblemCollector<'_>, member: &Member, joined: usiz
     }
 }
 
-/// Nodes of which the leader hears nothing. Control nodes that do not answer it either are known as such already.
+/// Reports nodes that the leader has not heard from, except unresponsive control nodes that are already reported.
 fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &StatusInput<'_>) {
     let members = status.group.iter().flat_map(|group| &group.members);
     let known: Vec<NodeId> =
@@ -261,7 +263,7 @@ fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &S
     }
 }
 
-/// Strict workloads most of whose voters were removed, while too few relays run to replace them.
+/// Reports strict workloads that have lost most of their voters while too few relays are running to replace them.
 fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let Some(state) = &input.agreed else { return };
     let relays = state.relays();
@@ -296,7 +298,7 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     }
 }
 
-/// Nodes that report, and do not apply all that the cluster agrees on.
+/// Reports nodes that send reports but do not apply all of the cluster's changes.
 fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let Some(state) = &input.agreed else { return };
     for (node, report) in input.reports.iter().filter(|(node, _)| state.nodes.contains_key(node)) {
@@ -321,7 +323,7 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
             let hint = format!("Start {name} with {}; its data directory stays as it is", state.level.releases());
             collector.add(at_once(Severity::Degraded, "NODE_LEVEL_BEHIND"), subject, message, hint);
         } else if held < state.version {
-            // In a busy cluster every report is a little behind, but not with the same version for long.
+            // In a busy cluster every report lags a little, but does not stay at the same version for long.
             let since = input.seen.since(format_args!("{node} holds the outdated {held}"), input.now);
             if input.heard.get(node).is_some_and(|heard| heard.since(since) >= SNAPSHOT_LAG_MAX) {
                 let message = format!(
@@ -337,12 +339,12 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     }
 }
 
-/// By how many seconds each wrong clock is ahead of the median of all clocks. Each node has `measured` its clock
-/// against the leader's time, but the leader's may be the wrong one.
+/// Returns how many seconds each wrong clock is ahead of the median of all clocks. Each node `measured` its clock
+/// against the leader's time, but the leader's clock may be the wrong one.
 fn deviations(measured: &BTreeMap<NodeId, i64>) -> impl Iterator<Item = (NodeId, i64)> {
     let mut sorted: Vec<i64> = measured.values().copied().collect();
     sorted.stable_sort();
-    // If there are two medians, the one nearer to the leader's time is taken.
+    // If there are two medians, use the one closer to the leader's time.
     let middle = [sorted.len().saturating_sub(1) / 2, sorted.len() / 2].into_iter().filter_map(|at| sorted.get(at));
     let middle = middle.min_by_key(|ahead| ahead.unsigned_abs()).copied().unwrap_or_default();
     let deviation = move |(node, ahead): (&NodeId, &i64)| (*node, ahead.saturating_sub(middle));
@@ -401,7 +403,7 @@ mod tests {
             let measured = (1..).map(NodeId).zip(measured.iter().copied()).collect();
             deviations(&measured).map(|(node, ahead)| (node.0, ahead)).collect::<Vec<_>>()
         };
-        // The first node leads, so that it differs from itself by nothing.
+        // The first node is the leader, so its measured offset is zero.
         for (measured, expected) in [
             (vec![], vec![]),
             (vec![0], vec![]),

@@ -27,10 +27,10 @@ use super::signer::Signer;
 
 type Hash = [u8; 32];
 
-/// The work that a control node has done for snapshots since its start.
+/// Counts the snapshot work that a control node has done since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotCounts {
-    /// Contents that were drafted without signatures, to see whether they have changed.
+    /// Contents drafted without signatures, to check whether they changed.
     pub drafted: u64,
     /// Contents that were built with their signatures.
     pub built: u64,
@@ -38,7 +38,7 @@ pub struct SnapshotCounts {
     pub signatures: u64,
 }
 
-/// The snapshots of one control node.
+/// Builds and caches the snapshots of one control node.
 #[derive(Default)]
 pub(super) struct Publisher(Mutex<Memory>);
 
@@ -46,23 +46,23 @@ pub(super) struct Publisher(Mutex<Memory>);
 struct Memory {
     common: Common,
     nodes: BTreeMap<NodeId, Recipient>,
-    /// The key that has made all the remembered signatures.
+    /// The key that made all cached signatures.
     key: Option<PublicKey>,
     counts: SnapshotCounts,
 }
 
-/// What the snapshots of one version have in common.
+/// The parts shared by all snapshots of one version.
 #[derive(Default)]
 struct Common {
     version: Version,
     links: LinkIndex,
-    /// The relays' policy, without any relay's own drain. It is made when the first relay asks.
+    /// The relay policy, without any relay's own drain. It is computed when the first relay polls.
     policy: Option<(RelayPolicy, Hash)>,
     revocations: Option<(RevocationList, Hash)>,
     signed_revocations: Option<SignedRevocations>,
 }
 
-/// What is remembered of a node.
+/// The cached state for one node.
 #[derive(Default)]
 struct Recipient {
     draft: Option<Draft>,
@@ -70,7 +70,7 @@ struct Recipient {
     grants: BTreeMap<(LinkId, Right), (Grant, SignedGrant)>,
 }
 
-/// What a node's content was at a version, as far as is needed to tell whether it has changed.
+/// A summary of a node's content at one version, with just enough detail to detect changes.
 #[derive(Clone, Copy)]
 struct Draft {
     version: Version,
@@ -86,7 +86,7 @@ struct Built {
     encoder: DeltaEncoder,
 }
 
-/// What a node is sent besides the header. If it has the content already, it gets neither `content` nor `delta`.
+/// What a node is sent in addition to the header. If it already has the content, it gets neither `content` nor `delta`.
 struct Payload {
     hash: Hash,
     content: Option<Vec<u8>>,
@@ -98,15 +98,15 @@ impl Publisher {
         lock(&self.0).counts
     }
 
-    /// Returns the newest version if the polling node has its content and its lease already, and otherwise `None`.
+    /// Returns the newest version if the polling node already has that version's content and lease.
     pub(super) fn confirm(&self, consensus: &Consensus, node: NodeId, poll: &SnapshotPoll) -> Option<Version> {
-        // The state is read with the lock held, so that the memory never sees an older state after a newer one.
+        // Read the state while holding the lock, so that the cache never sees an older state after a newer one.
         let mut memory = lock(&self.0);
         let (state, last) = consensus.state_for(node);
         if poll.have >= state.version {
             return Some(state.version);
         }
-        // A renewed lease takes a new header, even over the same content.
+        // A renewed lease needs a new header, even if the content is unchanged.
         if poll.have < last.lease {
             return None;
         }
@@ -137,7 +137,7 @@ impl Publisher {
 }
 
 impl Memory {
-    /// Forgets all signatures if they were made with another key.
+    /// Discards all cached signatures if they were made with another key.
     fn use_key(&mut self, key: PublicKey) {
         if self.key.is_some_and(|previous| previous != key) {
             self.nodes.clear();
@@ -167,7 +167,8 @@ impl Memory {
         Some(digest)
     }
 
-    /// The smallest payload that takes a node from the content with the hash `known` to the content with this `digest`.
+    /// Returns the smallest payload that updates a node from the content with hash `known` to the content with this
+    /// `digest`.
     fn payload(
         &mut self,
         state: &ClusterState,
@@ -207,7 +208,7 @@ impl Memory {
         Some(payload)
     }
 
-    /// Computes the digest of a node's content without signing anything. The common parts enter it by their hashes.
+    /// Computes the digest of a node's content without signing anything. The shared parts are included as hashes.
     fn draft(&mut self, state: &ClusterState, node: NodeId) -> Option<ContentDigest> {
         self.update_common(state);
         self.counts.drafted += 1;
@@ -255,14 +256,14 @@ impl Memory {
         }
         let mut content = NodeSnapshot { revocations: common.signed_revocations.clone(), ..own };
 
-        // The nodes and routes of the policy are large. So they are swapped in for the encoding, and not cloned.
+        // The policy's nodes and routes are large, so swap them in for encoding instead of cloning them.
         common.swap_policy(state, &mut content);
         let bytes = codec::encode(&content);
         common.swap_policy(state, &mut content);
         Some(bytes)
     }
 
-    /// Brings what snapshots have in common up to this state, and forgets removed nodes.
+    /// Updates the shared parts to this state, and drops removed nodes from the cache.
     fn update_common(&mut self, state: &ClusterState) {
         if self.common.version == state.version {
             return;

@@ -1,6 +1,7 @@
-//! Calls to the API of other nodes. Any node asks a control node, which has the other's connection or asks the control
-//! nodes that may have it. Every node may read pages; only control nodes may have another node act. The duration and
-//! the number of calls are bounded.
+//! Calls the API of another node through the control nodes.
+//!
+//! The caller asks a control node, which either has a connection to the other node or asks the control nodes that
+//! might. Any node may read pages, but only control nodes may run actions. Calls are limited in duration and number.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +26,7 @@ pub type RemoteResponse = (u16, Vec<u8>);
 pub(crate) enum RemoteCall {
     /// Reads a page.
     Page(String),
-    /// Does what a path of the API does. A body needs format level 2.
+    /// Runs the action at an API path. A body requires format level 2.
     Act { path: String, body: Vec<u8> },
 }
 
@@ -103,7 +104,7 @@ async fn own(context: &ControlContext, call: RemoteCall) -> Result<RemoteRespons
     Ok(api.answer(method.to_owned(), path, body).await)
 }
 
-/// Answers the call of a control node, over the connection that this node has dialled.
+/// Handles a control node's call on a connection that this node dialed.
 pub(crate) async fn answer(context: &ControlContext, peer: &PeerIdentity, request: ControlRequest) -> ControlResponse {
     let ours = |node: NodeId| node == context.node.me && peer.roles.contains(&Role::Control);
     let answer = match request {
@@ -126,8 +127,8 @@ pub(crate) fn respond(answer: Result<RemoteResponse, Refusal>) -> ControlRespons
     }
 }
 
-/// Calls `node` through this control node. `passed_on` says that another control node asks, so that the call is not
-/// forwarded in a circle.
+/// Calls `node` through this control node. `passed_on` means that the call came from another control node, which
+/// prevents forwarding loops.
 pub(crate) async fn call_from_control(
     context: &Arc<ControlContext>,
     dialled: &InboundConnections,
@@ -171,7 +172,7 @@ pub(crate) async fn call_from_control(
     while let Some(answer) = asking.join_next().await {
         match answer {
             Ok(Ok(response)) => return Ok(response),
-            // Only a control node that is connected to the node can say why it refused.
+            // Only a control node that is connected to the node can report why the call was rejected.
             Ok(Err(refusal)) if refusal.code != code::NODE_SILENT => last = Err(refusal),
             _ => {}
         }
@@ -191,10 +192,11 @@ async fn ask_control(
     }
 }
 
-/// Reads a page of `node` for a node that is no control node, through the control nodes that it is connected to.
+/// Reads a page of `node` on behalf of a node that is not a control node, through its connected control nodes.
 ///
 /// # Errors
-/// Why there is no answer, for people.
+///
+/// Fails if the request is rejected, or if no control node can reach `node`.
 pub async fn call_from_node(context: &ControlContext, node: NodeId, path: String) -> Result<RemoteResponse, Refusal> {
     let call = RemoteCall::Page(path);
     if node == context.node.me {

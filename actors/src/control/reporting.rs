@@ -17,15 +17,15 @@ use postroad_transport::connection::{CallError, CallFailure, Connection};
 use super::ControlContext;
 use crate::{context::STOPPING_REASON, ports::sleep};
 
-/// Sends a report periodically, unless the other connection does, and whenever the leader should know something soon.
-/// Returns why that ended.
+/// Sends a report periodically, unless the other connection is doing so, and whenever the leader needs an update soon.
+/// Returns the reason for stopping.
 pub(super) async fn report(context: &ControlContext, connection: &Connection) -> String {
     let node = &context.node;
     let mut encoder = DeltaEncoder::fine();
     let mut wait = CALL_TIMEOUT / 10;
     let mut due = node.now();
-    // The first report is always sent. So is the one that follows an urgent report, because it tells the leader that
-    // the urgency is over.
+    // The first report is always sent. So is the report after an urgent one, because it tells the leader that the
+    // urgent condition has cleared.
     let mut is_owed = true;
     let soon = context.report_soon.notified();
     tokio::pin!(soon);
@@ -38,7 +38,7 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
             }
             () = sleep(&*node.clock, wait) => {}
         }
-        // What changes while this report is under way is in the next one, and that is due at once.
+        // Any change while this report is in flight goes into the next report, which is then due immediately.
         soon.set(context.report_soon.notified());
         soon.as_mut().enable();
         let Some(reporter) = context.reporter() else { return STOPPING_REASON.to_owned() };
@@ -75,14 +75,14 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
     }
 }
 
-/// Whether a request has only timed out on a node that runs late. Its connection is kept then: a new one would cost the
-/// control node a handshake, and QUIC ends one whose other end is dead.
+/// Whether a request merely timed out on a lagging node. The connection is kept in that case, because a new one would
+/// cost the control node a handshake, and QUIC closes a connection whose peer is really dead.
 fn is_only_late(context: &ControlContext, error: &CallError) -> bool {
     matches!(error.failure, CallFailure::TimedOut(_)) && !context.node.clock.grace().is_zero()
 }
 
-/// How soon the next report should follow, if the leader is waiting for what this one says: that a draining relay still
-/// carries something, or that a pending relay was reached.
+/// Returns how soon the next report should follow if the leader is waiting for this one: a draining relay still has
+/// traffic, or a pending relay was reached.
 fn urgency(report: &FleetReport, snapshot: &NodeSnapshot) -> Option<Duration> {
     let mut relays = snapshot.relays.iter();
     if relays.clone().any(|(relay, view)| view.draining && report.loads.contains_key(relay)) {
@@ -110,7 +110,7 @@ async fn send(
     }
     let bytes = codec::encode_at(level, &report);
     let wait = CALL_TIMEOUT + context.node.clock.patience.timeout_grace();
-    // The second attempt has the whole report, for a control node that lacks the previous one.
+    // The second attempt sends the full report, for a control node that does not have the previous one.
     for _ in 0..2 {
         let request = ControlRequest::ReportUpdate { release: release.clone(), report: encoder.encode(&bytes) };
         match connection.call_at(level, &request, wait).await? {
@@ -126,7 +126,7 @@ async fn propose(context: &ControlContext, connection: &Connection, actions: Vec
         let command = Box::new(Command { at: context.node.wall(), proposer: context.node.me, expected: None, action });
         let request = ControlRequest::Propose { command };
         let proposed = connection.call_at::<_, ControlResponse>(context.level(), &request, CALL_TIMEOUT).await;
-        // Without a majority it is proposed again with the next report.
+        // Without quorum, the action is proposed again with the next report.
         tracing::debug!(?proposed, "proposed a change that this node has observed");
     }
 }

@@ -1,4 +1,5 @@
-//! The reports at a control node: the previous ones that deltas refer to, and those that wait to be forwarded.
+//! Holds the reports on a control node: the previous reports that deltas are based on, and the reports waiting to be
+//! forwarded.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -14,15 +15,17 @@ use postroad_core::codec;
 use postroad_runtime::locks::lock;
 use tokio::sync::{Notify, oneshot};
 
-/// The last report of each node that has come over one connection, encoded.
+/// The last encoded report from each node on one connection.
 #[derive(Debug, Default)]
 pub(super) struct PreviousReports(Mutex<BTreeMap<NodeId, Vec<u8>>>);
 
 impl PreviousReports {
-    /// The next report of a node.
+    /// Applies a delta to produce a node's next report.
     ///
     /// # Errors
-    /// If the delta does not lead to a report of an allowed size. The sender then repeats the whole report.
+    ///
+    /// Fails if the delta does not produce a valid report within the size limit. The sender then resends the full
+    /// report.
     pub(super) fn next(&self, node: NodeId, delta: &Delta) -> Result<FleetReport, Refusal> {
         let mut all = lock(&self.0);
         let bytes = delta.apply(&all.remove(&node).unwrap_or_default(), REPORT_BYTES_MAX);
@@ -35,16 +38,16 @@ impl PreviousReports {
     }
 }
 
-/// A report on its way to the leader.
+/// A report waiting to be forwarded to the leader.
 pub(super) struct QueuedReport {
     pub(super) from: NodeId,
     pub(super) release: Release,
     pub(super) bytes: Vec<u8>,
-    /// Is sent to once the leader has the report.
+    /// Signaled once the leader has the report.
     pub(super) delivered: oneshot::Sender<()>,
 }
 
-/// The reports that wait to be forwarded: the newest of each node, so the size of the fleet bounds them.
+/// The reports waiting to be forwarded. Only each node's newest report is kept, so the fleet's size bounds the queue.
 #[derive(Default)]
 pub(super) struct ReportQueue {
     waiting: Mutex<BTreeMap<NodeId, QueuedReport>>,

@@ -1,5 +1,7 @@
-//! A node takes the role that the cluster has given it. It stores the role with a certificate that has it, and the next
-//! worker starts with that. So the change goes on after any crash, and without the command that began it.
+//! Makes a node adopt the role that the cluster has assigned to it.
+//!
+//! The node stores the role along with a matching certificate, and its next worker starts in that role. The change
+//! therefore survives a crash, and does not depend on the command that started it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -13,7 +15,8 @@ use postroad_trust::PeerIdentity;
 use super::{ControlContext, certificate};
 use crate::{context::NodeContext, ports::sleep};
 
-/// The pauses between two tries. The first wait only for a disk or a connection, and later ones for an operator.
+/// The bounds of the retry backoff. Early retries only wait for the disk or a connection, and later ones for an
+/// operator.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
@@ -22,7 +25,7 @@ pub fn stored(node: &NodeContext) -> Role {
     highest_role(&node.stored_identity().roles)
 }
 
-/// Waits until the stored role is not `running` any more.
+/// Waits until the stored role differs from `running`.
 pub async fn outdated(control: &ControlContext, running: Role) {
     loop {
         let changed = control.role.stored.notified();
@@ -33,21 +36,22 @@ pub async fn outdated(control: &ControlContext, running: Role) {
     }
 }
 
-/// Why the node has not stored the role that its snapshot gives it.
+/// Returns why the node has not stored the role from its snapshot.
 pub fn obstacle(control: &ControlContext) -> Option<String> {
     lock(&control.role.obstacle).clone()
 }
 
-/// Whether a plain node could open a relay's socket. A worker that cannot does not start.
+/// Checks that a plain node could open a relay's socket, because a worker that cannot do so fails to start.
 ///
 /// # Errors
-/// Why not, for people.
+///
+/// Returns a human-readable reason why the socket cannot be opened.
 pub fn check_port(node: &NodeContext) -> Result<(), String> {
     let _entered = node.io_runtime.enter();
     node.network.udp_bind(node.settings.listen).map(drop).map_err(|error| error.to_string())
 }
 
-/// Keeps the stored role in step with the snapshot, for as long as the worker runs in the role `running`.
+/// Keeps the stored role in sync with the snapshot while the worker runs in the role `running`.
 pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
     let node = &control.node;
     let mut pause = RETRY_MIN;
@@ -62,7 +66,7 @@ pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
             next_snapshot.await;
             continue;
         };
-        // After a crash, an older snapshot must not take the role back.
+        // Wait until the snapshot is on disk, so that an older one cannot revert the role after a crash.
         if node.stored_version() >= accepted.header.version {
             let failure = adopt(&control, running, accepted.content.me.roles.clone()).await.err();
             let before = std::mem::replace(&mut *lock(&control.role.obstacle), failure.clone());
@@ -99,7 +103,7 @@ async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -
     }
     let mut next = identity;
     next.set_roles(roles.clone(), chain.clone());
-    // The disk first: a worker that is replaced for a role that only memory has would start with the old one.
+    // Write to disk first. If the role were only in memory, the replacement worker would start with the old one.
     next.save(&node.store).map_err(|error| error.to_string())?;
     node.update_identity(|stored| stored.set_roles(roles, chain)).map_err(|error| error.to_string())?;
     node.credentials.identity.replace(issued);

@@ -1,8 +1,8 @@
-//! How a node finds a control node that its snapshot does not name, as after a restore: at the address of a lost one,
-//! through a relay, or by an operator's word.
+//! Finds a control node that is not in this node's snapshot, for example after a restore.
 //!
-//! A node takes an address only after a control node of its cluster has answered there, and only while it reaches no
-//! other. So a relay that lies wastes one dial.
+//! The control node may be found at the address of a lost one, through a relay, or at an address from an operator. A
+//! node accepts an address only after a control node of its cluster has responded there, and only while it can reach no
+//! other. A lying relay therefore costs just one dial.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use super::ControlContext;
 use crate::{addresses, context::NodeContext, dial, ports::sleep};
 
-/// Has this node dial a control node beside those that it knows. Its next snapshot replaces all of them.
+/// Adds a control node to the ones that this node dials. The next snapshot replaces the whole list.
 pub(crate) fn add_control(context: &ControlContext, control: NodeId, address: &str) {
     let mut addresses = context.node.stored_identity().controls;
     let is_known = addresses.get(&control).is_some_and(|known| known == address);
@@ -59,14 +59,14 @@ async fn ask(node: &NodeContext, relay: NodeId, address: &str, request: &Directo
     answer.ok()?.control
 }
 
-/// The control node of this cluster that answers at an address.
+/// Returns the ID of this cluster's control node at an address, if one responds.
 pub(crate) async fn control_at(node: &NodeContext, address: &str) -> Option<NodeId> {
     let connection = connect(node, None, address, Protocol::Control).await?;
     connection.close(CloseCode::Done, "the control node's address was checked");
     Some(connection.node())
 }
 
-/// Adds a control node if it answers at this address.
+/// Adds a control node if it responds at this address.
 async fn try_control(context: &ControlContext, control: NodeId, address: &str) {
     let is_known = context.node.stored_identity().controls.get(&control).is_some_and(|known| known == address);
     if is_known || address.len() > ADDRESS_BYTES_MAX || !context.connections().is_empty() {
@@ -77,10 +77,10 @@ async fn try_control(context: &ControlContext, control: NodeId, address: &str) {
     }
 }
 
-/// Asks one relay for a control node. Each round takes the next relay, and each node begins with another one.
+/// Asks one relay for a control node. Each round uses the next relay, and different nodes start with different relays.
 pub(super) async fn ask_relay(context: Arc<ControlContext>, round: u64) {
     let node = &context.node;
-    // Relays of level 1 do not know the question.
+    // Relays at level 1 do not support this request.
     let Some(snapshot) = node.snapshot().filter(|snapshot| snapshot.content.level > Level::FIRST) else { return };
     let relays: Vec<_> = snapshot.content.relays.iter().filter(|(id, relay)| !relay.local && **id != node.me).collect();
     let Some(index) = (node.me.0 + round).checked_rem(relays.len() as u64) else { return };
@@ -90,7 +90,8 @@ pub(super) async fn ask_relay(context: Arc<ControlContext>, round: u64) {
     }
 }
 
-/// Answers a node that has dialled this relay for a control node. The connection lasts as long as one answer may take.
+/// Serves a node that dialed this relay to find a control node. The connection stays open only long enough for one
+/// response.
 pub(crate) async fn serve(context: Arc<ControlContext>, connection: Connection) {
     let of = Arc::clone(&context);
     let peer = connection.peer();
@@ -115,8 +116,8 @@ pub(crate) async fn serve(context: Arc<ControlContext>, connection: Connection) 
     }
 }
 
-/// On the control node that restored the cluster: tells each older relay its address, until that relay has a control
-/// node of the restored cluster. It ends at once on every other node.
+/// On the control node that restored the cluster, announces its address to each older relay until that relay is
+/// connected to a control node of the restored cluster. Returns immediately on any other node.
 pub(crate) async fn announce(context: Arc<ControlContext>) {
     let me = context.node.me;
     let mut done = BTreeSet::new();

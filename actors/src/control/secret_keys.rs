@@ -1,5 +1,7 @@
-//! How the keys of secrets get to the nodes that may have them: all keys to every control node, and to another node the
-//! keys of the values in its snapshot. They travel over the control protocol, and never through an actor's journal.
+//! Distributes the encryption keys of secrets to the nodes that are allowed to have them.
+//!
+//! Every control node gets all keys, and any other node gets the keys for the values in its snapshot. Keys are sent
+//! over the control protocol, and never pass through an actor's journal.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,7 +63,7 @@ pub fn without_key(context: &ControlContext) -> Vec<Name> {
     lacking.map(|(name, _)| name.clone()).collect()
 }
 
-/// Takes the keys of an answer that do open their values, and begins to store them.
+/// Accepts the keys in a response that actually decrypt their values, and starts storing them.
 fn accept(context: &ControlContext, answer: Option<ControlResponse>, missing: &mut Missing) {
     if let Some(ControlResponse::SecretKeys(keys)) = answer {
         for key in keys.into_iter().map(|(id, bytes)| SecretKey::received(id, bytes)) {
@@ -69,7 +71,7 @@ fn accept(context: &ControlContext, answer: Option<ControlResponse>, missing: &m
                 context.node.keyring.add(key);
             }
         }
-        // `keep` tries again if the disk refuses.
+        // `keep` retries if the write fails.
         drop(context.node.keyring.store());
     }
     missing.retain(|id, _| context.node.keyring.get(*id).is_none());
@@ -79,8 +81,8 @@ fn request(missing: &Missing) -> ControlRequest {
     ControlRequest::SecretKeys { ids: missing.keys().copied().collect_set() }
 }
 
-/// Asks several control nodes at once, until all keys are here or each has answered. A control node asks all others,
-/// and another node those to which it is connected.
+/// Asks several control nodes concurrently, until all keys have arrived or every node has responded. A control node
+/// asks all the others, and any other node asks those that it is connected to.
 async fn ask_all(context: &ControlContext, missing: &mut Missing) {
     let mut asking = JoinSet::new();
     if let Some(group) = context.group() {
@@ -103,10 +105,10 @@ async fn ask_all(context: &ControlContext, missing: &mut Missing) {
     }
 }
 
-/// Fetches the keys that a new snapshot needs, before the node accepts that snapshot. The keys then reach the disk
-/// first, so a replica can start from the stored snapshot without any control node.
+/// Fetches the keys that a new snapshot needs before the node accepts it. The keys then reach the disk first, so a
+/// replica can start from the stored snapshot without any control node.
 ///
-/// The wait is bounded, and comes once for each key: a lost key must not hold back revocations.
+/// The wait has a timeout and happens only once per key, because a lost key must not delay revocations.
 pub(super) async fn fetch_before(context: &ControlContext, source: &Connection, snapshot: &ActiveSnapshot) {
     let mut missing = missing(context, needed(None, Some(snapshot)));
     for known in needed(None, context.node.snapshot().as_deref()) {
@@ -148,7 +150,7 @@ fn forget_unused(context: &ControlContext) {
     let state = context.group().map(Consensus::state);
     let agreed = match &state {
         Some(state) => state.time.min(held.active.header.issued),
-        // The log of this control node may name any key.
+        // This control node's log may refer to any key.
         None if held.active.content.issuers.contains_key(&context.node.me) => return,
         None => held.active.header.issued,
     };
@@ -156,7 +158,7 @@ fn forget_unused(context: &ControlContext) {
     context.node.keyring.forget_unused(&named, context.node.wall(), agreed);
 }
 
-/// Keeps this node's keys in step with its snapshot and its state, for as long as the node runs.
+/// Keeps this node's keys in sync with its snapshot and state for the lifetime of the node.
 pub(crate) async fn keep(context: Arc<ControlContext>) {
     let mut applied = context.consensus.as_ref().map(Consensus::applied);
     let mut retry = KEY_RETRY_MIN;
@@ -188,14 +190,14 @@ fn is_control(state: &ClusterState, peer: &PeerIdentity) -> bool {
     peer.roles.contains(&Role::Control) && state.issuers.contains_key(&peer.node)
 }
 
-/// The keys that another node than a control node may have.
+/// Returns the keys that a node other than a control node may have.
 fn allowed(state: &ClusterState, node: NodeId) -> BTreeSet<SecretKeyId> {
     if !state.nodes.contains_key(&node) {
         return BTreeSet::new();
     }
     let mut workloads = Workload::view(&state.workloads, node, state);
     let mut certificates = Certificate::view(&state.certificates, node, state);
-    // It may be a stolen host whose removal was lost with the control nodes.
+    // The node may be a stolen host whose removal was lost along with the control nodes.
     if let Some(restore) = state.restore.as_ref().filter(|restore| !restore.is_accepted && restore.is_returning(node)) {
         workloads.secrets.retain(|version, _| *version < restore.version);
         if state.workloads.backups.settings.as_ref().is_some_and(|settings| settings.version >= restore.version) {
@@ -207,7 +209,7 @@ fn allowed(state: &ClusterState, node: NodeId) -> BTreeSet<SecretKeyId> {
     workloads.sealed().chain(certificates.sealed()).map(|sealed| sealed.key).collect_set()
 }
 
-/// Answers with those of the requested keys that this control node has and that the peer may have.
+/// Responds with the requested keys that this control node has and the peer is allowed to read.
 pub(super) fn give(context: &ControlContext, peer: &PeerIdentity, mut ids: BTreeSet<SecretKeyId>) -> ControlResponse {
     let Some(state) = context.group().map(Consensus::state) else {
         return ControlResponse::Refused(client::not_control());

@@ -1,5 +1,6 @@
-//! How a control node sets a secret or a definition: it encrypts the value, has the control nodes store the key, and only
-//! then proposes the ciphertext.
+//! Sets a secret or a container definition on a control node.
+//!
+//! The value is encrypted, and its key is stored on the control nodes before the ciphertext is proposed.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -34,22 +35,23 @@ use crate::{
     ports::sleep,
 };
 
-/// What came of setting a secret.
+/// The result of setting a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SecretSet {
     /// The log entry that set the value.
     pub version: Version,
-    /// Whether the value differs from the one that the secret had.
+    /// Whether the value differs from the secret's previous value.
     pub is_new: bool,
-    /// The version of the state afterwards, by which the rollouts that this has begun are known.
+    /// The resulting state version, which identifies the rollouts that this change started.
     pub entry: Version,
 }
 
-/// Gives a secret a value. The value that it has already makes no new version, and reaches only the workloads that do
-/// not run with it yet.
+/// Sets a secret's value. Setting the current value again creates no new version, and only updates the workloads that
+/// are not running with it yet.
 ///
 /// # Errors
-/// `SECRET_INVALID`, `SECRET_KEY_NOT_STORED`, and the cluster's refusals.
+///
+/// Returns `SECRET_INVALID`, `SECRET_KEY_NOT_STORED`, or the error with which the cluster rejected the change.
 pub async fn set(context: &ControlContext, name: &Name, value: &SecretValue) -> Result<SecretSet, Refusal> {
     secret::check_size(name, value.expose().len())?;
     let state = context.group().ok_or_else(client::not_control)?.state();
@@ -67,26 +69,29 @@ pub async fn set(context: &ControlContext, name: &Name, value: &SecretValue) -> 
     Ok(SecretSet { version: same.unwrap_or(entry), is_new: same.is_none(), entry })
 }
 
-/// Refuses while a member may run a release that lacks the requests of format level 2.
+/// Checks that the cluster is at format level 2 or above, so that every member supports that level's requests.
 ///
 /// # Errors
-/// `LEVEL_TOO_LOW`, with the nodes that are behind.
+///
+/// Returns `LEVEL_TOO_LOW` with the nodes that are behind.
 pub async fn require_level_2(context: &ControlContext) -> Result<(), Refusal> {
     let state = context.group().ok_or_else(client::not_control)?.state();
     let Err(refusal) = state.check_level(Level(2)) else { return Ok(()) };
     Err(releases::name_behind(&state, &context.client.announcements(context).await, &refusal.message))
 }
 
-/// Whether a ciphertext holds this value. The values themselves are compared, so no hash of one has to be stored.
+/// Whether a ciphertext contains this value. The plaintexts are compared directly, so no hash of a secret has to be
+/// stored.
 pub async fn holds(context: &ControlContext, sealed: &Sealed, value: &SecretValue) -> bool {
     secret_keys::fetch_missing(context).await;
     context.node.open(sealed).as_ref() == Some(value)
 }
 
-/// Encrypts a value with a new key, which the control nodes have stored when this returns.
+/// Encrypts a value with a new key. The control nodes have stored the key by the time this returns.
 ///
 /// # Errors
-/// `LEVEL_TOO_LOW` and `SECRET_KEY_NOT_STORED`.
+///
+/// Returns `LEVEL_TOO_LOW` or `SECRET_KEY_NOT_STORED`.
 pub async fn seal(context: &ControlContext, value: &SecretValue) -> Result<Sealed, Refusal> {
     let node = &context.node;
     let group = context.group().ok_or_else(client::not_control)?;
@@ -133,8 +138,8 @@ impl ControlPlane for ControlContext {
     }
 }
 
-/// Has every control node that answers store the key, and more than half of the voters at least. So the key is as safe
-/// from loss as the log entry that will name it.
+/// Stores the key on every control node that responds, and requires at least a quorum of voters. The key is then as
+/// durable as the log entry that will refer to it.
 async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &SecretKey) -> Result<(), Refusal> {
     secret_keys::store(context, key.id(), key.expose()).await?;
     let mut asking = JoinSet::new();

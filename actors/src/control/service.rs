@@ -1,4 +1,4 @@
-//! What a control node answers: snapshots, certificates, commands and reports.
+//! Handles the requests that a control node receives for snapshots, certificates, commands and reports.
 
 use std::sync::Arc;
 
@@ -45,14 +45,14 @@ use crate::{
     ports::sleep,
 };
 
-/// Whether a node may read a page of another one.
+/// Whether a node may read another node's page.
 fn may_read(peer: &PeerIdentity, api: Option<&dyn ApiHandler>, path: &str) -> bool {
     peer.roles.contains(&Role::Control)
         || peer.roles.contains(&Role::Operator)
         || api.is_some_and(|api| !api.is_for_operators(path))
 }
 
-/// The answer where this node does not lead, or has not reached the leader.
+/// The response when this node is not the leader, or could not reach the leader.
 const NO_LEADER: ControlResponse = ControlResponse::NoLeader { leader: None };
 
 /// The service of a control node.
@@ -62,9 +62,9 @@ pub struct ControlService {
     publisher: Publisher,
 }
 
-/// What belongs to one connection of a peer.
+/// The state of one connection from a peer.
 struct Caller {
-    /// The highest format level that it reads.
+    /// The highest format level that the peer supports.
     reads: Level,
     share: Arc<NodeShare>,
     reports: PreviousReports,
@@ -82,17 +82,19 @@ impl ControlService {
     /// Reads a console page of any node.
     ///
     /// # Errors
-    /// Why there is no answer, for people.
+    ///
+    /// Fails if the node is unreachable or the request is rejected.
     pub async fn get_page(&self, node: NodeId, path: String) -> Result<RemoteResponse, Refusal> {
         let call = RemoteCall::Page(path);
         remote::call_from_control(&self.context, &self.inbound, node, call, false).await
     }
 
-    /// Has any node do what a path of its API does. The node may get the request once from each control node.
-    /// `body` is empty or JSON, which needs format level 2.
+    /// Runs the action at an API path on any node. The node may receive the request once from each control node. `body`
+    /// is either empty or JSON, and JSON requires format level 2.
     ///
     /// # Errors
-    /// Why it did not, for people. Without an answer the outcome is unknown.
+    ///
+    /// Fails if the node is unreachable or the request is rejected. If there was no response, the outcome is unknown.
     pub async fn act_with_body(&self, node: NodeId, path: String, body: Vec<u8>) -> Result<RemoteResponse, Refusal> {
         remote::call_from_control(&self.context, &self.inbound, node, RemoteCall::Act { path, body }, false).await
     }
@@ -103,7 +105,7 @@ impl ControlService {
         tunnel::open(&self.context, Some(&self.inbound), node, false).await
     }
 
-    /// Does what [`Self::act_with_body`] does, for another control node.
+    /// Like [`Self::act_with_body`], on behalf of another control node.
     async fn act_for_control(&self, node: NodeId, path: String, body: Vec<u8>) -> ControlResponse {
         let call = RemoteCall::Act { path, body };
         remote::respond(remote::call_from_control(&self.context, &self.inbound, node, call, true).await)
@@ -112,7 +114,8 @@ impl ControlService {
     /// Sends a command to the leader as this node.
     ///
     /// # Errors
-    /// A refusal for people.
+    ///
+    /// Fails if the leader cannot be reached or the cluster rejects the command.
     pub async fn propose(&self, action: Action, expected: Option<Version>) -> Result<Outcome, Refusal> {
         let command = Command { at: self.context.node.clock.wall(), proposer: self.context.node.me, expected, action };
         match client::propose(&self.context, command).await? {
@@ -121,7 +124,7 @@ impl ControlService {
         }
     }
 
-    /// Answers a peer's requests until its connection ends.
+    /// Serves a peer's requests until its connection ends.
     pub(crate) async fn serve(self: Arc<Self>, connection: Connection) {
         let peer = connection.peer();
         let share = self.inbound.add(&connection, self.context.node.now());
@@ -142,7 +145,8 @@ impl ControlService {
             let service = Arc::clone(&of);
             let mut peer = peer.get().clone();
             let caller = Arc::clone(&caller);
-            // A member that is behind may first hear of a new control node from that node, as its leader.
+            // Skip the role check for Raft, because a lagging member may first learn of a new control node when that
+            // node contacts it as the leader.
             if !matches!(request, ControlRequest::Raft { .. }) {
                 peer = role::as_agreed(&of.context, peer);
             }
@@ -170,7 +174,7 @@ impl ControlService {
             return ControlResponse::Refused(refusal);
         }
         if caller.reads == Level::FIRST {
-            // An older leader sends no report here, and a node that has gone back is known before its first one.
+            // An older leader sends no report here, and a downgraded node should be detected before its first report.
             self.note_release(peer.node, &Release::unannounced());
         }
         let control = peer.roles.contains(&Role::Control);
@@ -234,7 +238,7 @@ impl ControlService {
                 )
             }
             ControlRequest::PageGet { node, path } => {
-                // Other control nodes ask for all nodes.
+                // Other control nodes are not limited, because they request pages on behalf of all nodes.
                 let _permit = if control { None } else { Some(share.page().await) };
                 let call = RemoteCall::Page(path);
                 remote::respond(remote::call_from_control(&self.context, &self.inbound, node, call, control).await)
@@ -257,8 +261,8 @@ impl ControlService {
     /// for that node's id. Control nodes are exempt: no issuing key can forge their certificates, and those may be
     /// newer than the state here.
     fn check_key(&self, peer: &PeerIdentity) -> Result<(), Refusal> {
-        // Connections follow the snapshot, which is behind the state after `control recover`. One message of Raft from
-        // a node that was left behind would depose this one.
+        // Connections are checked against the snapshot, which lags behind the state after `control recover`. A single
+        // Raft message from an excluded node would depose this leader.
         let is_revoked = |group: &postroad_raft::Consensus| group.state().revoked_nodes.contains(&peer.node);
         if peer.roles.contains(&Role::Control) && self.context.consensus.as_ref().is_some_and(is_revoked) {
             let message = format!("{} is no longer a control node of this cluster", peer.node);
@@ -278,7 +282,7 @@ impl ControlService {
         }
     }
 
-    /// The signer, once the authority has certified this node and the cluster has agreed on it.
+    /// Returns the signer, once the authority has certified this node and the cluster has committed that.
     fn signer(&self) -> Result<Signer, Refusal> {
         let missing = || {
             Refusal::new(
@@ -346,7 +350,7 @@ impl ControlService {
         }
         let about_itself = matches!(command.action, Action::NodeUpdate { .. } | Action::IssuerAdd { .. });
         if peer.roles.contains(&Role::Control) && !(about_itself && command.proposer == peer.node) {
-            // The sender has already looked for the leader: nothing is forwarded twice.
+            // The sender has already looked up the leader, so a command is never forwarded twice.
             return match log_trace::propose(&self.context, consensus, command).await {
                 Ok((_, outcome)) => ControlResponse::Outcome(outcome),
                 Err(postroad_raft::ProposeError::NotLeader { leader }) => ControlResponse::NoLeader { leader },
@@ -382,12 +386,12 @@ impl ControlService {
             tracing::debug!(%from, %refusal, "a report was refused");
             return ControlResponse::Refused(refusal);
         }
-        // A lost report does no harm: the next one follows.
+        // A lost report is harmless, because another one follows.
         self.reported(from, share, release, report).await;
         ControlResponse::Done
     }
 
-    /// Passes a report to the leader, and answers `Done` if the leader has it and still has a majority.
+    /// Passes a report to the leader. Responds with `Done` if the leader received it and still has quorum.
     async fn reported(
         &self,
         from: NodeId,
@@ -399,8 +403,8 @@ impl ControlService {
         let release = release.cleaned();
         self.note_release(from, &release);
         let Some(consensus) = &context.consensus else { return NO_LEADER };
-        // A node gets no snapshot for entries that do not concern it. If its content is current, its report counts as
-        // being of the newest version.
+        // A node gets no snapshot for entries that do not concern it. If its content is current, treat its report as
+        // being at the newest version.
         let poll = lock(&share.poll).filter(|poll| poll.have == report.snapshot);
         if let Some(version) = poll.and_then(|poll| self.publisher.confirm(consensus, from, &poll)) {
             report.snapshot = report.snapshot.max(version);
@@ -460,7 +464,8 @@ impl ControlService {
         ControlResponse::Done
     }
 
-    /// A new issuer needs the authority's signature, which alone makes a control node: a token does not.
+    /// Checks that a new issuer has the authority's signature. Only that signature makes a control node, and a token is
+    /// not enough.
     fn check_issuer(&self, action: &Action) -> Result<(), Refusal> {
         let Action::IssuerAdd { node, issuer } = action else { return Ok(()) };
         let trust = self.context.node.credentials.trust.current();

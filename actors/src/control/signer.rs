@@ -1,4 +1,4 @@
-//! How a certified control node signs snapshots, grants and revocations.
+//! Signs snapshots, grants and revocations on a certified control node.
 
 use postroad_cluster::{
     id::NodeId,

@@ -1,4 +1,4 @@
-//! A relay tells the audit for how long it has run on its last policy, once it gets a new one (RP-29).
+//! When a relay receives a new policy, records in the audit log how long it ran on the previous one (RP-29).
 
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ use postroad_core::level::Level;
 use super::{ControlContext, client};
 use crate::ports::sleep;
 
-/// A leader has just issued the new policy, so a few attempts find one. The relay's own log has the period in any case.
+/// A leader has just issued the new policy, so a few attempts should reach one. The relay's own log records the period
+/// in any case.
 const ATTEMPTS: usize = 3;
 
-/// Compares each policy with the one before. It wakes up only for a snapshot.
+/// Compares each policy with the previous one. The task wakes up only for a new snapshot.
 pub(super) async fn audit(context: Arc<ControlContext>) {
     let node = &context.node;
     let issued =
@@ -25,7 +26,7 @@ pub(super) async fn audit(context: Arc<ControlContext>) {
         let before = issued();
         next.await;
         let Some((before, after)) = before.zip(issued()) else { continue };
-        // The time for which the relay was switched off does not count.
+        // Exclude the time during which the relay was not running.
         let from = before.max(started);
         let to = node.wall();
         if after.since(before).min(to.since(from)) < POLICY_STALE_AFTER {
@@ -36,7 +37,7 @@ pub(super) async fn audit(context: Arc<ControlContext>) {
     }
 }
 
-/// Proposes an audit line of level 2 about this relay's policy.
+/// Proposes an audit entry about this relay's policy. This requires format level 2.
 pub(super) async fn tell_audit(context: &ControlContext, line: Action) {
     for _ in (0..ATTEMPTS).filter(|_| context.level() > Level::FIRST) {
         match client::propose_own(context, line.clone()).await {

@@ -1,4 +1,4 @@
-//! The control plane's part of `status`: who votes, who leads, who lags, and who is connected.
+//! Builds the control plane's part of `status`: the voters, the leader, lagging members, and connections.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,27 +25,27 @@ use crate::{
     problem::ProblemAges,
 };
 
-/// How long a member may be silent before it counts as lost, in milliseconds: the longest election.
+/// How long a member may be unresponsive before it counts as lost, in milliseconds. This matches the longest election.
 const SILENT_MS_MAX: u64 = 3_000;
 
 /// The state of the control plane, as a node sees it.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// The control plane; on control nodes that have received its log.
+    /// The Raft group's state. Set on control nodes that have received the log.
     pub group: Option<ControlView>,
     /// Whether this is a control node that was not promoted yet.
     pub unpromoted: bool,
-    /// The secrets of which this control node lacks a key.
+    /// The secrets for which this control node is missing a key.
     pub secrets_without_key: Vec<Name>,
-    /// The fleet; on control nodes.
+    /// The nodes of the fleet. Filled in only on control nodes.
     pub nodes: Vec<NodeSummary>,
     /// The connections of this node to control nodes.
     pub connections: Vec<ControlConnection>,
 }
 
-/// The release of each node, merged from what was `announced` to this control node and what the leader knows. A silent
-/// node keeps its last release. A node that reports only through older control nodes has none, because those do not
-/// forward releases.
+/// Returns each node's release, merged from what was `announced` to this control node and what the leader knows. A node
+/// that has stopped reporting keeps its last release. A node that reports only through older control nodes has none,
+/// because those do not forward releases.
 pub fn known_releases(mut announced: Announcements, facts: Option<&LeaderFacts>) -> BTreeMap<NodeId, Release> {
     if let Some(facts) = facts {
         releases::merge(&mut announced, &facts.releases);
@@ -112,13 +112,13 @@ fn view(consensus: &Consensus, seen: &ProblemAges, now: WallTime) -> ControlView
     }
 }
 
-/// What only the leader knows, if this node leads.
+/// Returns the facts that only the leader knows, if this node is the leader.
 pub fn leader_facts(context: &ControlContext, seen: &ProblemAges) -> Option<LeaderFacts> {
     let summary = leader_summary(context, seen)?;
     Some(LeaderFacts { reports: context.fleet_reports()?, ..summary })
 }
 
-/// The same without the reports.
+/// Like [`leader_facts`], without the reports.
 pub fn leader_summary(context: &ControlContext, seen: &ProblemAges) -> Option<LeaderFacts> {
     let consensus = context.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
     let (leader, _) = addresses::leader(&context.node.registry)?.published()?;
@@ -132,8 +132,8 @@ pub fn leader_summary(context: &ControlContext, seen: &ProblemAges) -> Option<Le
     Some(LeaderFacts { control, reports: BTreeMap::new(), silent_ms, releases: context.announced() })
 }
 
-/// The same as [`leader_facts`] from the leader's `summary`, on another control node. The reports come by a request of
-/// their own, since they take five times as many bytes in JSON.
+/// Like [`leader_facts`], but built from the leader's `summary` on another control node. The reports are fetched in a
+/// separate request, because they are five times larger in JSON.
 pub async fn facts_from_leader(
     context: &ControlContext,
     summary: impl Future<Output = Option<LeaderFacts>>,

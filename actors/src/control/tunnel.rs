@@ -1,8 +1,8 @@
-//! Streams from a control node to the API of any node, for commands in replicas. They take the way of
-//! [`remote`](super::remote) calls, and their bytes pass no actor.
+//! Opens streams from a control node to the API of any node, for running commands in replicas. The streams take the
+//! same route as [`remote`](super::remote) calls, and their bytes do not pass through any actor.
 //!
-//! On each connection the opener names the node, and gets `Done` or a refusal. Nothing is asked of the node before that,
-//! so another way can be tried without running anything twice.
+//! On each connection, the opener names the target node and receives `Done` or an error. No request is sent to the node
+//! before that, so another route can be tried without running anything twice.
 
 use std::{future::pending, io, sync::Arc};
 
@@ -23,20 +23,20 @@ use tokio::{
 use super::{ControlContext, context::TUNNELS_MAX, inbound::InboundConnections, remote};
 use crate::ports::{links::PeerStream, sleep};
 
-/// What a node holds of each direction of a tunnel, besides the windows of its connections.
+/// The buffer size for each direction of a tunnel, in addition to the windows of its connections.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The level whose releases know tunnels.
+/// The first format level that supports tunnels.
 const LEVEL: Level = Level(3);
 
-/// A tunnel that the node at its end has accepted.
+/// A tunnel that the target node has accepted.
 pub struct OpenTunnel {
     pub stream: Box<dyn PeerStream>,
     _place: OwnedSemaphorePermit,
 }
 
 impl OpenTunnel {
-    /// Passes bytes both ways, until the node has said all or one of the two has left.
+    /// Copies bytes in both directions until the node finishes sending or either side disconnects.
     pub async fn join(self, client: impl PeerStream) {
         let (mut from_client, mut to_client) = split(client);
         let (from_node, mut to_node) = split(self.stream);
@@ -44,7 +44,7 @@ impl OpenTunnel {
             let mut buffer = vec![0; BUFFER_BYTES];
             while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
                 if to_node.write_all(&buffer[..length]).await.is_err() {
-                    // A node that has ended takes no more, while its last words may still be on their way.
+                    // A node that has finished accepts no more input, but its last output may still be in flight.
                     pending::<()>().await;
                 }
             }
@@ -61,8 +61,8 @@ impl OpenTunnel {
     }
 }
 
-/// Opens a tunnel to `node`. A node that is no control node has no `inbound` connections, and reaches only itself.
-/// `is_passed_on` says that another control node asks, so that no tunnel goes in a circle.
+/// Opens a tunnel to `node`. A node that is not a control node has no `inbound` connections, and can reach only itself.
+/// `is_passed_on` means that the request came from another control node, which prevents forwarding loops.
 pub(super) async fn open(
     context: &ControlContext,
     inbound: Option<&InboundConnections>,
@@ -81,7 +81,7 @@ pub(super) async fn open(
     Ok(OpenTunnel { stream, _place: place })
 }
 
-/// Serves a tunnel that a peer has opened. Only control nodes may.
+/// Serves a tunnel that a peer has opened. Only control nodes may open tunnels.
 pub(super) async fn accept(
     context: &ControlContext,
     inbound: Option<&InboundConnections>,

@@ -1,4 +1,5 @@
-//! Puts the vote on relays into the log, from where snapshots take it to the nodes that assign relays (RP-18).
+//! Writes the results of the vote on relay reachability to the Raft log. Snapshots then carry them to the nodes that
+//! assign relays (RP-18).
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use postroad_runtime::handle::Handle;
 use super::{ControlContext, log_trace};
 use crate::ports::sleep;
 
-/// Counts the vote once for each round of reports while this node leads, and sleeps otherwise.
+/// Tallies the vote once per report interval while this node is the leader, and sleeps otherwise.
 pub(super) async fn record(context: Arc<ControlContext>, consensus: Consensus, me: Handle<Leader>) {
     let node = &context.node;
     let mut leadership = consensus.leadership();
