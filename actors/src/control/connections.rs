@@ -51,7 +51,7 @@ use crate::{
 
 type Me = Handle<ControlConnections>;
 
-/// Carries out the effects of the connections to control nodes.
+/// Executes the effects of the connections to control nodes.
 pub(crate) struct ControlHandler {
     context: Arc<ControlContext>,
     /// The control node at the other end of each active connection, by connection ID.

@@ -195,7 +195,7 @@ impl ControlContext {
         self.reporter.get()?.upgrade()
     }
 
-    /// Connections to control nodes that this node has dialled.
+    /// Connections to control nodes that this node has dialed.
     pub fn connections(&self) -> BTreeMap<NodeId, Connection> {
         read(&self.connections).clone()
     }

@@ -20,7 +20,7 @@ use postroad_runtime::locks::lock;
 use postroad_transport::connection::{CloseCode, Connection};
 use tokio::sync::{MutexGuard, Semaphore, SemaphorePermit};
 
-/// The connections that nodes have dialled to this control node, and the permits that bound concurrent calls.
+/// The connections that nodes have dialed to this control node, and the permits that bound concurrent calls.
 #[derive(Debug)]
 pub(crate) struct InboundConnections {
     nodes: Mutex<BTreeMap<NodeId, Inbound>>,

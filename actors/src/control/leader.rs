@@ -20,7 +20,7 @@ use crate::control::{ControlContext, expulsion, forward, level, log_trace, verdi
 
 type Me = Handle<Leader>;
 
-/// Carries out the leader's effects.
+/// Executes the leader's effects.
 pub(crate) struct LeaderHandler {
     context: Arc<ControlContext>,
     consensus: Consensus,

@@ -1,8 +1,8 @@
 //! Builds and signs the snapshots that a control node sends.
 //!
-//! Most log entries change few snapshots, so the publisher remembers enough to skip the others. A node's content is
-//! first *drafted* without signatures, which gives its digest. It is *built* with signatures only if the node lacks
-//! that content, and is then sent as a delta where possible.
+//! Most log entries change only a few snapshots, so the publisher caches enough to skip the others. A node's content is
+//! first *drafted* without signatures to compute its digest. It is *built* with signatures only if the node does not
+//! have that content yet, and is then sent as a delta where possible.
 
 use std::{collections::BTreeMap, sync::Mutex};
 

@@ -44,7 +44,7 @@ fn missing<'a>(context: &ControlContext, values: impl Iterator<Item = &'a Sealed
     values.map(|sealed| (sealed.key, sealed.clone())).collect_map()
 }
 
-/// Every value whose key a node with this state and this snapshot needs.
+/// Returns every encrypted value whose key this node needs, given its state and snapshot.
 fn needed<'a>(
     state: Option<&'a ClusterState>,
     snapshot: Option<&'a ActiveSnapshot>,
@@ -54,7 +54,7 @@ fn needed<'a>(
     state.into_iter().flat_map(ClusterState::sealed).chain(own)
 }
 
-/// The secrets with a version whose key this control node does not have.
+/// Returns the secrets that have a version whose key this control node is missing.
 pub fn without_key(context: &ControlContext) -> Vec<Name> {
     let Some(state) = context.group().map(Consensus::state) else { return Vec::new() };
     let held = context.node.keyring.ids();

@@ -23,7 +23,7 @@ type Me = Handle<Link>;
 /// How long a listener's task may take to close the listener.
 const CLOSED_WITHIN: Duration = Duration::from_millis(100);
 
-/// Carries out a link's effects.
+/// Executes a link's effects.
 pub(crate) struct LinkHandler {
     context: Arc<RelaysContext>,
     link: LinkId,

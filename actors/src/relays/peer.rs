@@ -49,7 +49,7 @@ type Me = Handle<Peer>;
 /// The TLS exporter label for the key that authenticates a circuit's moves.
 const PATH_LABEL: &str = "EXPORTER-postroad-path";
 
-/// Carries out a pair's effects.
+/// Executes a pair's effects.
 pub(crate) struct PeerHandler {
     context: Arc<RelaysContext>,
     peer: NodeId,
@@ -350,7 +350,7 @@ fn keyed(context: &RelaysContext, key: CircuitKey, connection: &Connection) -> R
     context.socket.circuit_connected(key, stats, &secret).map_err(|error| error.to_string())
 }
 
-/// Accepts a circuit that a peer has dialled, if it comes from the peer to whom the circuit's address belongs.
+/// Accepts a circuit that a peer has dialed, if it comes from the peer to whom the circuit's address belongs.
 pub(crate) fn accept_circuit(context: &Arc<RelaysContext>, connection: Connection) {
     let refuse = |reason: &str| {
         tracing::warn!(peer = %connection.node(), reason, "a circuit was refused");

@@ -46,7 +46,7 @@ type Me = Handle<Relay, NodeResponse>;
 /// response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(TUNNEL_TIMEOUT.as_secs() + CALL_TIMEOUT.as_secs());
 
-/// Carries out the relay service's effects.
+/// Executes the relay service's effects.
 pub(crate) struct RelayHandler {
     context: Arc<RelaysContext>,
     switch: Arc<Switch>,

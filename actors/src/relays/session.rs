@@ -55,7 +55,7 @@ fn has_other_key(node: &NodeContext, connection: &Connection) -> bool {
     known.is_some_and(|known| *known != peer.public.0)
 }
 
-/// Carries out a session's effects.
+/// Executes a session's effects.
 pub(crate) struct SessionHandler {
     context: Arc<RelaysContext>,
     relay: NodeId,

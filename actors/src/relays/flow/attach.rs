@@ -51,8 +51,7 @@ impl Detached {
         Self(context.flows.kept.keep_detached(place, end))
     }
 
-    /// Waits for a new stream, for at most the time that any flow may wait for a path. The error says why the
-    /// connection was reset.
+    /// Waits for a new stream, up to the flow wait timeout. The error says why the connection was reset.
     pub(super) async fn attached(
         self,
         context: &RelaysContext,

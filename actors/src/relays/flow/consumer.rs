@@ -69,7 +69,7 @@ fn reset(mut tcp: TcpStream) {
     tcp.write.reset();
 }
 
-/// Holds an application's connection while its flow opens, and resets it if the flow fails or is cancelled.
+/// Holds an application's connection while its flow opens, and resets it if the flow fails or is canceled.
 struct ResetOnDrop(Option<TcpStream>);
 
 impl Drop for ResetOnDrop {
@@ -105,8 +105,8 @@ async fn run(
     }
 }
 
-/// Reads the PROXY header with which a connection from a trusted source must begin (DB-30, DB-32). Nothing is read from
-/// other sources: if they send what looks like a header, it is application data.
+/// Reads the PROXY header that a connection from a trusted source must start with (DB-30, DB-32). Nothing is read from
+/// other sources, so anything from them that looks like a header is treated as application data.
 async fn strip_proxy_header(
     context: &RelaysContext,
     mut tcp: TcpStream,
@@ -127,7 +127,7 @@ async fn strip_proxy_header(
     }
 }
 
-/// Carries a flow whose target is behind this same node, without a circuit. Containers on that node make such flows.
+/// Carries a flow whose target is served by this same node, without a circuit. Such flows come from local containers.
 async fn carry_locally(
     context: &RelaysContext,
     guard: &FlowGuard,

@@ -1,4 +1,4 @@
-//! Opens and accepts the streams on which the two ends of a circuit give each other credit.
+//! Opens and accepts the streams that carry flow control credit between the two ends of a circuit.
 
 use postroad_cluster::{
     limits::CREDIT_STREAM_RETRY,

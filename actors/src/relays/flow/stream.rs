@@ -25,7 +25,7 @@ pub(super) struct Stream(Option<(Sender, Receiver)>);
 pub(super) enum FirstFrame {
     /// A tunnel.
     Open(OpenFrame, Purpose),
-    /// The dialling end closes the circuit.
+    /// The dialing end closes the circuit.
     Closing,
     /// The other end of a flow opens a lane for it.
     Lane(LaneFrame),

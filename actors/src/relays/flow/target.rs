@@ -56,7 +56,7 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, circuit: Arc<Circuit>) {
 
 async fn accept_streams(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) {
     let waiting = Arc::new(Semaphore::new(TUNNELS_WAITING_MAX));
-    // The peer may attach all its detached flows at once: those of which this node is the target, not the consumer.
+    // The peer may reattach all of its detached flows concurrently. Only flows whose target is this node count here.
     circuit.expect_flows(context.flows.kept.awaited_with(circuit.key.peer, false));
     while let Some((permit, send, recv)) = next_stream(circuit, &waiting).await {
         let number = send.id().into();

@@ -12,7 +12,7 @@ use crate::{id::NodeId, limits::REORDER_DELAY_MAX};
 pub struct RelayRank {
     /// No probe through the relay has succeeded since acknowledgements stopped.
     pub silent: bool,
-    /// The relay is draining, or drops packets of the circuit's size.
+    /// The relay is draining, is penalized, or is not known to carry packets of the circuit's size.
     pub last_resort: bool,
     /// The relay shares a failure domain with the current relay.
     pub shares_domain: bool,
