@@ -1,4 +1,5 @@
-//! A lamp that goes out by itself after 30 s: a behavior, its table of events and effects, and a recording of it.
+//! A lamp that turns itself off after 30 s. The example shows a behavior, a table-driven test and a recording.
+//!
 //! Run it with `cargo run -p postroad-core --example lamp`.
 
 use std::time::Duration;
@@ -70,7 +71,7 @@ pub(crate) fn main() {
         assert_eq!(effects, expected);
         recording.turns.push(RecordedTurn { number, turn, sender: "table".into(), event, effects, failure: None });
     }
-    // The recording can be sent anywhere and played again there.
+    // The recording can be serialized and replayed elsewhere.
     let bytes = codec::encode(&recording);
     let received: Recording<Lamp> = codec::decode(&bytes).expect("it was just encoded");
     assert_eq!(received.replay(|recorded, _, effects| recorded.effects == effects), lamp);

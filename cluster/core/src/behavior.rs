@@ -1,4 +1,4 @@
-//! What a behavior is: a plain struct that turns an event into a new state and effects, and does nothing else.
+//! The behavior trait: a pure state machine that turns each event into a new state and a list of effects.
 
 use core::fmt::Debug;
 
@@ -6,20 +6,20 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::time::{MonotonicTime, WallTime};
 
-/// What the world gives a behavior with each event. It is written to the journal beside the event, so that a turn
-/// replays exactly.
+/// The time and random bits that a behavior receives with each event. They are recorded in the journal with the event,
+/// so that the turn can be replayed exactly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct Turn {
     /// The monotonic clock.
     pub now: MonotonicTime,
     /// The wall clock.
     pub wall: WallTime,
-    /// 64 random bits; [`Turn::random_below`] makes numbers of them.
+    /// 64 random bits. Use [`Turn::random_below`] to derive numbers from them.
     pub random: u64,
 }
 
 impl Turn {
-    /// A number below `bound` (which must not be 0) made of the random bits; `salt` makes several draws of one turn differ.
+    /// Returns a random number below `bound`, which must not be 0. Use a different `salt` for each draw within a turn.
     #[must_use]
     pub const fn random_below(&self, salt: u64, bound: u64) -> u64 {
         // SplitMix64's finalizer (Steele, Lea, Flood 2014): one turn may need more than one draw.
@@ -31,21 +31,21 @@ impl Turn {
     }
 }
 
-/// How a mailbox treats an event when it is crowded.
+/// Determines how a mailbox queues an event, and what happens when the mailbox is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub enum DeliveryClass {
-    /// A state that a newer one of the same key replaces in the queue.
+    /// A state update. A newer update with the same key replaces it in the queue.
     Latest {
-        /// What the state is of.
+        /// Identifies the thing whose state this is.
         key: u64,
     },
-    /// A request, refused with `Busy` when the mailbox is full.
+    /// A request. It is rejected with `Busy` when the mailbox is full.
     Request,
-    /// A timer, an exit or the result of an effect: it has reserved room and is never refused.
+    /// A timer, an exit or the result of an effect. These have reserved capacity and are never rejected as busy.
     Internal,
 }
 
-/// Names a waiting asker. An event that asks carries it, and the effect that answers carries it back.
+/// Identifies a caller that is waiting for a reply. The request event carries the ID, and the reply effect returns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, serde::Deserialize)]
 pub struct ReplyId(pub u64);
 
@@ -53,21 +53,21 @@ pub struct ReplyId(pub u64);
 pub trait Event: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + 'static {
     /// The kind of the event in one word, for counters and lists.
     fn kind(&self) -> &'static str;
-    /// How a crowded mailbox treats it.
+    /// The event's delivery class.
     fn class(&self) -> DeliveryClass;
 }
 
-/// A behavior: state and the pure function over it. It holds no clock, socket, future or closure, so that it can be
-/// copied, compared, written down and played again.
+/// A pure state machine. It holds no clock, socket, future or closure, so it can be cloned, compared, serialized and
+/// replayed.
 pub trait Behavior: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// The behavior's name, as people see it.
+    /// The behavior's display name.
     const NAME: &'static str;
-    /// What happens to it.
+    /// The behavior's input.
     type Event: Event;
-    /// What it asks of the world.
+    /// The side effects that the behavior requests.
     type Effect: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + 'static;
 
-    /// Takes one event and appends what is to be done to `effects`.
+    /// Handles one event and appends the resulting effects to `effects`.
     fn on(&mut self, turn: Turn, event: Self::Event, effects: &mut Vec<Self::Effect>);
 }
 

@@ -1,7 +1,10 @@
-//! Messages as bytes, with their format level as the first byte. Only this file names bincode, so that it can be replaced.
+//! Encodes and decodes messages. The first byte of each message is its format level (the version of the wire format).
 //!
-//! While a message is encoded or decoded, its level is in scope on this thread. The few types and fields whose bytes differ
-//! between levels ask for it, so whatever contains them needs no second shape.
+//! Only this file uses bincode directly, so that bincode can be replaced.
+//!
+//! While a message is being encoded or decoded, its level is stored in a thread-local. The few types and fields whose
+//! encoding differs between levels read it from there, so the types that contain them do not need a definition per
+//! level.
 
 mod field;
 
@@ -13,18 +16,18 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use self::field::{PartSince, Since, part};
 use crate::{level::Level, limits::MESSAGE_BYTES_MAX, trace::TraceId};
 
-/// What can be sent or stored.
+/// A value that can be sent or stored.
 pub trait Message: Serialize + DeserializeOwned + Sized {
-    /// What it is, for errors.
+    /// The name of the message in errors.
     const NAME: &'static str;
     /// A fixed first byte that distinguishes this message from others on the same stream. Such a message has no levels.
     const TAG: Option<u8> = None;
 
-    /// At level 1 only: how many fields were added at its end before there were levels. Each is one zero byte while it is
-    /// empty, and such bytes are left out at the end.
+    /// The number of trailing fields that were added before format levels existed. This applies to level 1 only. Each
+    /// such field encodes as one zero byte when it is empty, and these trailing zero bytes are omitted.
     const ADDED: usize = 0;
 
-    /// As a [`part`] of another message: the level from which it has any bytes there.
+    /// The first level at which this message is encoded when it is a [`part`] of another message.
     const SINCE: Level = Level::FIRST;
 
     /// Whether this value ends with the [`Message::ADDED`] fields. In an enum, only some variants may have them.
@@ -37,15 +40,15 @@ pub trait Message: Serialize + DeserializeOwned + Sized {
         Level::FIRST
     }
 
-    /// The message as part of a trace, to be written at `level`; nothing where the message carries none.
+    /// Wraps the message with a trace ID for encoding at `level`. Returns `None` if the type does not carry traces.
     fn with_trace(&self, _trace: TraceId, _level: Level) -> Option<Self> {
         None
     }
 
-    /// The message alone, and the trace that it is part of.
+    /// Unwraps the message and returns it with its trace ID, if it has one.
     ///
     /// # Errors
-    /// If what carries the trace holds no message, or another trace.
+    /// Fails if the wrapper contains an invalid message or another wrapper.
     fn split_trace(self) -> Result<(Option<TraceId>, Self), WireError> {
         Ok((None, self))
     }
@@ -55,10 +58,11 @@ impl<K: Ord + Serialize + DeserializeOwned, M: Message> Message for BTreeMap<K, 
     const NAME: &'static str = M::NAME;
 }
 
-/// Implements [`Message`] for an enum whose variant `Traced` carries a trace, and any other variant as bytes. A
-/// recursive type would let a sender nest messages until the reader's stack overflows.
+/// Implements [`Message`] for an enum whose `Traced` variant holds a trace ID and any other variant in encoded form.
+/// The inner message is stored as bytes because a recursive type would let a sender nest messages until the reader's
+/// stack overflows.
 ///
-/// `carries_traces!(Request, "request", added: 1, in: Request::Report(_))` is for an enum in which some variants end
+/// Use `carries_traces!(Request, "request", added: 1, in: Request::Report(_))` for an enum in which some variants end
 /// with [`Message::ADDED`] fields.
 #[macro_export]
 macro_rules! carries_traces {
@@ -89,31 +93,31 @@ macro_rules! carries_traces {
     };
 }
 
-/// Why bytes are no message.
+/// Why a message could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireError {
-    /// Nothing there.
+    /// The input is empty.
     Empty {
         /// What was expected.
         what: &'static str,
     },
-    /// A format level above those that this release reads.
+    /// The format level is newer than this release can read.
     Newer { what: &'static str, level: Level },
-    /// A first byte that is no level, or the tag of another message.
+    /// The first byte is not a valid level, or not the expected tag.
     Version {
         /// What was expected.
         what: &'static str,
         /// The version found.
         found: u8,
     },
-    /// More bytes than allowed.
+    /// The input exceeds the size limit.
     TooLong {
         /// What was expected.
         what: &'static str,
-        /// How many bytes there are.
+        /// The size of the input.
         bytes: usize,
     },
-    /// Bytes that do not decode, or more than the message needs.
+    /// The input is invalid or has trailing bytes.
     Malformed {
         /// What was expected.
         what: &'static str,
@@ -151,18 +155,18 @@ impl fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-/// bincode's limit counts decoded bytes, and a number that is sent in one byte may take 8. So this limit is 8 times
-/// that of a message, whose encoded length is checked before decoding.
+/// bincode's limit counts decoded bytes, and a number encoded in one byte may take 8 bytes in memory. This limit is
+/// therefore 8 times the message size limit, which is checked before decoding.
 const DECODED_BYTES_MAX: usize = 8 * MESSAGE_BYTES_MAX;
 
 fn config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<DECODED_BYTES_MAX>()
 }
 
-/// What this thread is encoding or decoding.
+/// The state of the encoding or decoding that is in progress on this thread.
 struct Scope {
     level: Level,
-    /// The parts that were stepped over; `None` where an unreadable part fails the whole message.
+    /// The errors of the parts that were skipped, or `None` if an unreadable part fails the whole message.
     unreadable: Option<Vec<WireError>>,
 }
 
@@ -170,7 +174,7 @@ thread_local! {
     static SCOPE: RefCell<Option<Scope>> = const { RefCell::new(None) };
 }
 
-/// Restores the enclosing scope, also after a panic.
+/// Restores the enclosing scope when dropped, even after a panic.
 struct Enclosing(Option<Scope>);
 
 impl Drop for Enclosing {
@@ -179,28 +183,28 @@ impl Drop for Enclosing {
     }
 }
 
-/// Runs `work` with `level` in scope, and returns the parts that it stepped over.
+/// Runs `work` with `level` in scope. Also returns the errors of the parts that were skipped.
 fn in_scope<T>(level: Level, partly: bool, work: impl FnOnce() -> T) -> (T, Vec<WireError>) {
     let _enclosing = Enclosing(SCOPE.replace(Some(Scope { level, unreadable: partly.then(Vec::new) })));
     let result = work();
     (result, SCOPE.take().and_then(|scope| scope.unreadable).unwrap_or_default())
 }
 
-/// The level of the message that this thread is encoding or decoding. JSON, and whatever else does not go through this
-/// file, has the shapes of the newest level.
+/// Returns the level of the message that this thread is encoding or decoding. JSON, and any other encoding that
+/// bypasses this module, uses the newest level.
 #[must_use]
 pub fn level_in_scope(is_human_readable: bool) -> Level {
     let level = SCOPE.with_borrow(|scope| scope.as_ref().map(|scope| scope.level));
     level.filter(|_| !is_human_readable).unwrap_or(Level::NEWEST)
 }
 
-/// The bytes of a message at its own [`Message::level`].
+/// Encodes a message at its own [`Message::level`].
 #[must_use]
 pub fn encode<M: Message>(message: &M) -> Vec<u8> {
     encode_at(message.level(), message)
 }
 
-/// The bytes of a message at `level`. What that level cannot hold is left out; [`fits`] tells.
+/// Encodes a message at `level`. Data that the level cannot represent is omitted. Use [`fits`] to check for that.
 #[must_use]
 pub fn encode_at<M: Message>(level: Level, message: &M) -> Vec<u8> {
     let level = if M::TAG.is_some() { Level::FIRST } else { level.clamp(Level::FIRST, Level::NEWEST) };
@@ -213,27 +217,27 @@ pub fn encode_at<M: Message>(level: Level, message: &M) -> Vec<u8> {
     bytes
 }
 
-/// Whether `level` holds all of a message.
+/// Whether the message can be encoded at `level` without losing data.
 #[must_use]
 pub fn fits<M: Message + PartialEq>(level: Level, message: &M) -> bool {
     decode::<M>(&encode_at(level, message)).is_ok_and(|read| read == *message)
 }
 
-/// The level at which the bytes of a message without a [`Message::TAG`] were written.
+/// Returns the level of an encoded message. The message must not have a [`Message::TAG`].
 #[must_use]
 pub fn level_of(bytes: &[u8]) -> Level {
     bytes.first().copied().map_or(Level::FIRST, Level)
 }
 
-/// The message in these bytes, all of them, at whichever level they were written.
+/// Decodes a message of any supported level.
 ///
 /// # Errors
-/// If the bytes are too many, of an unknown level or not exactly one message.
+/// Fails if the input is too long, has an unknown level, or is not exactly one message.
 pub fn decode<M: Message>(bytes: &[u8]) -> Result<M, WireError> {
     read(bytes, false).map(|(message, _)| message)
 }
 
-/// The same, but each unreadable [`part`] of the message is left empty, and its error is returned beside the message.
+/// Like [`decode`], but leaves each unreadable [`part`] empty and returns the errors along with the message.
 pub fn decode_partly<M: Message>(bytes: &[u8]) -> Result<(M, Vec<WireError>), WireError> {
     read(bytes, true)
 }
@@ -266,7 +270,7 @@ fn read<M: Message>(bytes: &[u8], partly: bool) -> Result<(M, Vec<WireError>), W
         (Ok((message, read)), unreadable) if read == bytes.len() => Some((message, unreadable)),
         _ => None,
     };
-    // At most one of these lengths is a whole message.
+    // Try restoring the omitted trailing zeros. At most one length decodes as a complete message.
     let longer = |zeros| whole(&[rest, &vec![0; zeros]].concat());
     let added = if level == Level::FIRST { M::ADDED } else { 0 };
     whole(rest).or_else(|| (1..=added).find_map(longer)).ok_or(WireError::Malformed { what })
@@ -337,7 +341,7 @@ mod tests {
         }
     }
 
-    /// [`Answer`], with a part that has grown since.
+    /// [`Answer`], with a part that has since gained a field.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     struct AnswerWithPart(u64, #[serde(default, with = "part")] Part);
 
@@ -363,7 +367,7 @@ mod tests {
             let full = AnswerWithPart(7, part);
             assert_eq!(decode::<AnswerWithPart>(&encode(&full)), Ok(full.clone()));
         }
-        // One version, one byte of the list's length, the byte: the field that the part got later is left out.
+        // The part is a version byte, the list's length and its one item. The field that was added later is omitted.
         assert_eq!(encode(&AnswerWithPart(7, Part(vec![3], None))), [1, 7, 3, 1, 1, 3]);
         let broken = [1, 7, 2, 1, 9];
         assert!(decode::<AnswerWithPart>(&broken).is_err());
@@ -406,7 +410,7 @@ mod tests {
         assert_eq!(read.split_trace(), Ok((Some(trace), open())));
         assert_eq!(open().split_trace(), Ok((None, open())));
         assert_eq!(Answer(1).with_trace(trace, Level::FIRST), None);
-        // One in another is nothing that anybody sends.
+        // Nested trace wrappers are invalid.
         assert!(matches!(
             traced.with_trace(trace, Level::FIRST).unwrap().split_trace(),
             Err(WireError::Malformed { .. })

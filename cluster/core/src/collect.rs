@@ -1,12 +1,12 @@
-//! Fills ordered maps and sorts slices with little machine code.
+//! Helpers that build ordered maps and sort slices without bloating the binary.
 //!
-//! The standard library compiles a whole sort for each comparison, and another for each place that collects into a
-//! `BTreeMap`. Here maps are filled by a loop, and all slices share one sort.
+//! The standard library compiles a separate sort for each comparator, and another for each place that collects into a
+//! `BTreeMap`. These helpers fill maps with a loop and share one sort across all slices.
 
 use core::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A map of these entries. The last value of a key wins.
+/// Builds a map from `entries`. If a key occurs more than once, the last value wins.
 pub fn map<K: Ord, V>(entries: impl IntoIterator<Item = (K, V)>) -> BTreeMap<K, V> {
     let mut map = BTreeMap::new();
     for (key, value) in entries {
@@ -15,7 +15,7 @@ pub fn map<K: Ord, V>(entries: impl IntoIterator<Item = (K, V)>) -> BTreeMap<K, 
     map
 }
 
-/// A set of these items.
+/// Builds a set from `items`.
 pub fn set<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     let mut set = BTreeSet::new();
     for item in items {
@@ -69,7 +69,7 @@ pub trait StableSort<T> {
         self.stable_sort_by(T::cmp);
     }
 
-    /// Asks for the key of each item once, so the key may be costly, or may change meanwhile.
+    /// Computes each item's key only once, so the key may be expensive or may change during the sort.
     fn stable_sort_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K);
 }
 
@@ -93,7 +93,7 @@ impl<T> StableSort<T> for [T] {
     }
 }
 
-/// For each position of the sorted slice, the position at which its item is now.
+/// Returns the current index of the item that belongs at each position of the sorted slice.
 #[inline(never)]
 fn sorted_order(length: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<usize> {
     let mut order: Vec<usize> = (0..length).collect();
@@ -101,13 +101,13 @@ fn sorted_order(length: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering
     order
 }
 
-/// Brings items into the order that [`sorted_order`] has found, one cycle of the permutation after the other.
+/// Applies the permutation from [`sorted_order`] in place, one cycle at a time.
 #[inline(never)]
 fn rearrange(mut order: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
     for start in 0..order.len() {
         let mut position = start;
         loop {
-            // A position that names itself is done.
+            // A position that points to itself is already done.
             let source = core::mem::replace(&mut order[position], position);
             if source == start {
                 break;

@@ -1,5 +1,5 @@
-//! The current thread's trace and actor. Messages that are sent from the thread inherit them, so no caller has to pass
-//! them along.
+//! The thread-local trace and actor. Messages sent from the thread inherit them, so callers do not have to pass them
+//! along.
 
 use std::{
     cell::RefCell,
@@ -10,12 +10,12 @@ use std::{
 
 use crate::trace::TraceId;
 
-/// The trace and the caller of what runs on a thread.
+/// The trace and the actor that a thread is working for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TraceContext {
-    /// What it is part of, if that is known.
+    /// The current trace, if known.
     pub trace: Option<TraceId>,
-    /// Who does it: an actor's path, or a name for somebody else.
+    /// The path of the current actor, or a name if the caller is not an actor.
     pub by: Option<Arc<str>>,
 }
 
@@ -29,18 +29,18 @@ pub fn context() -> TraceContext {
     CONTEXT.with_borrow(Clone::clone)
 }
 
-/// The trace that this thread works for.
+/// The current trace of this thread.
 #[must_use]
 pub fn trace_id() -> Option<TraceId> {
     CONTEXT.with_borrow(|context| context.trace)
 }
 
-/// From now on what runs on this thread is part of `trace`; who does it stays.
+/// Sets the current trace of this thread and leaves the actor unchanged.
 pub fn set_trace(trace: Option<TraceId>) {
     CONTEXT.with_borrow_mut(|context| context.trace = trace);
 }
 
-/// While this lives, another context holds on this thread.
+/// Overrides this thread's context until the guard is dropped.
 #[derive(Debug)]
 pub struct ContextGuard(TraceContext);
 
@@ -58,7 +58,7 @@ impl Drop for ContextGuard {
     }
 }
 
-/// Runs `work` in this context, whichever threads it runs on.
+/// Runs `work` with `context` set, on whichever thread polls it.
 pub async fn in_context<T>(context: TraceContext, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     poll_fn(|task| {

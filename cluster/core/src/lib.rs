@@ -1,5 +1,5 @@
-//! Defines what a *behavior* is: a plain struct that takes an event and returns effects. This crate also has what is
-//! needed to record and replay behaviors. It knows nothing of Postroad, and uses no clock, socket or async runtime.
+//! Defines *behaviors*, which are pure state machines that take an event and return effects, and the tools to record
+//! and replay them. This crate is not specific to Postroad, and uses no clock, socket or async runtime.
 //!
 //! ```text
 //!          time, random bits
@@ -15,14 +15,14 @@
 //! behaviors as actors.
 //!
 //! - [`behavior`]: the trait, and the *turn*, which is the time and the random number that come with an event
-//! - [`time`]: types for times, and the ports for clocks and randomness
+//! - [`time`]: time types, and the ports (traits) for clocks and randomness
 //! - [`recording`]: a state and the events after it, which can be replayed
-//! - [`codec`], [`level`]: how messages and recordings become bytes, and the format level of those bytes
+//! - [`codec`], [`level`]: the encoding of messages and recordings, and its version (the format level)
 //! - [`supervision`]: a behavior that decides which actors are restarted after a failure, and when
-//! - [`retry`]: how long to wait before the next attempt
-//! - [`trace`]: the number that identifies a request across actors and machines
-//! - [`context`]: the trace and the actor that the current thread works for
-//! - [`limits`]: the bounds of mailboxes, journals, messages and restarts, each with its reason
+//! - [`retry`]: exponential backoff with jitter
+//! - [`trace`]: the ID that follows a request across actors and machines
+//! - [`context`]: the current thread's trace and actor
+//! - [`limits`]: the limits on mailboxes, journals, messages and restarts, each with its reason
 
 pub mod behavior;
 pub mod codec;

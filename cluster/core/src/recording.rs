@@ -1,4 +1,4 @@
-//! A recording of one actor: a state and the turns after it. It can be replayed anywhere.
+//! Recordings of actors. A recording holds a starting state and the turns that followed, and can be replayed anywhere.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -11,13 +11,13 @@ use crate::{
 };
 
 thread_local! {
-    /// The numbers that stand for secrets in the recording that this thread encodes.
+    /// Maps each secret to its placeholder number while this thread is encoding a recording.
     static NUMBERS: RefCell<Option<BTreeMap<Vec<u8>, u64>>> = const { RefCell::new(None) };
 }
 
-/// A secret that behaviors hold and compare. Its type writes [`Secret::written`] where it writes itself as bytes.
+/// A secret that behaviors hold and compare. The type's binary serialization must write [`Secret::written`].
 pub trait Secret: Copy {
-    /// The secret itself; within a recording a number in its place, the same for equal secrets.
+    /// Returns the secret itself, or a placeholder number inside a recording. Equal secrets get the same number.
     #[must_use]
     fn written(self) -> Self;
 }
@@ -52,15 +52,15 @@ pub fn written_bytes(secret: &[u8]) -> Vec<u8> {
     number_of(secret).map_or_else(|| secret.to_vec(), |number| number.to_le_bytes().to_vec())
 }
 
-/// For `serialize_with`: writes a value that may hold secrets only where it is stored or sent. JSON and recordings get
-/// its default, since they are shown to other nodes and passed on to people.
+/// A `serialize_with` function that redacts a value that may contain secrets. The value is written only for storage and
+/// the wire. JSON and recordings get the default value, because they are shown to other nodes and shared with people.
 #[doc(hidden)]
 pub fn unless_shown<T: Default + Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     let is_shown = serializer.is_human_readable() || NUMBERS.with_borrow(Option::is_some);
     if is_shown { T::default().serialize(serializer) } else { value.serialize(serializer) }
 }
 
-/// While this lives, this thread writes numbers in place of secrets.
+/// Replaces secrets with placeholder numbers on this thread until dropped.
 struct WithoutSecrets;
 
 impl WithoutSecrets {
@@ -80,14 +80,14 @@ impl Drop for WithoutSecrets {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "B: Behavior")]
 pub struct RecordedTurn<B: Behavior> {
-    /// The number of the event, from 1 for the first one of the actor.
+    /// The event's sequence number, starting at 1 for the actor's first event.
     pub number: u64,
-    /// What the world gave with it.
+    /// The time and random bits that were passed with the event.
     pub turn: Turn,
     /// Who sent it.
     pub sender: String,
     pub event: B::Event,
-    /// The effects that it had.
+    /// The effects that the event produced.
     pub effects: Vec<B::Effect>,
     /// The error, if the behavior failed on it.
     pub failure: Option<String>,
@@ -106,23 +106,25 @@ pub struct Recording<B: Behavior> {
 impl<B: Behavior> Message for Recording<B> {
     const NAME: &'static str = "recording";
 
-    /// A recording must replay exactly, so it holds every field, whatever the level of its cluster is.
+    /// A recording must replay exactly, so it includes every field regardless of the cluster's level.
     fn level(&self) -> Level {
         Level::NEWEST
     }
 }
 
 impl<B: Behavior> Recording<B> {
-    /// Its bytes for a file. People pass files on, so each [`Secret`] is replaced by a number; since equal ones stay
-    /// equal, the recording plays as it did.
+    /// Encodes the recording for a file. Files get shared, so each [`Secret`] is replaced with a number. Equal secrets
+    /// get equal numbers, so the recording still replays the same way.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let _without = WithoutSecrets::begin();
         codec::encode(self)
     }
 
-    /// Plays the turns again and shows `check` each one with the state and the effects that it led to; `check` says
-    /// whether to go on. Returns the last state. A turn on which the behavior failed fails again, by its panic.
+    /// Replays the turns and returns the final state.
+    ///
+    /// After each turn, `check` receives the turn, the new state and the effects, and returns whether to continue. A
+    /// turn on which the behavior failed panics again.
     pub fn replay(&self, mut check: impl FnMut(&RecordedTurn<B>, &B, &[B::Effect]) -> bool) -> B {
         let mut state = self.base.clone();
         let mut effects = Vec::new();
@@ -137,15 +139,15 @@ impl<B: Behavior> Recording<B> {
     }
 }
 
-/// A recording as a file: what it is of, for people, and itself, to be played again.
+/// The file format of a recording: human-readable metadata and the encoded recording.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordingFile {
-    /// The version of this file, 1.
+    /// The version of the file format, currently 1.
     pub recording: u32,
     /// The name of the behavior.
     pub behavior: String,
-    /// The name of the machine or process that it is from.
+    /// The name of the machine or process that made the recording.
     pub node: String,
     /// The actor's path there.
     pub path: String,
@@ -153,7 +155,7 @@ pub struct RecordingFile {
     pub first: u64,
     /// The last event in it.
     pub last: u64,
-    /// The [`Recording`], encoded by [`codec`](crate::codec), in hexadecimal digits.
+    /// The [`Recording`], encoded with [`codec`](crate::codec) and then as hexadecimal.
     pub bytes: String,
 }
 
@@ -161,7 +163,7 @@ impl RecordingFile {
     /// The version that is written.
     pub const VERSION: u32 = 1;
 
-    /// The bytes of the recording; none if they are no hexadecimal digits.
+    /// Returns the encoded recording, or `None` if it is not valid hexadecimal.
     #[must_use]
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
         let digits = self.bytes.as_bytes();

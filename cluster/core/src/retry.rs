@@ -1,11 +1,11 @@
-//! Delays between attempts: growing, bounded and jittered, so that many do not try again in step.
+//! Exponential backoff with an upper bound and jitter, so that clients do not retry in lockstep.
 
 use core::time::Duration;
 
 use crate::behavior::Turn;
 
-/// The delay before the next attempt after `failures` failures in a row: `min` doubled for each but the first, at most
-/// `max`, of which half is random ("equal jitter", Brooker 2015).
+/// Returns the delay before the next attempt after `failures` consecutive failures. The delay starts at `min` and
+/// doubles with each further failure, up to `max`. Half of it is random ("equal jitter", Brooker 2015).
 #[must_use]
 pub fn backoff(turn: &Turn, failures: u32, min: Duration, max: Duration) -> Duration {
     let doublings = failures.saturating_sub(1).min(20);

@@ -1,5 +1,7 @@
-//! Supervision as a decision: the order in which children start and stop, who is started again after an exit, how long
-//! that waits, and when a supervisor gives up and fails upwards.
+//! The decision logic of a supervisor.
+//!
+//! This behavior decides the order in which children start and stop, which children restart after an exit and with what
+//! backoff, and when the supervisor escalates a failure to its parent.
 
 mod event;
 
@@ -18,7 +20,7 @@ use crate::{
     time::MonotonicTime,
 };
 
-/// The error with which an actor ends when an operator restarts it. That is no crash, so it counts towards no limit.
+/// The exit error of an actor that an operator restarts. This is not a crash, so it does not count toward any limit.
 #[doc(hidden)]
 pub const OPERATOR_RESTART: &str = "restarted by an operator";
 
@@ -27,7 +29,8 @@ struct Child {
     id: String,
     rule: Rule,
     phase: Phase,
-    /// The number of its present run, unique in this supervisor, so that a late message of an old run is recognized.
+    /// The number of the child's current run. It is unique within the supervisor, so late messages from old runs can be
+    /// ignored.
     run: u64,
     failures_in_a_row: u32,
     wanted: bool,
@@ -42,7 +45,7 @@ enum Ending {
 /// The state of one supervisor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Supervision {
-    /// Children by their place, which is the order of starting.
+    /// The children, keyed by their position in the start order.
     children: BTreeMap<u64, Child>,
     places: BTreeMap<String, u64>,
     next_place: u64,
@@ -51,7 +54,7 @@ pub struct Supervision {
     restarts: VecDeque<MonotonicTime>,
     to_start: BTreeSet<u64>,
     to_stop: BTreeSet<u64>,
-    /// Rest-for-one children that wait for their restart; nobody after them starts before.
+    /// Rest-for-one children that are waiting to restart. No later child starts until they have.
     barriers: BTreeSet<u64>,
     /// The one child that is starting or stopping.
     busy: Option<u64>,
@@ -61,7 +64,7 @@ pub struct Supervision {
 }
 
 impl Supervision {
-    /// A supervisor with `children`, in the order of starting. [`Event::Begin`] starts them.
+    /// Creates a supervisor with `children`, listed in start order. [`Event::Begin`] starts them.
     #[must_use]
     pub fn new(children: impl IntoIterator<Item = (String, Rule)>) -> Self {
         let mut supervision = Self::default();
@@ -71,7 +74,7 @@ impl Supervision {
         supervision
     }
 
-    /// The children's ids and phases, in the order of starting.
+    /// The ID and phase of each child, in start order.
     pub fn children(&self) -> impl Iterator<Item = (&str, Phase)> {
         self.children.values().map(|child| (child.id.as_str(), child.phase))
     }
@@ -88,7 +91,7 @@ impl Supervision {
         self.children.insert(place, child);
     }
 
-    /// The place of the child `id` if its present run is `run`.
+    /// Returns the position of the child `id` if its current run is `run`.
     fn place_of(&self, id: &str, run: u64) -> Option<u64> {
         let place = *self.places.get(id)?;
         (self.children.get(&place)?.run == run).then_some(place)
@@ -211,7 +214,7 @@ impl Supervision {
                 effects.push(Effect::Kill { id: id.clone(), run });
                 effects.push(Effect::OverdueAt { id, run, at: turn.now.saturating_add(SUPERVISION_KILL_WITHIN) });
             }
-            // The killed child is stuck in a turn. It can take no event and perform no effect, so it counts as ended.
+            // The killed child is stuck in a turn. It cannot handle events or perform effects, so treat it as exited.
             Phase::Stopping { killed: true } => self.exited(turn, place, Exit::Killed, effects),
             _ => {}
         }
@@ -235,7 +238,7 @@ impl Supervision {
         }
     }
 
-    /// Begins the next start or stop, if none is under way: stops first, last place first; then starts, first place first.
+    /// Stops or starts the next child, unless a stop or start is in progress. Stops come first and go in reverse order.
     fn proceed(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         if self.busy.is_some() {
             return;
@@ -282,8 +285,8 @@ impl Supervision {
     }
 }
 
-/// The wait before the restart after that many failures in a row: doubling from the shortest to the longest, of which a
-/// random half, so that children that failed together do not come back together.
+/// Returns the restart delay after consecutive failures. It doubles from the minimum up to the maximum. Half of it is
+/// random, so that children that failed together do not restart together.
 fn backoff(turn: Turn, failures_in_a_row: u32, salt: u64) -> Duration {
     let doublings = failures_in_a_row.saturating_sub(1).min(16);
     let full = SUPERVISION_BACKOFF_MIN.saturating_mul(1 << doublings).min(SUPERVISION_BACKOFF_MAX);

@@ -1,21 +1,21 @@
-//! Times, and the two ports through which time and randomness enter: nothing in this crate reads a clock.
+//! Time types, and the ports (traits) that supply time and randomness. Nothing in this crate reads a clock directly.
 
 use core::{fmt, future::Future, pin::Pin, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// A time on one machine's own clock, in nanoseconds since it booted. The clock runs while the machine is suspended and
-/// never goes back; times of two machines must not be compared.
+/// A time on a machine's monotonic clock, in nanoseconds since boot. The clock keeps running while the machine is
+/// suspended and never goes backward. Times from different machines must not be compared.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MonotonicTime(pub u64);
 
 impl MonotonicTime {
     /// The boot of the machine.
     pub const ZERO: Self = Self(0);
-    /// Later than every time that a clock returns.
+    /// Later than any time that a clock returns.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// The time `duration` after this one; stops at [`MonotonicTime::NEVER`].
+    /// Adds `duration`, saturating at [`MonotonicTime::NEVER`].
     #[must_use]
     pub const fn saturating_add(self, duration: Duration) -> Self {
         let nanos = duration.as_nanos();
@@ -35,7 +35,7 @@ impl fmt::Debug for MonotonicTime {
     }
 }
 
-/// A wall-clock time in milliseconds since 1970-01-01 00:00 UTC. Only expiries and people use it.
+/// A wall-clock time in milliseconds since 1970-01-01 00:00 UTC. It is used only for expiry times and for display.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 
@@ -46,7 +46,7 @@ impl WallTime {
         Self(self.0.saturating_add(duration.as_millis() as u64))
     }
 
-    /// The wall time `duration` before this one, at the earliest 1970.
+    /// The wall time `duration` before this one, saturating at 1970.
     #[must_use]
     pub const fn before(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(duration.as_millis() as u64))
@@ -62,34 +62,35 @@ impl WallTime {
 /// A timer of the clock port.
 pub type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The clock port: the only source of time. A real one reads `CLOCK_BOOTTIME`; a simulated one may be late, fast or
-/// suspended.
+/// The clock port, which is the only source of time. The real clock reads `CLOCK_BOOTTIME`. A simulated clock may be
+/// late, fast or suspended.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
-    /// The present time.
+    /// The current monotonic time.
     fn now(&self) -> MonotonicTime;
-    /// The present wall time; it may jump either way.
+    /// The current wall time, which may jump in either direction.
     fn wall(&self) -> WallTime;
-    /// Completes at `deadline`, at once if that has passed.
+    /// Returns a timer that completes at `deadline`, or immediately if the deadline has passed.
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer;
 
-    /// The extra time that peers get to answer while this process runs late. Leases must not rely on it.
+    /// The grace period that peers get to respond while this process is running late. Leases must not rely on it.
     #[doc(hidden)]
     fn grace(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Reports how late a timer has woken its task. The grace is computed from these reports.
+    /// Reports how late a timer woke its task. The grace period is computed from these reports.
     #[doc(hidden)]
     fn note_wakeup(&self, _late: Duration) {}
 
-    /// A timeout for an answer: it completes after `wait` plus the grace.
+    /// Returns a response timeout that completes after `wait` plus the grace period.
     #[doc(hidden)]
     fn timeout(&self, wait: Duration) -> Timer {
         self.sleep_until(self.now().saturating_add(wait))
     }
 }
 
-/// The entropy port: the only source of randomness. A real one asks the system, a simulated one a seeded generator.
+/// The entropy port, which is the only source of randomness. Production uses the operating system, and the simulation
+/// uses a seeded generator.
 pub trait Entropy: Send + Sync + fmt::Debug + 'static {
     /// Fills `bytes` with unpredictable bytes.
     fn fill(&self, bytes: &mut [u8]);

@@ -1,40 +1,41 @@
-//! The trace of a request: one number that every message which follows from it carries, through actors and machines.
+//! Trace IDs. Every message caused by a request carries that request's ID, across actors and machines.
 
 use core::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-/// Names one request and everything that follows from it. It crosses wires as a number, and people read it as 16
-/// hexadecimal digits. It is never 0, so that a script can tell it from nothing.
+/// Identifies a request and everything that it causes. The ID is sent as a number and displayed as 16 hexadecimal
+/// digits. It is never 0, so scripts can distinguish it from a missing ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TraceId(u64);
 
-/// The bit of sampled traces, which somebody has asked for: they are remembered longer than what follows from a timer.
+/// The bit that marks a sampled trace. Explicit requests are sampled, and are kept longer than traces started by
+/// timers.
 const SAMPLED: u64 = 1;
 
 impl TraceId {
-    /// The trace of a message that nobody has asked for, from 64 random bits. These may serve for other draws as well,
-    /// which the trace does not reveal.
+    /// Creates an unsampled trace ID from 64 random bits. The bits are mixed first, so the ID does not reveal other
+    /// values drawn from them.
     #[must_use]
     pub const fn unsampled(random: u64) -> Self {
         let bits = spread(random) & !SAMPLED;
         Self(if bits == 0 { SAMPLED << 1 } else { bits })
     }
 
-    /// The trace of what somebody asks for, from 64 random bits.
+    /// Creates a sampled trace ID for an explicit request from 64 random bits.
     #[must_use]
     pub const fn sampled(random: u64) -> Self {
         Self(spread(random) | SAMPLED)
     }
 
-    /// Whether it is of something that somebody has asked for.
+    /// Whether the trace belongs to an explicit request.
     #[must_use]
     pub const fn is_sampled(self) -> bool {
         self.0 & SAMPLED != 0
     }
 }
 
-/// The finalizer of `MurmurHash3` (Appleby 2011), other constants than those of `Turn::random_below`.
+/// The finalizer of `MurmurHash3` (Appleby 2011). Its constants differ from those in `Turn::random_below`.
 const fn spread(random: u64) -> u64 {
     let mut bits = random ^ 0x7472_6163_6500_0001;
     bits = (bits ^ (bits >> 33)).wrapping_mul(0xFF51_AFD7_ED55_8CCD);
@@ -63,7 +64,7 @@ impl FromStr for TraceId {
 
 impl Serialize for TraceId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Programs that read JSON may keep no more than 53 bits of a number.
+        // Use a string in JSON, because some parsers keep only 53 bits of a number.
         if serializer.is_human_readable() { serializer.collect_str(self) } else { serializer.serialize_u64(self.0) }
     }
 }

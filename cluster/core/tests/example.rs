@@ -1,4 +1,4 @@
-//! The example runs, and its own assertions hold.
+//! Runs the example, including its assertions.
 
 #[path = "../examples/lamp.rs"]
 mod lamp;

@@ -1,12 +1,14 @@
-//! Fields whose bytes depend on the format level. Each is used as `#[serde(default, with = "…")]`. JSON has no levels
-//! and holds every field as it is.
+//! Serde adapters for fields whose encoding depends on the format level.
+//!
+//! Use them as `#[serde(default, with = "…")]`. JSON has no levels and always contains every field unchanged.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use super::{Message, decode_part, encode_at, level_in_scope};
 use crate::level::Level;
 
-/// A field that exists from level `N` on: `with = "Since::<2>"`. Below that it has no bytes and is read as its default.
+/// A field that was added in level `N`: `with = "Since::<2>"`. At lower levels it is omitted and decodes as its
+/// default.
 #[derive(Clone, Copy, Debug)]
 pub struct Since<const N: u8>;
 
@@ -30,8 +32,9 @@ impl<const N: u8> Since<N> {
     }
 }
 
-/// A field that is a message of its own, with its length before it: `with = "part"`. A reader can step over it, see
-/// [`decode_partly`](super::decode_partly). It is one zero byte while it is empty, and no byte below [`Message::SINCE`].
+/// A field that is encoded as a nested, length-prefixed message: `with = "part"`. A reader can skip it, see
+/// [`decode_partly`](super::decode_partly). An empty part is one zero byte, and below [`Message::SINCE`] the part is
+/// omitted.
 pub mod part {
     use super::{
         Deserialize, Deserializer, Error, Message, Serialize, Serializer, decode_part, encode_at, level_in_scope,
@@ -68,7 +71,7 @@ pub mod part {
     }
 }
 
-/// A field that is a [`part`] from level `N` on, and plain below: `with = "PartSince::<2>"`.
+/// A field that is a [`part`] from level `N` on, and an ordinary field at lower levels: `with = "PartSince::<2>"`.
 #[derive(Clone, Copy, Debug)]
 pub struct PartSince<const N: u8>;
 

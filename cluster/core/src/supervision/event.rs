@@ -1,4 +1,4 @@
-//! The types of supervision: rules, exits, events and effects.
+//! The types used by supervision: restart policies, exit reasons, events and effects.
 
 use core::{fmt, time::Duration};
 
@@ -6,44 +6,44 @@ use serde::{Deserialize, Serialize};
 
 use crate::{behavior::DeliveryClass, time::MonotonicTime};
 
-/// When a child that has ended is started again.
+/// The restart policy, which determines whether a child is restarted when it exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Restart {
     /// Always.
     Permanent,
-    /// Only after a failure; a child that ends normally leaves.
+    /// Only after a failure. A child that exits normally is removed.
     Transient,
-    /// Never; a child that ends leaves.
+    /// Never. A child that exits is removed.
     Temporary,
 }
 
-/// Who is started again when a child has failed.
+/// Which children are restarted when a child fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Strategy {
     /// Only the child.
     OneForOne,
-    /// The child and every child that was started after it, since those rely on it.
+    /// The child and all children that were started after it, because they depend on it.
     RestForOne,
 }
 
 /// How a child is supervised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// When it is started again.
+    /// When the child is restarted.
     pub restart: Restart,
-    /// Who is started again with it.
+    /// Which other children are restarted with it.
     pub strategy: Strategy,
     /// How long a stop may take before the child is killed.
     pub stop_within: Duration,
 }
 
-/// How a child ended.
+/// Why a child exited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exit {
-    /// By its own wish, or because it was asked to stop.
+    /// The child stopped on its own or was asked to stop.
     Normal,
     Killed,
-    /// It failed, or did not start; the text is the error.
+    /// The child failed or could not start. Holds the error message.
     Failed(String),
 }
 
@@ -57,10 +57,10 @@ impl fmt::Display for Exit {
     }
 }
 
-/// Where a child is in its life.
+/// The lifecycle phase of a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Not running, and nothing is under way.
+    /// Not running, with no start or restart in progress.
     Idle,
     /// Asked to start.
     Starting,
@@ -68,53 +68,53 @@ pub enum Phase {
     Up { since: MonotonicTime },
     /// Asked to stop.
     Stopping {
-        /// Whether the time for a stop was over and it has been killed.
+        /// Whether the stop timed out and the child has been killed.
         killed: bool,
     },
-    /// Failed, and started again at that moment.
+    /// Failed and waiting to be restarted.
     Waiting {
-        /// The end of the wait.
+        /// When the backoff ends.
         until: MonotonicTime,
     },
 }
 
-/// What happens to a supervisor.
+/// The events of a supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// Start the children that were there from the beginning.
+    /// Start the initial children.
     Begin,
-    /// A new child, started after all others.
+    /// Add a child, which starts after all others.
     Add {
-        /// Its id, unique in this supervisor.
+        /// The child's ID, which is unique within this supervisor.
         id: String,
         /// How it is supervised.
         rule: Rule,
     },
-    /// A child is no longer wanted.
+    /// Stop and remove a child.
     Remove { id: String },
-    /// A child runs.
+    /// A child has started.
     Started {
         id: String,
-        /// The run that [`Effect::Start`] named.
+        /// The run number from [`Effect::Start`].
         run: u64,
     },
-    /// A child has ended, or could not start.
+    /// A child has exited or could not start.
     Exited {
         id: String,
         /// The run that ended.
         run: u64,
         exit: Exit,
     },
-    /// The wait before a restart is over.
+    /// The backoff before a restart has elapsed.
     Due {
         /// The child's id.
         id: String,
         /// The run that had failed.
         run: u64,
     },
-    /// A child took too long to stop, or to die.
+    /// A child took too long to stop, or to exit after it was killed.
     Overdue { id: String, run: u64 },
-    /// Stop all children in reverse order and end.
+    /// Stop all children in reverse order, then exit.
     Stop,
 }
 
@@ -137,7 +137,7 @@ impl crate::behavior::Event for Event {
     }
 }
 
-/// What a supervisor asks for.
+/// The effects of a supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Start the child; [`Event::Started`] or [`Event::Exited`] follows.
@@ -150,38 +150,38 @@ pub enum Effect {
     Stop { id: String, run: u64 },
     /// Kill the child and everything under it.
     Kill { id: String, run: u64 },
-    /// Write down that the child has failed and will be started again; [`Event::Due`] at that moment.
+    /// Record that the child failed and will be restarted, and schedule [`Event::Due`].
     Restart {
         id: String,
         /// The run that failed.
         run: u64,
         /// How it ended.
         exit: Exit,
-        /// How long the restart waits.
+        /// The delay before the restart.
         backoff: Duration,
-        /// When [`Event::Due`] is to come.
+        /// When to send [`Event::Due`].
         at: MonotonicTime,
     },
-    /// [`Event::Overdue`] at that moment, unless the run has ended.
+    /// Send [`Event::Overdue`] at the given time, unless the run has ended.
     OverdueAt {
         /// The child's id.
         id: String,
         run: u64,
         at: MonotonicTime,
     },
-    /// The child has left for good.
+    /// Remove the child permanently.
     Forget {
         id: String,
         /// How it ended.
         exit: Exit,
     },
-    /// All children that can start now have been started, for the first time.
+    /// The initial startup is complete: every child that can start has been started.
     Ready,
-    /// All children have ended after [`Event::Stop`]: end normally.
+    /// Exit normally, because all children have exited after [`Event::Stop`].
     Finish,
-    /// All children have ended after too many restarts: fail, so that the next supervisor decides.
+    /// Escalate to the parent supervisor. There were too many restarts, and all children have exited.
     FailUpwards {
-        /// What was tried and what happened.
+        /// The error message for the parent.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Supervision as tables, and its intensity as a property.
+//! Table-driven tests of supervision, and a property test of the restart limit.
 
 use proptest::{
     prelude::{Just, prop_assert, prop_oneof, proptest},
@@ -13,7 +13,7 @@ fn rule(restart: Restart, strategy: Strategy) -> Rule {
     Rule { restart, strategy, stop_within: Duration::from_secs(5) }
 }
 
-/// A supervisor and a world around it that does at once what it is asked for.
+/// A supervisor with a harness that performs its effects immediately.
 struct Bench {
     supervision: Supervision,
     now: MonotonicTime,
@@ -82,7 +82,7 @@ impl Bench {
         }
     }
 
-    /// Lets `span` pass, with the timers in it.
+    /// Advances time by `duration` and fires the timers that become due.
     fn pass(&mut self, duration: Duration) {
         let end = self.now.saturating_add(duration);
         while let Some(index) = (0..self.timers.len()).min_by_key(|index| self.timers[*index].0) {
@@ -155,7 +155,7 @@ fn rest_for_one_restarts_what_was_started_after() {
     bench.take_log();
     bench.crash("b");
     assert_eq!(bench.take_log(), "wait b, stop d, stop c");
-    // Nobody that relies on b comes before it, not even a new one.
+    // No child that depends on b starts before b does, not even a new child.
     bench.give(Event::Add { id: "e".to_owned(), rule: alone });
     assert_eq!(bench.take_log(), "");
     bench.pass(SECOND);
@@ -193,7 +193,7 @@ fn slow_failures_never_add_up() {
         bench.pass(SUPERVISION_WINDOW + SECOND);
     }
     assert_eq!(bench.failed, None);
-    // After a minute without a failure the backoff starts over.
+    // After a minute without a failure, the backoff resets.
     assert!(bench.restarts.iter().all(|(_, backoff)| *backoff <= SUPERVISION_BACKOFF_MIN));
 }
 
@@ -242,7 +242,7 @@ fn rules() -> impl Generator<Value = Rule> {
 }
 
 proptest! {
-    /// Never more than five restarts in any minute without failing upwards, and nothing left running after that.
+    /// More than five restarts in any minute always escalate, and nothing is left running after that.
     #[test]
     fn restarts_stay_below_their_intensity(
         children in proptest::collection::vec(rules(), 1..5),
@@ -266,7 +266,7 @@ proptest! {
             if bench.failed.is_some() {
                 break;
             }
-            // Whoever is wanted is up or about to be.
+            // Every child that has not been removed is running or about to start.
             prop_assert!(bench.supervision.busy.is_none());
         }
         for window in bench.restarts.windows(SUPERVISION_RESTARTS_MAX + 1) {
