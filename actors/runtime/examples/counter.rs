@@ -1,4 +1,5 @@
-//! A counter under a supervisor: it fails, is started again, and its journal tells what happened.
+//! A supervised counter that panics, is restarted, and then prints its journal to show what happened.
+//!
 //! Run it with `cargo run -p postroad-runtime --example counter`.
 
 use std::{error::Error, sync::Arc, time::Duration};
@@ -32,7 +33,7 @@ impl behavior::Event for Event {
     }
 }
 
-/// The behavior decides, and does nothing else.
+/// The behavior only makes decisions. It performs no I/O.
 impl Behavior for Counter {
     const NAME: &'static str = "counter";
     type Event = Event;
@@ -46,7 +47,7 @@ impl Behavior for Counter {
     }
 }
 
-/// The handler does what the behavior asks for.
+/// The handler performs the effects that the behavior emits.
 struct Answers;
 
 impl EffectHandler<Counter> for Answers {

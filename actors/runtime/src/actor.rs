@@ -1,5 +1,7 @@
-//! The loop that every actor runs: mailbox, then behavior, then effects. It keeps the journal, publishes the state,
-//! and turns a panic into a failure that the supervisor decides about.
+//! The event loop of every actor: it takes an event from the mailbox, runs the behavior and performs the effects.
+//!
+//! The loop also writes the journal, publishes the state, and turns a panic into a failure for the supervisor to
+//! handle.
 
 mod parts;
 
@@ -30,51 +32,51 @@ use crate::{
     registry::ActorRegistry,
 };
 
-/// Performs the effects of one actor's behavior through the ports. It is synchronous and never waits: what takes time is
-/// run beside it by [`Handle::spawn_for_event`], and its result comes back as an event.
+/// Performs the effects of an actor's behavior through the ports. The handler is synchronous and must not block. Slow
+/// work runs in a task started with [`Handle::spawn_for_event`], and its result comes back as an event.
 pub trait EffectHandler<B: Behavior>: Send + 'static {
-    /// What the actor replies to those who ask it, by [`Handle::reply`].
+    /// The type of the replies that the actor sends with [`Handle::reply`].
     type Reply: Send + 'static;
 
-    /// Performs one effect. A panic fails the actor, like one of the behavior.
+    /// Performs one effect. A panic here fails the actor, just like a panic in the behavior.
     fn handle_effect(&mut self, effect: B::Effect, me: &Handle<B, Self::Reply>);
 
-    /// The first event of an incarnation, before all others.
+    /// Returns the event that a new incarnation handles before any other.
     fn on_start(&mut self, _me: &Handle<B, Self::Reply>) -> Option<B::Event> {
         None
     }
 
-    /// Whether the actor counts as started, so that the next child starts, only once it calls [`Handle::ready`].
+    /// Whether the supervisor waits for this actor to call [`Handle::ready`] before it starts the next child.
     fn signals_ready(&self) -> bool {
         false
     }
 
-    /// The event that the behavior gets when the actor is asked to stop. If there is one, the actor must then call
-    /// [`Handle::stop`] within its stop timeout. Otherwise the actor ends after its current event.
+    /// Returns the event that the behavior receives when the actor is asked to stop. If there is such an event, the
+    /// actor must call [`Handle::stop`] within its stop timeout. Otherwise the actor stops after its current event.
     fn on_stop(&self) -> Option<B::Event> {
         None
     }
 
-    /// How much its mailbox holds.
+    /// The capacity of the actor's mailbox.
     fn mailbox_limits(&self) -> MailboxLimits {
         MailboxLimits::default()
     }
 
-    /// Counters that are shown beside the behavior's state. Called about each 100 ms while events come, so cheap.
+    /// Counters to show next to the behavior's state. This is called about every 100 ms under load, so keep it cheap.
     fn stats(&self) -> serde_json::Value {
         serde_json::Value::Null
     }
 
-    /// Children of this actor have ended; the events that tell the behavior. Only supervisors have children.
+    /// Returns the events that tell the behavior which children have exited. Only supervisors have children.
     fn children_ended(&mut self) -> Vec<B::Event> {
         Vec::new()
     }
 
-    /// The actor has failed: its children must end with it.
+    /// Called when the actor fails, so that its children can be killed too.
     fn on_failure(&mut self) {}
 }
 
-/// What an incarnation starts with.
+/// Everything that is needed to start an incarnation.
 pub(crate) struct ActorStart {
     pub(crate) entry: Arc<ActorEntry>,
     pub(crate) parts: Box<dyn AnyParts>,
@@ -84,8 +86,8 @@ pub(crate) struct ActorStart {
 }
 
 impl ActorStart {
-    /// Starts the incarnation, linked to `supervisor` if there is one, and waits until it is ready. The actor is unnamed:
-    /// names are global in ractor.
+    /// Starts the incarnation, links it to `supervisor` if there is one, and waits until it is ready. The actor has no
+    /// name because ractor's names are global to the process.
     pub(crate) async fn start(self, supervisor: Option<ActorCell>) -> Result<JoinHandle<()>, String> {
         let ready = self.entry.expect_ready(self.parts.signals_ready());
         let arguments = (self, supervisor.clone());
@@ -95,20 +97,20 @@ impl ActorStart {
         };
         let (_, task) = started.map_err(|error| error.to_string())?;
         if let Some(ready) = ready {
-            // An error means that it ended before it was ready, which its exit explains.
+            // An error means that the actor exited before it was ready. Its exit reports why.
             let _ = ready.await;
         }
         Ok(task)
     }
 }
 
-/// The circumstances in which an event reached the actor.
+/// How and when an event reached the actor.
 struct Delivery {
     /// The sender and the trace; `None` if the actor is not instrumented.
     envelope: Option<Envelope>,
-    /// Since when it waited, and when it was taken, if it was in the mailbox.
+    /// When the event was enqueued and dequeued, if it went through the mailbox.
     waited: Option<(MonotonicTime, MonotonicTime)>,
-    /// The wall time right before the event was dequeued; `None` if the end of the previous turn served as that moment.
+    /// The wall time just before the event was dequeued, or `None` if the end of the previous turn was used instead.
     wall: Option<WallTime>,
 }
 
@@ -118,7 +120,7 @@ impl Delivery {
     }
 }
 
-/// The ractor actor around every behavior.
+/// The ractor actor that wraps every behavior.
 pub(crate) struct ActorLoop;
 
 /// One incarnation of an actor.
@@ -129,18 +131,18 @@ pub(crate) struct Running {
     incarnation: u64,
     /// The trace that the start belongs to, kept until the first event.
     start: Option<TraceId>,
-    /// The last turn, and whether the mailbox does not know of its end yet.
+    /// The last turn. `unreported` is set until the mailbox has been told that the turn ended.
     finished: Option<FinishedTurn>,
     unreported: bool,
-    /// From when the state may be published again.
+    /// The earliest time at which the state may be published again.
     publishes_from: MonotonicTime,
-    /// The behavior has had turns since it was published.
+    /// Whether the behavior has handled events since its state was last published.
     unpublished: bool,
     publish_set: bool,
 }
 
 impl Running {
-    /// Takes events until there are none or a batch is full; true if there may be more.
+    /// Handles events until the mailbox is empty or the batch is full. Returns true if more events may be waiting.
     fn batch(&mut self, myself: &ActorRef<Message>) -> Result<bool, String> {
         let _during = self.during(None);
         for _ in 0..MAILBOX_BATCH {
@@ -162,7 +164,7 @@ impl Running {
             .then(|| ContextGuard::new(TraceContext { trace, by: Some(self.entry.path.clone()) }))
     }
 
-    /// Tells the mailbox that the last turn has ended, where no next event is taken at once.
+    /// Tells the mailbox that the last turn has ended. This is needed when no other event is dequeued right away.
     fn report_finished(&mut self) {
         if let Some(finished) = self.finished
             && std::mem::take(&mut self.unreported)
@@ -171,8 +173,8 @@ impl Running {
         }
     }
 
-    /// Tells the behavior which children have ended. There are at most as many as children,
-    /// so they need no room in the mailbox.
+    /// Tells the behavior which children have exited. These events bypass the mailbox, because the number of children
+    /// already bounds them.
     fn handle_ended_children(&mut self, myself: &ActorRef<Message>) -> Result<(), String> {
         let _during = self.during(None);
         for event in self.parts.children_ended() {
@@ -186,13 +188,14 @@ impl Running {
         Ok(())
     }
 
-    /// Handles an event. Whoever calls it sets the context by [`Running::during`] before, and reports the end of the turn
-    /// afterwards. What is done here for inspection must cost a message less than 100 ns: each lock, each reading of the
-    /// clock and each allocation counts.
+    /// Handles one event. The caller must first set the context with [`Running::during`], and afterwards report the end
+    /// of the turn.
+    ///
+    /// Instrumentation must add less than 100 ns per message here, so every lock, clock read and allocation matters.
     fn turn(&mut self, event: AnyEvent, delivery: Delivery) -> Result<(), String> {
         let entry = self.entry.clone();
         let Delivery { envelope, waited, wall } = delivery;
-        // The difference of the two clocks is computed from turns, for which the wall clock must be read first; see
+        // The offset between the two clocks is computed from turns in which the wall clock was read first. See
         // `EventMetadata::at_once`.
         let at_once = waited.is_none() || wall.is_some();
         let wall = wall.unwrap_or_else(|| entry.clock.wall());
@@ -203,7 +206,7 @@ impl Running {
             self.parts.decide(turn, event, false);
             return self.perform(kind);
         };
-        // An event without a trace begins a new one, whose id comes from the turn's random bits.
+        // An event without a trace starts a new trace, whose ID comes from the turn's random bits.
         let trace = trace.unwrap_or_else(|| TraceId::unsampled(turn.random));
         let duration =
             tracing::debug_span!("turn", node = %entry.node, path = %entry.path, kind, sender = %sender, %trace);
@@ -245,7 +248,7 @@ impl Running {
         Ok(())
     }
 
-    /// Remembers a turn of a sampled trace, for longer than the journal does.
+    /// Stores a turn of a sampled trace in the registry, which keeps it longer than the journal does.
     fn keep(&self, turn: JournalEntryView) {
         if let Some(registry) = ActorRegistry::upgrade(&self.entry.registry) {
             registry.keep_sampled(&self.entry.path, turn);
@@ -263,7 +266,8 @@ impl Running {
         })
     }
 
-    /// Publishes the state if the rate limit allows it. A `copy` that was made anyway is always published.
+    /// Publishes the state if the rate limit allows it. If the state was already cloned (`copy`), it is always
+    /// published.
     fn publish_if_due(&mut self, copy: Option<Arc<dyn AnyState>>, now: MonotonicTime) {
         if self.publishes_from <= now || copy.is_some() {
             self.publish(copy, now);
@@ -275,7 +279,7 @@ impl Running {
         let stats = catch_unwind(AssertUnwindSafe(|| self.parts.stats())).unwrap_or(serde_json::Value::Null);
         let at = self.entry.publish(state, self.finished.map(|finished| finished.number), stats);
         if let Some(finished) = &mut self.finished {
-            // The next turn begins after this.
+            // Do not count the time spent publishing toward the next turn.
             finished.at = at;
         }
         let earliest = MonotonicTime(now.0.saturating_sub((PUBLISH_EVERY * (PUBLISH_BURST - 1)).as_nanos() as u64));
@@ -283,7 +287,7 @@ impl Running {
         self.unpublished = false;
     }
 
-    /// An actor that falls idle with an unpublished state publishes once more, when that is due.
+    /// Schedules one more publication if the actor goes idle with unpublished state.
     fn publish_later(&mut self, myself: &ActorRef<Message>) {
         if !self.unpublished || self.publish_set {
             return;
@@ -292,7 +296,7 @@ impl Running {
         let myself = myself.clone();
         self.entry.publish_later(Box::pin(async move {
             sleep.await;
-            // Fails only for an actor that is ending, which publishes by itself.
+            // This fails only if the actor is exiting, and then it publishes its state anyway.
             let _ = myself.send_message(Message::Publish);
         }));
         self.publish_set = true;
@@ -306,7 +310,7 @@ impl Running {
         }
     }
 
-    /// Ends the incarnation with `result`, as ractor wants it.
+    /// Converts `result` to ractor's error type. An error ends the incarnation.
     fn conclude(&mut self, result: Result<(), String>) -> Result<(), ActorProcessingErr> {
         result.map_err(|error| {
             if !self.entry.is_halted() {
@@ -326,12 +330,12 @@ impl Drop for Running {
             self.entry.publish(self.parts.copy_state(), after, serde_json::Value::Null);
         }
         self.parts.on_failure();
-        // An incarnation that ended normally or failed is closed already, so only a killed one is closed here.
+        // An incarnation that stopped normally or failed is already closed, so this only affects one that was killed.
         let late = self.entry.close(self.incarnation, Exit::Killed);
         if let Some(supervisor) = self.supervisor.take()
             && late
         {
-            // Fails only for a supervisor that is ending.
+            // This fails only if the supervisor is exiting.
             let _ = supervisor.send_message(Message::Children);
         }
     }
@@ -423,7 +427,7 @@ impl Actor for ActorLoop {
         event: SupervisionEvent,
         running: &mut Running,
     ) -> Result<(), ActorProcessingErr> {
-        // A killed child's state ends its incarnation when it is dropped.
+        // Dropping the event drops the state of a killed child, which closes that child's incarnation.
         drop(event);
         let result = running.handle_ended_children(&myself);
         running.conclude(result)

@@ -1,22 +1,22 @@
-//! The difference between the monotonic times in journals and the wall clock.
+//! Converts the monotonic timestamps in journals to wall-clock time.
 
 use std::time::Duration;
 
 use postroad_core::time::{MonotonicTime, WallTime};
 
-/// How far the wall clock is ahead of a monotonic one, from pairs of both. A wall time is cut to its millisecond, so the
-/// pair in which it is furthest ahead is the nearest to the truth.
+/// Estimates how far the wall clock is ahead of the monotonic clock, from paired readings. Wall times are truncated to
+/// milliseconds, so the pair with the largest offset is the most accurate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockOffset {
     ahead_ns: Option<i128>,
     newest: MonotonicTime,
 }
 
-/// Pairs that are further apart than this are not compared: the wall clock may have been set in between.
+/// Readings further apart than this are not compared, because the wall clock may have been adjusted in between.
 const TIMES_APART_MAX: Duration = Duration::from_mins(1);
 
 impl ClockOffset {
-    /// Takes a pair.
+    /// Records a pair of readings.
     pub fn note(&mut self, now: MonotonicTime, wall: WallTime) {
         let ahead = i128::from(wall.0) * 1_000_000 - i128::from(now.0);
         if now > self.newest.saturating_add(TIMES_APART_MAX) {
@@ -28,7 +28,7 @@ impl ClockOffset {
         self.newest = self.newest.max(now);
     }
 
-    /// The wall time at a moment, in microseconds since 1970; nothing while no pair was seen.
+    /// Returns the wall time of `at` in microseconds since 1970, or `None` if no readings have been recorded.
     #[must_use]
     pub fn wall_us(&self, at: MonotonicTime) -> Option<u64> {
         u64::try_from((self.ahead_ns? + i128::from(at.0)) / 1_000).ok()
@@ -49,7 +49,7 @@ mod tests {
         }
         let off = times.wall_us(MonotonicTime(7_000_000)).unwrap().abs_diff(7_000 + 1_000_200);
         assert!(off < 200, "{off} us");
-        // After the wall clock was set, what was before counts for nothing.
+        // Once the wall clock has been adjusted, earlier readings are ignored.
         let later = MonotonicTime(300_000_000_000);
         times.note(later, WallTime(9_000_000));
         assert_eq!(times.wall_us(later), Some(9_000_000_000));

@@ -1,5 +1,5 @@
-//! Events, states and journals without their behavior's type. The loop, the mailbox and the inspection work on these, so
-//! they are compiled once and not for each behavior.
+//! Type-erased events, states and journals. The actor loop, the mailbox and the inspection code use these types, so
+//! they are compiled once instead of once per behavior.
 
 use std::{any::Any, sync::Arc};
 
@@ -60,7 +60,8 @@ pub(crate) fn typed_state<B: Behavior>(state: Arc<dyn AnyState>) -> Arc<B> {
     (state as Arc<dyn Any + Send + Sync>).downcast().expect(OWN_TYPE)
 }
 
-/// A copy of a journal's entry. It is turned into JSON outside of the journal's lock, so that the actor does not wait.
+/// A copy of a journal entry. It is converted to JSON after the journal's lock is released, so the actor is not
+/// blocked.
 pub(crate) trait AnyEntry {
     fn view(&self) -> JournalEntryView;
 }
@@ -71,9 +72,9 @@ impl<B: Behavior> AnyEntry for Entry<B> {
     }
 }
 
-/// A recording of any behavior. It too is used outside of the journal's lock.
+/// A recording of any behavior. Like an entry, it is used after the journal's lock is released.
 pub(crate) trait AnyRecording {
-    /// The state at its end.
+    /// Returns the state at the end of the recording.
     fn last_state(&self) -> Result<Arc<dyn AnyState>, ReplayError>;
     /// The numbers of its first and last event, if it has any.
     fn numbers(&self) -> Option<(u64, u64)>;
@@ -95,16 +96,16 @@ impl<B: Behavior> AnyRecording for Recording<B> {
     }
 }
 
-/// The journal of any behavior. `last` is the last turn that has ended.
+/// The journal of any behavior. In these methods, `last` is the most recently finished turn.
 pub(crate) trait AnyJournal: Any + Send {
-    /// An incarnation begins with `state`.
+    /// Marks the start of an incarnation whose initial state is `state`.
     fn begin_incarnation(&mut self, last: Option<FinishedTurn>, state: Arc<dyn AnyState>);
     fn last_event(&self) -> u64;
-    /// The first event whose state can be computed again, and the last.
+    /// The first and last event whose state can be replayed.
     fn known(&self) -> Option<(u64, u64)>;
     /// At most `max` entries, newest first.
     fn newest(&self, max: usize, last: Option<FinishedTurn>) -> Vec<Box<dyn AnyEntry>>;
-    /// At most `max` entries of a trace, oldest first. `times` gets the clocks of all entries.
+    /// Returns at most `max` entries of a trace, oldest first. The clock readings of all entries are added to `times`.
     fn traced(
         &self,
         trace: TraceId,

@@ -1,5 +1,5 @@
-//! A handle to an actor: it sends events, awaits replies, sets timers and runs tasks. It stays valid when the actor
-//! restarts.
+//! The handle to an actor, used to send events, await replies, set timers and spawn tasks. A handle stays valid when
+//! the actor restarts.
 
 mod address;
 mod entry;
@@ -22,14 +22,14 @@ use crate::{
     registry::ActorRegistry,
 };
 
-/// Why an event was not taken.
+/// Why an event was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SendError {
-    /// The mailbox is full of such events.
+    /// The mailbox is full for this class of event.
     Busy {
         /// The actor.
         path: Arc<str>,
-        /// How many wait.
+        /// The number of queued events.
         depth: usize,
     },
     /// The actor is not running: not started yet, restarting, stopped or failed.
@@ -42,25 +42,25 @@ pub enum SendError {
         /// The actor.
         path: Arc<str>,
     },
-    /// The actor has more timers, exits and results waiting than it can have asked for; it has been failed.
+    /// More timers, exits and results are queued than the actor can have requested, so the actor has been failed.
     Overflow {
         /// The actor.
         path: Arc<str>,
-        /// How many wait.
+        /// The number of queued events.
         depth: usize,
     },
-    /// The actor has too many tasks, timers or askers.
+    /// The actor has too many tasks, timers or pending requests.
     TooMany {
         /// The actor.
         path: Arc<str>,
         what: &'static str,
-        /// How many there may be.
+        /// The limit.
         max: usize,
     },
 }
 
 impl SendError {
-    /// A stable name of the error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -89,27 +89,27 @@ impl fmt::Display for SendError {
 
 impl std::error::Error for SendError {}
 
-/// Why an asker got no reply.
+/// Why a request got no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AskError {
-    /// The question was not taken.
+    /// The request was rejected.
     Refused(SendError),
-    /// The actor ended before it replied.
+    /// The actor exited before it replied.
     Ended {
         /// The actor.
         path: Arc<str>,
     },
-    /// The time was over; what was asked for may still happen.
+    /// The request timed out. The actor may still process it.
     Timeout {
         /// The actor.
         path: Arc<str>,
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
     },
 }
 
 impl AskError {
-    /// A stable name of the error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -153,9 +153,10 @@ impl From<SendError> for AskError {
 /// Names a type without holding a value of it, so it is `Send` and `Sync` whatever the type.
 type Invariant<T> = PhantomData<fn(T) -> T>;
 
-/// A handle of an actor with the behavior `B` that replies with `R`. The handle that an actor's own handler gets is
-/// valid only for the current incarnation. Handles from [`Handle::address`] and [`ActorRegistry::find`] stay valid
-/// across restarts.
+/// A handle to an actor that has the behavior `B` and replies with `R`.
+///
+/// The handle passed to an actor's own handler is valid only for the current incarnation. Handles from
+/// [`Handle::address`] and [`ActorRegistry::find`] stay valid across restarts.
 pub struct Handle<B: Behavior, R = ()> {
     address: Address,
     types: Invariant<(B, R)>,
@@ -174,8 +175,8 @@ impl<B: Behavior, R> fmt::Debug for Handle<B, R> {
 }
 
 impl ActorRegistry {
-    /// The handle of the actor at `path`, whichever incarnation it is in; none if nobody of that behavior and those
-    /// replies is there.
+    /// Returns a handle to the actor at `path` that stays valid across restarts. Returns `None` if there is no such
+    /// actor, or if its behavior or reply type differs.
     #[must_use]
     pub fn find<B: Behavior, R: Send + 'static>(&self, path: &str) -> Option<Handle<B, R>> {
         self.entry(path, TypeId::of::<(B, R)>()).map(Handle::to)
@@ -199,7 +200,7 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         &self.address.entry
     }
 
-    /// A handle that follows the actor through its restarts.
+    /// Returns a handle that stays valid across restarts.
     #[must_use]
     pub fn address(&self) -> Self {
         Self::to(self.address.entry.clone())
@@ -211,81 +212,85 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         &self.address.entry.path
     }
 
-    /// The clock of its tree.
+    /// The clock of the actor's tree.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.address.entry.clock
     }
 
-    /// The source of randomness of its tree.
+    /// The random source of the actor's tree.
     #[must_use]
     pub fn entropy(&self) -> &Arc<dyn Entropy> {
         &self.address.entry.entropy
     }
 
-    /// The present time.
+    /// The current time.
     #[must_use]
     pub fn now(&self) -> MonotonicTime {
         self.address.entry.clock.now()
     }
 
-    /// The actors of its tree; none once that is gone.
+    /// The registry of the actor's tree, or `None` if the tree has been dropped.
     #[must_use]
     pub fn registry(&self) -> Option<ActorRegistry> {
         ActorRegistry::upgrade(&self.address.entry.registry)
     }
 
-    /// Whether the actor takes events.
+    /// Whether the actor is accepting events.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.address.entry.is_up(self.address.incarnation)
     }
 
-    /// Sends `event` without waiting. While the actor is down, only events of the class `Latest` are kept for it, and
-    /// all others are refused.
+    /// Sends `event` without blocking. While the actor is down, `Latest` events are queued and all others are rejected.
     pub fn send(&self, event: B::Event) -> Result<(), SendError> {
         self.address.send(AnyEvent::new(event))
     }
 
-    /// Sends the event that `event` makes of a reply id, and waits for the reply, at most for `within`. For callers
-    /// outside of actors: an actor gets its answers as events.
+    /// Sends a request and waits up to `within` for the reply. `event` builds the request from a reply ID.
+    ///
+    /// This is for callers outside of actors. Actors receive their replies as events.
     pub async fn ask(&self, within: Duration, event: impl FnOnce(ReplyId) -> B::Event) -> Result<R, AskError> {
         let asking = self.address.begin_ask(within)?;
         self.send(event(asking.id))?;
         asking.wait().await.map(typed_reply)
     }
 
-    /// Gives `reply` to the asker `id`; false if it no longer waits.
+    /// Sends `reply` to the caller identified by `id`. Returns false if that caller is no longer waiting.
     pub fn reply(&self, id: ReplyId, reply: R) -> bool {
         self.address.entry.reply(id, Box::new(reply))
     }
 
-    /// Sends `event` to the actor itself at `moment`. It cancels an older timer with the same `key`, even one whose
-    /// event is already in the mailbox. The timer ends with the incarnation. Its event begins a new trace, because the
-    /// trace of a repeating timer would otherwise never end.
+    /// Sends `event` to the actor itself at `moment`.
     ///
-    /// An actor that exceeds its limit of timers or tasks has a defect, and fails. The same holds for the methods
-    /// below, unless they say otherwise.
+    /// This cancels any earlier timer with the same `key`, even if its event is already in the mailbox. The timer is
+    /// canceled when the incarnation ends. Its event starts a new trace, because the trace of a repeating timer would
+    /// otherwise never end.
+    ///
+    /// Exceeding the limit on timers or tasks is a bug and fails the actor. The same applies to the methods below,
+    /// unless they say otherwise.
     pub fn set_timer(&self, moment: MonotonicTime, key: u64, event: B::Event) {
         self.address.set_timer(moment, key, AnyEvent::new(event));
     }
 
-    /// The same, so long from now.
+    /// Like [`Handle::set_timer`], with a delay from now.
     pub fn set_timer_after(&self, wait: Duration, key: u64, event: B::Event) {
         self.set_timer(self.now().saturating_add(wait), key, event);
     }
 
-    /// The timer `key` does not come, even if it has already fired and waits.
+    /// Cancels the timer `key`, even if it has already fired and its event is queued.
     pub fn cancel_timer(&self, key: u64) {
         if self.address.entry.check(self.address.incarnation).is_ok() {
             self.address.entry.cancel_timer(key);
         }
     }
 
-    /// Runs `work` beside the actor, and sends it the resulting event, or `expired` if that took longer than `within`.
-    /// Ends with the incarnation; if it panics, so does the actor. The work is part of the trace of the present turn.
+    /// Runs `work` in a task and sends the resulting event to the actor, or sends `expired` if `work` takes longer than
+    /// `within`. The task belongs to the current turn's trace and is aborted when the incarnation ends. A panic in the
+    /// task fails the actor.
     ///
-    /// An actor at its limit of tasks gets `expired` at once and does not fail, because others may cause that load.
+    /// If the actor is at its task limit, it receives `expired` immediately instead of failing, because others may be
+    /// causing that load.
     pub fn spawn_for_event(
         &self,
         within: Duration,
@@ -297,21 +302,22 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         self.address.spawn_for_event(within, AnyEvent::new(expired), crowded, work);
     }
 
-    /// Runs `work`, such as reading a stream of things, beside the actor for as long as its incarnation lives. If it
-    /// panics, so does the actor. It is part of no trace; work that has an end is, by [`Handle::spawn_in_trace`].
+    /// Runs long-lived `work`, such as reading a stream, in a task that is aborted when the incarnation ends. A panic
+    /// in the task fails the actor. The task belongs to no trace. Use [`Handle::spawn_in_trace`] for short-lived work.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn_on(&runtime::Handle::current(), work);
     }
 
-    /// The same on another runtime than the actor's.
+    /// Like [`Handle::spawn`], but on the given runtime.
     pub fn spawn_on(&self, runtime: &runtime::Handle, work: impl Future<Output = ()> + Send + 'static) {
         self.address.fail_on(self.try_spawn_on(runtime, work));
     }
 
-    /// Like [`Handle::spawn_on`], for optional work: an actor with too many tasks gets an error and does not fail.
+    /// Like [`Handle::spawn_on`], for optional work. Reaching the task limit returns an error instead of failing the
+    /// actor.
     ///
     /// # Errors
-    /// If it has as many as it may have, or is not running.
+    /// Fails if the actor is at its task limit or is not running.
     pub fn try_spawn_on(
         &self,
         runtime: &runtime::Handle,
@@ -320,43 +326,42 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         self.address.spawn(runtime, None, Box::pin(work))
     }
 
-    /// Runs `work` that ends soon, such as notifying somebody, beside the actor. It is part of the trace of the present
-    /// turn. Ends with the incarnation; if it panics, so does the actor.
+    /// Runs short-lived `work`, such as sending a notification, in a task that belongs to the current turn's trace. The
+    /// task is aborted when the incarnation ends. A panic in the task fails the actor.
     pub fn spawn_in_trace(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.address.fail_on(self.try_spawn_in_trace(work));
     }
 
-    /// Like [`Handle::spawn_in_trace`], but an actor with too many tasks gets an error and does not fail.
+    /// Like [`Handle::spawn_in_trace`], but reaching the task limit returns an error instead of failing the actor.
     ///
     /// # Errors
-    /// If it has as many as it may have, or is not running.
+    /// Fails if the actor is at its task limit or is not running.
     pub fn try_spawn_in_trace(&self, work: impl Future<Output = ()> + Send + 'static) -> Result<(), SendError> {
         self.address.spawn(&runtime::Handle::current(), context::trace_id(), Box::pin(work))
     }
 
-    /// The actor counts as started from now on; see
-    /// [`EffectHandler::signals_ready`](crate::actor::EffectHandler::signals_ready).
+    /// Marks the actor as started. See [`EffectHandler::signals_ready`](crate::actor::EffectHandler::signals_ready).
     pub fn ready(&self) {
         self.address.entry.ready(self.address.incarnation);
     }
 
-    /// Lets the actor end normally after the present event.
+    /// Stops the actor normally after the current event.
     pub fn stop(&self) {
         self.address.entry.stop(self.address.incarnation);
     }
 
-    /// Lets the actor fail with `reason` before its next event; its supervisor decides what follows.
+    /// Fails the actor with `reason` before its next event. The supervisor decides what happens next.
     pub fn fail(&self, reason: String) {
         self.address.entry.fail(self.address.incarnation, reason);
     }
 
-    /// The last published state and when it was published. It is there also while the actor is stuck or dead.
+    /// Returns the last published state and when it was published. This also works while the actor is stuck or dead.
     #[must_use]
     pub fn published(&self) -> Option<(Arc<B>, MonotonicTime)> {
         self.address.entry.published().map(|(state, at)| (typed_state(state), at))
     }
 
-    /// The state after event `to`, computed again from the journal.
+    /// Replays the journal and returns the state after event `to`.
     pub fn replay(&self, to: u64) -> Result<B, ReplayError> {
         self.address.entry.replay(to).map(|state| Arc::unwrap_or_clone(typed_state(state)))
     }

@@ -1,4 +1,4 @@
-//! What people and programs see of actors: rows for lists, views of one actor, its state and its journal.
+//! Serializable views for inspecting actors: list rows, and the details, state and journal of a single actor.
 
 use std::{
     borrow::Cow,
@@ -24,70 +24,70 @@ pub const ROWS_SECONDS: usize = 20;
 pub enum Status {
     /// Not started yet.
     Starting,
-    /// Waits for events.
+    /// Waiting for events.
     Alive,
-    /// In a turn; since when is in [`ActorView::busy_for_ms`].
+    /// Handling an event. [`ActorView::busy_for_ms`] shows for how long.
     Busy,
-    /// Has failed and waits for its restart.
+    /// Failed and waiting to be restarted.
     Restarting,
-    /// Has ended normally.
+    /// Stopped normally.
     Stopped,
     Killed,
-    /// Has failed and will not come back by itself.
+    /// Failed and will not be restarted automatically.
     Failed,
 }
 
-/// One actor.
+/// The details of one actor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActorView {
-    /// Where it is found.
+    /// The actor's path.
     pub path: String,
     /// The name of its behavior.
     pub kind: String,
     pub status: Status,
-    /// The path of its supervisor; none for the root.
+    /// The path of its supervisor, or `None` for the root.
     pub supervisor: Option<String>,
-    /// The paths of its children in the order of starting.
+    /// The paths of its children, in start order.
     pub children: Vec<String>,
-    /// Events that wait.
+    /// The number of queued events.
     pub depth: usize,
-    /// The most that ever waited.
+    /// The highest queue depth so far.
     pub depth_max: usize,
-    /// The wait that half of the events of the last 20 s stayed under, in microseconds, as a power of two.
+    /// The median time in the mailbox over the last 20 s, in microseconds, rounded up to a power of two.
     pub wait_p50_us: u64,
-    /// The wait that 99 of 100 of them stayed under, in microseconds, as a power of two.
+    /// The p99 time in the mailbox over the last 20 s, in microseconds, rounded up to a power of two.
     pub wait_p99_us: u64,
-    /// Events a second over the last 20 s.
+    /// Events per second over the last 20 s.
     pub events_per_second: f64,
-    /// Events ever handled.
+    /// The total number of events handled.
     pub handled: u64,
-    /// Events refused because the mailbox was full.
+    /// Events rejected because the mailbox was full.
     pub refused: u64,
-    /// States that a newer one replaced before they were handled.
+    /// `Latest` events that were replaced by a newer event before they were handled.
     pub replaced: u64,
     /// The kind of the last handled event.
     pub last_kind: Option<String>,
-    /// The kind of the event that it handles now.
+    /// The kind of the event that is being handled.
     pub busy_kind: Option<String>,
-    /// Who sent that event.
+    /// The sender of that event.
     pub busy_from: Option<String>,
     /// How long it has been handling it, in milliseconds.
     pub busy_for_ms: Option<u64>,
-    /// The share of the last 59 s that its turns took, from 0 to 1.
+    /// The fraction of the last 59 s spent handling events, from 0 to 1.
     pub busy_share: f64,
     /// Turns in each of the last 59 s, oldest first.
     pub seconds: Vec<u32>,
     /// The number of the last event in its journal.
     pub events: u64,
-    /// Tasks under way.
+    /// The number of running tasks.
     pub tasks: usize,
-    /// Timers set.
+    /// The number of pending timers.
     pub timers: usize,
-    /// Askers that wait.
+    /// The number of callers waiting for a reply.
     pub askers: usize,
     /// The age of its published state, in milliseconds.
     pub state_age_ms: Option<u64>,
-    /// How often it was restarted.
+    /// The number of restarts.
     pub restarts: u64,
     /// How long until its restart, in milliseconds.
     pub restart_in_ms: Option<u64>,
@@ -97,39 +97,40 @@ pub struct ActorView {
     pub history: Vec<RestartView>,
 }
 
-/// One actor as a row among many: what lists sort and filter by, cheap enough for ten thousand of them.
+/// A summary of one actor, with the fields that lists sort and filter by. It is cheap enough to build for 10,000
+/// actors.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActorRow {
-    /// Where it is found.
+    /// The actor's path.
     #[serde(with = "shared")]
     pub path: Arc<str>,
     /// The name of its behavior.
     pub kind: Cow<'static, str>,
     pub status: Status,
-    /// The path of its supervisor; none for the root.
+    /// The path of its supervisor, or `None` for the root.
     #[serde(with = "shared_option")]
     pub supervisor: Option<Arc<str>>,
     /// How many children it has.
     pub children: usize,
-    /// Events that wait.
+    /// The number of queued events.
     pub depth: usize,
-    /// The wait that 99 of 100 events stayed under over the window that was asked for, in microseconds.
+    /// The p99 time in the mailbox over the requested window, in microseconds.
     pub wait_p99_us: u64,
-    /// Turns a second over that window.
+    /// Turns per second over that window.
     pub rate: f64,
-    /// The share of that window that the turns took, from 0 to 1.
+    /// The fraction of that window spent handling events, from 0 to 1.
     pub busy_share: f64,
-    /// How long its present turn has lasted, in milliseconds.
+    /// How long the current turn has been running, in milliseconds.
     pub busy_for_ms: Option<u64>,
-    /// How often it was restarted.
+    /// The number of restarts.
     pub restarts: u64,
-    /// Events refused because the mailbox was full.
+    /// Events rejected because the mailbox was full.
     pub refused: u64,
-    /// Events ever handled.
+    /// The total number of events handled.
     pub handled: u64,
 }
 
-/// A shared text as any other.
+/// Serializes an `Arc<str>` as a plain string.
 mod shared {
     use super::{Arc, Deserialize, Serialize};
 
@@ -142,7 +143,7 @@ mod shared {
     }
 }
 
-/// The same where there may be none.
+/// Serializes an `Option<Arc<str>>` as an optional string.
 mod shared_option {
     use super::{Arc, Deserialize, Serialize};
 
@@ -166,9 +167,9 @@ pub struct RestartView {
     pub event: Option<u64>,
     /// That event's kind.
     pub kind: Option<String>,
-    /// The state before that event as JSON, cut if it is long.
+    /// The state before that event as JSON, truncated if it is long.
     pub state_before: Option<String>,
-    /// How long the restart waited, in milliseconds.
+    /// The delay before the restart, in milliseconds.
     pub backoff_ms: u64,
 }
 
@@ -179,12 +180,12 @@ pub struct StateView {
     pub path: String,
     /// How old it is, in milliseconds.
     pub age_ms: u64,
-    /// The event that it is the state after; none if the incarnation had taken none.
+    /// The last event reflected in this state, or `None` if the incarnation had not handled any.
     #[serde(default)]
     pub after: Option<u64>,
     /// The behavior's state.
     pub state: serde_json::Value,
-    /// What the handler adds, or null.
+    /// The handler's counters, or null.
     pub stats: serde_json::Value,
 }
 
@@ -198,11 +199,11 @@ pub struct JournalEntryView {
     pub wall_ms: u64,
     /// Who sent it.
     pub sender: String,
-    /// What it is part of.
+    /// The trace that the event belongs to.
     pub trace: TraceId,
     /// How long it waited in the mailbox, in nanoseconds.
     pub waited_ns: u64,
-    /// How long its turn took, effects included, in nanoseconds; nothing while it is under way or if it failed.
+    /// The duration of the turn including its effects, in nanoseconds. `None` if the turn is still running or failed.
     pub took_ns: Option<u64>,
     pub kind: String,
     pub event: serde_json::Value,
@@ -212,7 +213,7 @@ pub struct JournalEntryView {
 }
 
 impl JournalEntryView {
-    /// A turn that begins, without what its event holds.
+    /// Describes a turn that is starting, without the event's payload.
     pub(crate) fn brief(kind: &str, turn: Turn, metadata: &EventMetadata) -> Self {
         Self {
             number: 0,
@@ -246,14 +247,14 @@ impl JournalEntryView {
     }
 }
 
-/// What the enum of a value calls it, without the rest, which may be long.
+/// Returns the name of an enum value's variant without formatting its fields, which may be long.
 pub(crate) fn variant_name(value: &dyn Debug) -> String {
     struct Head(String);
     impl fmt::Write for Head {
         fn write_str(&mut self, text: &str) -> fmt::Result {
             let end = text.find(|sign: char| !sign.is_alphanumeric()).unwrap_or(text.len());
             self.0.push_str(&text[..end]);
-            // An error ends the formatting.
+            // Returning an error stops the formatting early.
             if end < text.len() { Err(fmt::Error) } else { Ok(()) }
         }
     }
@@ -262,12 +263,13 @@ pub(crate) fn variant_name(value: &dyn Debug) -> String {
     head.0
 }
 
-/// `value` as JSON; as text where JSON cannot hold it, such as maps whose keys are no text.
+/// Converts `value` to JSON. Falls back to its `Debug` output if JSON cannot represent it, such as a map with
+/// non-string keys.
 pub(crate) fn to_json<T: Serialize + Debug>(value: &T) -> serde_json::Value {
     serde_json::to_value(value).unwrap_or_else(|_| serde_json::Value::String(format!("{value:?}")))
 }
 
-/// A state before a failure as it is kept: JSON, cut if it is long.
+/// Formats the state before a failure for storage, as JSON that is truncated if it is long.
 pub(crate) fn state_text(state: &serde_json::Value) -> String {
     let mut text = state.to_string();
     if text.len() > RESTART_STATE_BYTES_MAX {

@@ -1,5 +1,5 @@
-//! The last events of one actor with their turns and effects, and checkpoints of its state between them, so that the
-//! state after any of these events can be computed again.
+//! The journal of an actor's recent events and their effects. It includes periodic checkpoints of the state, so the
+//! state after any of these events can be replayed.
 
 mod size;
 
@@ -21,22 +21,23 @@ use postroad_core::{
 
 use crate::mailbox::FinishedTurn;
 
-/// Bytes after which a checkpoint is due, so that the oldest events go and not all.
+/// A checkpoint is due after this many bytes, so that the journal can evict its oldest events without losing all of
+/// them.
 const SEGMENT_BYTES: usize = JOURNAL_BYTES_MAX / (JOURNAL_ENTRIES_MAX / JOURNAL_CHECKPOINT_EVERY);
 
-/// What every entry costs beside its event and effects.
+/// The fixed overhead of an entry, in addition to its event and effects.
 const ENTRY_BYTES: usize = 64;
 
-/// One event that an actor took.
+/// One event that an actor handled.
 #[derive(Clone, Debug)]
 pub struct Entry<B: Behavior> {
-    /// Its number, from 1 for the first event of the actor; it goes on through restarts.
+    /// The event's sequence number. It starts at 1 and continues across restarts.
     pub number: u64,
-    /// What the world gave with it.
+    /// The time and random bits that were passed with the event.
     pub turn: Turn,
-    /// How it came.
+    /// How the event was delivered.
     pub metadata: EventMetadata,
-    /// How long its turn took, with its effects; nothing while that is under way or if it failed.
+    /// The duration of the turn including its effects. `None` if the turn is still running or failed.
     pub took: Option<Duration>,
     pub event: B::Event,
     pub effects: Vec<B::Effect>,
@@ -44,29 +45,29 @@ pub struct Entry<B: Behavior> {
     pub failure: Option<String>,
 }
 
-/// How an event came to its actor.
+/// How an event was delivered to its actor.
 #[derive(Clone, Debug)]
 pub struct EventMetadata {
-    /// The path of the actor that sent it, or a name for somebody else.
+    /// The path of the sending actor, or a name if the sender is not an actor.
     pub sender: Arc<str>,
     /// How long it waited in the mailbox.
     pub waited: Duration,
-    /// What it is part of.
+    /// The trace that the event belongs to.
     pub trace: TraceId,
     /// Whether both clocks were read together for this turn, the wall clock first. Otherwise the turn's monotonic time
-    /// is the end of the previous turn, which lies some time before its wall time.
+    /// is the end of the previous turn, which is somewhat earlier than its wall time.
     pub at_once: bool,
 }
 
 impl EventMetadata {
-    /// Of an event that did not wait.
+    /// Metadata for an event that was not queued.
     #[cfg(test)]
     pub(crate) const fn unwaited(sender: Arc<str>) -> Self {
         Self { sender, waited: Duration::ZERO, trace: TraceId::unsampled(0), at_once: true }
     }
 }
 
-/// An entry as it is kept.
+/// The stored form of an entry.
 #[derive(Debug)]
 struct Kept<B: Behavior> {
     number: u64,
@@ -85,7 +86,7 @@ struct Segment<B: Behavior> {
     base: Arc<B>,
     /// The number of the event before the first entry.
     after: u64,
-    /// Whether an incarnation begins with it, so that its base does not follow from what was before.
+    /// Whether this segment starts an incarnation, in which case `base` does not follow from the previous segment.
     begins: bool,
     entries: Vec<Kept<B>>,
     /// The effects of all entries. They share one list, because a list per entry would cost an allocation per message.
@@ -105,14 +106,14 @@ impl<B: Behavior> Segment<B> {
     }
 }
 
-/// An entry where it is kept.
+/// A borrowed view of a stored entry.
 pub(crate) struct StoredEntry<'a, B: Behavior> {
     kept: &'a Kept<B>,
     effects: &'a [B::Effect],
 }
 
 impl<B: Behavior> StoredEntry<'_, B> {
-    /// What both clocks showed at once, if they were read so.
+    /// Returns the readings of both clocks, if they were read together.
     pub(crate) fn clocks(&self) -> Option<(MonotonicTime, WallTime)> {
         self.kept.metadata.at_once.then_some((self.kept.turn.now, self.kept.turn.wall))
     }
@@ -121,7 +122,8 @@ impl<B: Behavior> StoredEntry<'_, B> {
         self.kept.metadata.trace
     }
 
-    /// A copy of it. `last` is the last turn that has ended: how long that took is written down with the next one.
+    /// Returns a copy of the entry. `last` is the most recently finished turn, whose duration is not written to the
+    /// journal until the next turn.
     pub(crate) fn entry(&self, last: Option<FinishedTurn>) -> Entry<B> {
         let Kept { number, turn, metadata, took, event, failure, .. } = self.kept;
         let ended = last.filter(|last| last.number == *number && failure.is_none());
@@ -153,12 +155,12 @@ impl<B: Behavior> StoredEntry<'_, B> {
 pub enum ReplayError {
     /// The event is not in the journal.
     Unknown {
-        /// The event that was asked for.
+        /// The requested event.
         number: u64,
-        /// The first event whose state is known, and the last.
+        /// The first and last event whose state can be replayed.
         known: Option<(u64, u64)>,
     },
-    /// The behavior failed on it.
+    /// The behavior failed on this event.
     Failed {
         /// The event.
         number: u64,
@@ -167,7 +169,7 @@ pub enum ReplayError {
 }
 
 impl ReplayError {
-    /// A stable name of the error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -209,7 +211,7 @@ impl<B: Behavior> Default for Journal<B> {
 }
 
 impl<B: Behavior> Journal<B> {
-    /// An incarnation begins with `state`.
+    /// Marks the start of an incarnation whose initial state is `state`.
     pub(crate) fn begin(&mut self, state: Arc<B>) {
         self.open(state, true);
     }
@@ -231,7 +233,7 @@ impl<B: Behavior> Journal<B> {
         self.drop_what_is_too_much();
     }
 
-    /// Writes down an event that led to `state`. Returns the checkpoint if that was time for one.
+    /// Records an event that led to `state`. Returns a checkpoint if one was due.
     pub(crate) fn record(
         &mut self,
         turn: Turn,
@@ -241,7 +243,7 @@ impl<B: Behavior> Journal<B> {
         state: &B,
     ) -> Option<Arc<B>> {
         self.push(turn, metadata, event, effects, None);
-        // Large events get checkpoints more often: else all that is known of the past would be dropped at once.
+        // Checkpoint more often when events are large. Otherwise a single eviction would drop the entire history.
         let full = self
             .segments
             .back()
@@ -254,7 +256,7 @@ impl<B: Behavior> Journal<B> {
         })
     }
 
-    /// Writes down an event on which the behavior failed, and returns the state before it.
+    /// Records an event on which the behavior failed, and returns the state before it.
     pub(crate) fn record_failure(
         &mut self,
         turn: Turn,
@@ -285,7 +287,8 @@ impl<B: Behavior> Journal<B> {
         }
     }
 
-    /// The turn of the last event has ended. It is noted with the next event, so that both take the lock once.
+    /// Records the duration of the previous turn. This is done together with the next event, to take the lock only
+    /// once.
     pub(crate) fn finished(&mut self, finished: Option<FinishedTurn>) {
         let Some(finished) = finished else { return };
         // A checkpoint may have opened a segment since.
@@ -295,7 +298,8 @@ impl<B: Behavior> Journal<B> {
         }
     }
 
-    /// Drops the oldest segments while there are too many bytes; true if the last alone has too many.
+    /// Drops the oldest segments until the journal fits its byte limit. Returns true if the last segment alone is too
+    /// large.
     fn drop_what_is_too_much(&mut self) -> bool {
         while self.bytes() > JOURNAL_BYTES_MAX {
             if self.segments.len() == 1 {
@@ -306,7 +310,7 @@ impl<B: Behavior> Journal<B> {
         false
     }
 
-    /// The bytes of all entries.
+    /// The total size of all entries, in bytes.
     fn bytes(&self) -> usize {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
@@ -322,13 +326,13 @@ impl<B: Behavior> Journal<B> {
         self.segments.iter().flat_map(Segment::iter)
     }
 
-    /// The first event whose state can be computed again, and the last; nothing before the actor's first start.
+    /// Returns the first and last event whose state can be replayed, or `None` if the actor has never started.
     #[must_use]
     pub fn replayable(&self) -> Option<(u64, u64)> {
         self.segments.front().map(|segment| (segment.after, self.number))
     }
 
-    /// What led to the state after event `to`, from the checkpoint before it.
+    /// Returns a recording from the preceding checkpoint up to and including event `to`.
     pub fn recording(&self, to: u64) -> Result<Recording<B>, ReplayError> {
         // For the latest event, use the current incarnation's state, even if that has handled no event yet. Skip a
         // checkpoint that has no entries, because a recording from it would not show what led to the state.
@@ -345,7 +349,7 @@ impl<B: Behavior> Journal<B> {
         Ok(Recording { base: B::clone(&segment.base), turns: entries.map(|stored| stored.recorded()).collect() })
     }
 
-    /// The state after event `to`, computed again from the checkpoint before it.
+    /// Replays from the preceding checkpoint and returns the state after event `to`.
     pub fn replay(&self, to: u64) -> Result<B, ReplayError> {
         replay_recording(&self.recording(to)?)
     }

@@ -1,14 +1,14 @@
-//! Runs the behaviors of `postroad-core` as actors, with bounded mailboxes, supervisors and journals. This crate knows
-//! nothing of Postroad.
+//! Runs the behaviors of `postroad-core` as actors, with bounded mailboxes, supervisors and journals. Nothing in this
+//! crate is specific to Postroad.
 //!
 //! ```text
-//! event ─▶ mailbox ─▶ behavior ─▶ effects ─▶ handler ─▶ the world
+//! event ─▶ mailbox ─▶ behavior ─▶ effects ─▶ handler ─▶ I/O
 //!          bounded,   decides     journal,   acts, and sends
 //!          counted                published  results back
 //!                                 state      as events
 //! ```
 //!
-//! You write a behavior and its [`EffectHandler`](actor::EffectHandler). A supervisor makes both anew each time it
+//! You write a behavior and its [`EffectHandler`](actor::EffectHandler). A supervisor recreates both each time it
 //! restarts the actor, and each such run is an *incarnation*. The actor's path, mailbox, journal and handles stay the
 //! same. A *turn* is the handling of one event.
 //!
@@ -17,14 +17,14 @@
 //!
 //! - [`actor`]: the loop that takes an event, runs the behavior and passes its effects to the handler
 //! - [`supervisor`]: [`ActorTree`](supervisor::ActorTree) starts a tree of actors, and
-//!   [`ChildSpec`](supervisor::ChildSpec) says how a child is made and when it is restarted
-//! - [`handle`]: how other code sends an actor events, awaits its replies, and sets timers and runs tasks for it
-//! - [`registry`]: finds the actors of a tree by their paths
-//! - [`mailbox`], [`journal`]: the events that wait for an actor, and the last ones that it has handled
-//! - [`inspect`], [`clock_offset`]: views of an actor's state and journal for people, with times of the wall clock
-//! - `erased`: events, states and journals without their behavior's type, so that the loop is compiled only once
-//! - [`testing`]: a clock and random bits for tests and examples
-//! - [`locks`]: locks around plain data, which ignore poisoning
+//!   [`ChildSpec`](supervisor::ChildSpec) defines how a child is created and when it is restarted
+//! - [`handle`]: sends events to an actor, awaits its replies, and manages its timers and tasks
+//! - [`registry`]: looks up the actors of a tree by path
+//! - [`mailbox`], [`journal`]: an actor's queued events and its recently handled events
+//! - [`inspect`], [`clock_offset`]: readable views of an actor's state and journal, with wall-clock times
+//! - `erased`: type-erased events, states and journals, so that the loop is compiled only once
+//! - [`testing`]: a clock and a random source for tests and examples
+//! - [`locks`]: helpers that lock plain data and ignore poisoning
 
 pub mod actor;
 pub mod clock_offset;

@@ -1,4 +1,5 @@
-//! Locks around plain data. Nothing that can panic runs under them, so poisoning is ignored.
+//! Helpers for locks that protect plain data. They ignore poisoning, because nothing that can panic runs under these
+//! locks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

@@ -1,6 +1,10 @@
-//! A mailbox in front of ractor's own, bounded and counted by class. Sends never wait. A newer state replaces the older
-//! one with the same key, a request is refused when the mailbox is full, and room is reserved for what the actor itself
-//! requested.
+//! A bounded mailbox in front of ractor's own queue, with a separate limit for each delivery class.
+//!
+//! Sending never blocks:
+//!
+//! - A state update (`Latest`) replaces the queued update with the same key.
+//! - A request is rejected when the mailbox is full.
+//! - Events that the actor itself asked for, such as timers and task results, have reserved capacity.
 
 pub(crate) mod activity;
 
@@ -19,14 +23,14 @@ use postroad_core::{
 
 use self::activity::Activity;
 
-/// How much of each class waits at most.
+/// The maximum number of queued events in each delivery class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MailboxLimits {
-    /// Requests; one more is refused as busy.
+    /// Requests. Further requests are rejected as busy.
     pub requests: usize,
-    /// States of different keys; one more is refused as busy.
+    /// State updates with distinct keys. Further keys are rejected as busy.
     pub states: usize,
-    /// Timers, exits and results; one more fails the actor.
+    /// Timers, exits and results. Exceeding this limit fails the actor.
     pub reserved: usize,
 }
 
@@ -36,55 +40,55 @@ impl Default for MailboxLimits {
     }
 }
 
-/// Why an event was not taken.
+/// Why an event was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MailboxError {
-    /// The class has no more room; so many of it wait.
+    /// The event's class is full. Holds the number of queued events in that class.
     Busy(usize),
-    /// The reserved room is full, which is a defect.
+    /// The reserved capacity is exhausted, which indicates a bug.
     Overflow(usize),
 }
 
-/// The timer that an event comes from: its key, and which setting of that key.
+/// Identifies the timer that sent an event. `serial` distinguishes successive timers with the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimerFiring {
     pub(crate) key: u64,
     pub(crate) serial: u64,
 }
 
-/// What is written on an event: who sends it, and what it is part of.
+/// The sender and trace of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope {
-    /// The path of the actor that sends it, or a name for somebody else.
+    /// The path of the sending actor, or a name if the sender is not an actor.
     pub(crate) sender: Arc<str>,
-    /// Its trace; nothing if it begins one.
+    /// The event's trace, or `None` if the event starts a new trace.
     pub(crate) trace: Option<TraceId>,
 }
 
-/// What a mailbox needs to know of an event.
+/// The properties of an event that the mailbox needs.
 pub(crate) trait Classified {
     fn kind(&self) -> &'static str;
     fn class(&self) -> DeliveryClass;
 }
 
-/// An event that waits.
+/// An event in the queue.
 #[derive(Debug)]
 pub(crate) struct QueuedEvent<E> {
     pub(crate) event: E,
-    /// Nothing where nobody counts.
+    /// `None` if instrumentation is disabled.
     pub(crate) envelope: Option<Envelope>,
-    /// When it came; of a state that replaced another, when the first of them did.
+    /// When the event was enqueued. A state update that replaces another inherits the older timestamp.
     pub(crate) since: MonotonicTime,
-    /// When the event itself came.
+    /// When this event itself was sent.
     pub(crate) sent: MonotonicTime,
     pub(crate) fired: Option<TimerFiring>,
 }
 
-/// An event that was taken.
+/// An event that has been removed from the queue.
 #[derive(Debug)]
 pub(crate) struct DequeuedEvent<E> {
     pub(crate) queued: QueuedEvent<E>,
-    /// When; nothing where nobody counts.
+    /// When the event was dequeued, or `None` if instrumentation is disabled.
     pub(crate) at: Option<MonotonicTime>,
 }
 
@@ -99,12 +103,12 @@ pub(crate) struct FinishedTurn {
     pub(crate) took: Duration,
 }
 
-/// The events that wait for one actor, in the order of arrival, and what is counted about them.
+/// An actor's event queue, in order of arrival, and its statistics.
 #[derive(Debug)]
 pub(crate) struct Mailbox<E> {
     limits: MailboxLimits,
     queue: VecDeque<QueuedEvent<E>>,
-    /// Where the state of a key waits, counted from the first event ever.
+    /// The queue position of the state update for each key, counted from the first event ever enqueued.
     states: BTreeMap<u64, u64>,
     taken: u64,
     requests: usize,
@@ -127,7 +131,7 @@ impl<E: Classified> Mailbox<E> {
         }
     }
 
-    /// Whether it counts what it gives.
+    /// Enables or disables statistics for dequeued events.
     pub(crate) const fn counting(mut self, counting: bool) -> Self {
         self.counting = counting;
         self
@@ -141,7 +145,7 @@ impl<E: Classified> Mailbox<E> {
         self.queue.is_empty()
     }
 
-    /// Takes `queued`, or returns why not and counts that.
+    /// Enqueues an event, or returns why it was rejected and counts the rejection.
     pub(crate) fn enqueue(&mut self, queued: QueuedEvent<E>) -> Result<(), MailboxError> {
         let room = match queued.event.class() {
             DeliveryClass::Latest { key } => return self.enqueue_latest(key, queued),
@@ -189,8 +193,9 @@ impl<E: Classified> Mailbox<E> {
         self.counters.depth_max = self.counters.depth_max.max(self.queue.len());
     }
 
-    /// The next event. Until [`Mailbox::done`], the actor counts as busy with it. `now` gives the present moment, or an
-    /// earlier one that is not before the event was sent.
+    /// Removes the next event. The actor counts as busy with it until [`Mailbox::done`] is called.
+    ///
+    /// `now` receives the time at which the event was sent. It must return a time between that and the current time.
     pub(crate) fn dequeue(&mut self, now: impl FnOnce(MonotonicTime) -> MonotonicTime) -> Option<DequeuedEvent<E>> {
         let queued = self.queue.pop_front()?;
         self.taken += 1;
@@ -210,12 +215,12 @@ impl<E: Classified> Mailbox<E> {
         Some(DequeuedEvent { queued, at })
     }
 
-    /// The actor begins a turn with an event of that kind.
+    /// Marks the start of a turn for an event of the given kind.
     pub(crate) fn begin(&mut self, kind: &'static str, sender: Arc<str>, since: MonotonicTime) {
         self.counters.busy = Some(CurrentTurn { kind, sender, since });
     }
 
-    /// The turn has ended.
+    /// Marks the end of the current turn.
     pub(crate) fn done(&mut self, finished: FinishedTurn) {
         let Some(CurrentTurn { kind, .. }) = self.counters.busy.take() else { return };
         self.counters.handled += 1;
@@ -224,18 +229,18 @@ impl<E: Classified> Mailbox<E> {
         self.counters.activity.add(finished.at, finished.took);
     }
 
-    /// The last turn that has ended.
+    /// The most recently finished turn.
     pub(crate) const fn last_turn(&self) -> Option<FinishedTurn> {
         self.counters.last_turn
     }
 
-    /// The event that was taken counts for nothing: its timer was set again or cancelled in the meantime.
+    /// Discards the dequeued event without counting it, because its timer was reset or canceled in the meantime.
     pub(crate) fn skip(&mut self) {
         self.counters.busy = None;
     }
 
-    /// What the next incarnation of the actor finds: the states, since nobody will send them again. Requests have been
-    /// refused by then, and reserved events belong to the incarnation that has ended.
+    /// Clears the queue for the next incarnation, but keeps state updates because nobody will resend them. Pending
+    /// requests have already failed by then, and reserved events belong to the old incarnation.
     pub(crate) fn keep_states(&mut self) {
         self.counters.busy = None;
         let queue = std::mem::take(&mut self.queue);
@@ -251,7 +256,7 @@ impl<E: Classified> Mailbox<E> {
         }
     }
 
-    /// The counters at `now`, with the waits of the last `seconds`.
+    /// Returns the statistics at `now`, with the wait times of the last `seconds`.
     pub(crate) fn stats(&self, now: MonotonicTime, seconds: usize) -> MailboxStats {
         let counters = &self.counters;
         let waits = counters.waits.over(now, seconds);
@@ -268,33 +273,33 @@ impl<E: Classified> Mailbox<E> {
         }
     }
 
-    /// Turns a second and the busy share over the last `seconds`.
+    /// Returns the turns per second and the busy fraction over the last `seconds`.
     pub(crate) fn load(&self, now: MonotonicTime, seconds: usize) -> (f64, f64) {
         self.counters.activity.load(now, seconds)
     }
 
-    /// Adds the turns of each of the last seconds, oldest first.
+    /// Adds the turn count of each recent second to `sums`, oldest first.
     pub(crate) fn add_turns(&self, now: MonotonicTime, sums: &mut [u32]) {
         self.counters.activity.add_to(now, sums);
     }
 
-    /// Turns of each of the last `seconds`, oldest first.
+    /// Returns the turn count of each of the last `seconds`, oldest first.
     pub(crate) fn turns(&self, now: MonotonicTime, seconds: usize) -> Vec<u32> {
         self.counters.activity.turns(now, seconds)
     }
 }
 
-/// The turn that an actor is in.
+/// The turn that an actor is currently executing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CurrentTurn {
     /// The kind of its event.
     pub(crate) kind: &'static str,
-    /// Who sent that.
+    /// The sender of the event.
     pub(crate) sender: Arc<str>,
     pub(crate) since: MonotonicTime,
 }
 
-/// What is known about a mailbox.
+/// The statistics of a mailbox.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct MailboxStats {
     pub(crate) depth: usize,
@@ -308,7 +313,7 @@ pub(crate) struct MailboxStats {
     pub(crate) busy: Option<CurrentTurn>,
 }
 
-/// Waits are counted in slices of so many seconds, the last [`SLICES`] of which are kept: a minute.
+/// Wait times are counted in slices of this many seconds. The last [`SLICES`] slices cover one minute.
 const SLICE_SECONDS: u64 = 5;
 const SLICES: usize = 12;
 
@@ -349,7 +354,7 @@ impl Waits {
         self.slices[(self.newest % SLICES as u64) as usize].add(wait);
     }
 
-    /// Those of the last `seconds`, and of up to a slice before them.
+    /// Returns the wait times of the last `seconds`. The result may include up to one slice of older data.
     fn over(&self, now: MonotonicTime, seconds: usize) -> Histogram {
         let now = slice(now);
         let before = (seconds as u64).div_ceil(SLICE_SECONDS).min(SLICES as u64 - 1);
@@ -363,7 +368,7 @@ impl Waits {
     }
 }
 
-/// Counts of durations by powers of two of a microsecond.
+/// A histogram of durations in microseconds, with power-of-two buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Histogram([u32; 32]);
 
@@ -380,8 +385,7 @@ impl Histogram {
         }
     }
 
-    /// The smallest power of two, in microseconds, that `percent` of the durations stay under; 0 if all were shorter than
-    /// 1 µs.
+    /// Returns the given percentile in microseconds, rounded up to a power of two, or 0 if it is below 1 µs.
     fn quantile_us(&self, percent: u64) -> u64 {
         let total: u64 = self.0.iter().map(|count| u64::from(*count)).sum();
         let wanted = (total * percent).div_ceil(100);

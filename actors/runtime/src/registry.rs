@@ -1,5 +1,6 @@
-//! Where the actors of one tree are found, by path, and the context that every one of them is given. Nothing here is
-//! global to the process: it may hold many trees, each with a registry and a clock of its own.
+//! The registry that looks up the actors of a tree by path, and the context that all of them share.
+//!
+//! Nothing here is global, so one process can hold many trees, each with its own registry and clock.
 
 use std::{
     any::Any,
@@ -29,7 +30,7 @@ use crate::{
     mailbox::activity::SECONDS,
 };
 
-/// What every actor of a tree is given: time, randomness, and the other actors.
+/// The context shared by all actors of a tree: the clock, the random source and the registry.
 #[derive(Clone, Debug)]
 pub struct RuntimeContext {
     pub clock: Arc<dyn Clock>,
@@ -37,19 +38,19 @@ pub struct RuntimeContext {
     pub entropy: Arc<dyn Entropy>,
     /// The actors of the tree.
     pub registry: ActorRegistry,
-    /// Whose tree it is, for logs and recordings.
+    /// The name of the node that owns the tree, for logs and recordings.
     pub node: Arc<str>,
 }
 
 impl RuntimeContext {
-    /// The context of a tree without actors yet.
+    /// Creates the context for an empty tree.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>, node: &str) -> Self {
         Self { clock, entropy, registry: ActorRegistry::default(), node: node.into() }
     }
 }
 
-/// What the registry and supervisors do with an actor of whatever behavior.
+/// The type-erased interface to an actor that the registry and supervisors use.
 pub(crate) trait AnyActor: Send + Sync {
     fn path(&self) -> &Arc<str>;
     fn view(&self, place: &TreePosition) -> ActorView;
@@ -57,25 +58,25 @@ pub(crate) trait AnyActor: Send + Sync {
     fn state(&self) -> Option<StateView>;
     fn state_at(&self, number: u64) -> Result<serde_json::Value, ReplayError>;
     fn journal(&self, max: usize) -> Vec<JournalEntryView>;
-    /// The events in its journal that are part of a trace, oldest first; `times` takes the times of all.
+    /// Returns the journal entries of a trace, oldest first. The clock readings of all entries are added to `times`.
     fn traced(&self, trace: TraceId, max: usize, times: &mut ClockOffset) -> Vec<JournalEntryView>;
-    /// The events whose states can be computed again, first and last.
+    /// The first and last event whose state can be replayed.
     fn known(&self) -> Option<(u64, u64)>;
     fn recording(&self, to: u64) -> Result<RecordingFile, ReplayError>;
-    /// Adds the actor's turns of each of the last seconds.
+    /// Adds the actor's turn count of each recent second to `sums`.
     fn add_turns(&self, sums: &mut [u32]);
     /// How its last incarnation ended, if it did.
     fn exit(&self) -> Option<Exit>;
     fn ask_to_stop(&self);
-    /// Lets it fail before its next event; false if it does not run.
+    /// Fails the actor before its next event. Returns false if it is not running.
     fn fail(&self, reason: &str) -> bool;
-    /// Ends it at once: no further event, effect, timer or task of it runs.
+    /// Kills the actor immediately. None of its events, effects, timers or tasks runs afterwards.
     fn kill(&self);
     fn note_restart(&self, exit: &Exit, backoff: Duration);
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
 }
 
-/// What a supervisor keeps beside its entry; it must let go of everything when the supervisor leaves for good.
+/// Extra data that a supervisor stores with its entry. It must be cleared when the supervisor is removed permanently.
 pub(crate) trait SupervisorData: Any + Send + Sync {
     fn clear(&self);
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
@@ -86,7 +87,7 @@ pub(crate) trait SupervisorData: Any + Send + Sync {
 pub(crate) struct TreePosition {
     pub(crate) supervisor: Option<Arc<str>>,
     pub(crate) order: u64,
-    /// Its children in the order of starting.
+    /// The actor's children, in start order.
     pub(crate) children: BTreeMap<u64, Arc<str>>,
 }
 
@@ -99,7 +100,7 @@ struct Record {
 #[derive(Default)]
 struct Table {
     records: BTreeMap<Arc<str>, Record>,
-    /// Failed actors that will not come back, oldest first.
+    /// Failed actors that will not be restarted, oldest first.
     post_mortems: VecDeque<Arc<str>>,
 }
 
@@ -108,13 +109,13 @@ pub(crate) struct Inner {
     table: Mutex<Table>,
     halted: Arc<AtomicBool>,
     uninstrumented: AtomicBool,
-    /// The last turns of sampled traces, with the actors' paths, oldest first: journals forget within a minute what busy
-    /// actors did.
+    /// The most recent turns of sampled traces with their actors' paths, oldest first. They are kept here because a
+    /// busy actor's journal drops them within a minute.
     sampled: Mutex<VecDeque<(Arc<str>, JournalEntryView)>>,
 }
 
-/// The actors of one tree by path. A path, such as `root/workers/3`, is the supervisor's path and the child's id, and
-/// stays through restarts.
+/// The actors of one tree, indexed by path. A path, such as `root/workers/3`, consists of the supervisor's path and the
+/// child's ID. It does not change across restarts.
 #[derive(Clone, Default)]
 pub struct ActorRegistry(Arc<Inner>);
 
@@ -125,7 +126,7 @@ impl fmt::Debug for ActorRegistry {
 }
 
 impl ActorRegistry {
-    /// Every actor, by path.
+    /// Returns the details of every actor, sorted by path.
     #[must_use]
     pub fn inspect(&self) -> Vec<ActorView> {
         let records: Vec<_> = {
@@ -135,7 +136,7 @@ impl ActorRegistry {
         records.into_iter().map(|(actor, place)| actor.view(&place)).collect()
     }
 
-    /// Every actor as a row, by path, with rates over the last `seconds`, 1 to 59.
+    /// Returns a row for every actor, sorted by path. Rates cover the last `seconds` (1 to 59).
     #[must_use]
     pub fn rows(&self, seconds: usize) -> Vec<ActorRow> {
         let look = |record: &Record| {
@@ -146,7 +147,7 @@ impl ActorRegistry {
         records.into_iter().map(|(actor, above, children)| actor.row(above, children, seconds)).collect()
     }
 
-    /// One actor.
+    /// Returns the details of the actor at `path`.
     #[must_use]
     pub fn view(&self, path: &str) -> Option<ActorView> {
         let (actor, place) = {
@@ -157,13 +158,13 @@ impl ActorRegistry {
         Some(actor.view(&place))
     }
 
-    /// The last published state of the actor at `path`; it is there also while the actor is stuck or dead.
+    /// Returns the last published state of the actor at `path`. This also works while the actor is stuck or dead.
     #[must_use]
     pub fn state(&self, path: &str) -> Option<StateView> {
         self.actor(path)?.state()
     }
 
-    /// The state of the actor at `path` after its event `number`, computed again from its journal.
+    /// Replays the journal of the actor at `path` and returns its state after event `number`.
     #[must_use]
     pub fn state_at(&self, path: &str, number: u64) -> Option<Result<serde_json::Value, ReplayError>> {
         Some(self.actor(path)?.state_at(number))
@@ -197,19 +198,19 @@ impl ActorRegistry {
         (found, times)
     }
 
-    /// The events of the actor at `path` whose states can be computed again, first and last.
+    /// Returns the first and last event whose state can be replayed for the actor at `path`.
     #[must_use]
     pub fn replayable(&self, path: &str) -> Option<(u64, u64)> {
         self.actor(path)?.known()
     }
 
-    /// What led the actor at `path` to its state after event `to`, to be played again elsewhere.
+    /// Exports a recording of the actor at `path` up to event `to`, which can be replayed elsewhere.
     #[must_use]
     pub fn recording(&self, path: &str, to: u64) -> Option<Result<RecordingFile, ReplayError>> {
         Some(self.actor(path)?.recording(to))
     }
 
-    /// Turns of all actors together in each of the last seconds, oldest first.
+    /// Returns the total turn count of all actors for each recent second, oldest first.
     #[must_use]
     pub fn turns(&self) -> Vec<u32> {
         let actors: Vec<_> = lock(&self.0.table).records.values().map(|record| record.actor.clone()).collect();
@@ -220,14 +221,15 @@ impl ActorRegistry {
         sums
     }
 
-    /// Lets the actor at `path` fail with `reason`, so that its supervisor decides what follows; false if it does not run.
+    /// Fails the actor at `path` with `reason` and leaves the rest to its supervisor. Returns `Some(false)` if the
+    /// actor is not running.
     #[must_use]
     pub fn fail(&self, path: &str, reason: &str) -> Option<bool> {
         Some(self.actor(path)?.fail(reason))
     }
 
-    /// A crash: from now on no actor of this tree takes an event, performs an effect, sends, starts or is started. All
-    /// are ended at once, and what they published stays readable.
+    /// Kills all actors immediately, as a crash would. From then on, no actor of this tree handles an event, performs
+    /// an effect, sends anything or starts. Their published state remains readable.
     pub fn kill_all(&self) {
         self.0.halted.store(true, Ordering::SeqCst);
         let (actors, all_data): (Vec<_>, Vec<_>) = {
@@ -249,8 +251,8 @@ impl ActorRegistry {
         self.0.halted.load(Ordering::SeqCst)
     }
 
-    /// Actors that are made from now on count nothing, keep no journal and publish no state: what a benchmark compares
-    /// with.
+    /// Disables counters, journals and state publishing for actors created from now on. Benchmarks use this as a
+    /// baseline.
     pub fn disable_instruments(&self) {
         self.0.uninstrumented.store(true, Ordering::Relaxed);
     }
@@ -315,7 +317,7 @@ impl ActorRegistry {
         entry
     }
 
-    /// What the supervisor at `path` keeps beside its entry, or `new`.
+    /// Returns the extra data of the supervisor at `path`, and creates it with `new` if it does not exist.
     pub(crate) fn supervisor_data<A: SupervisorData>(
         &self,
         path: &str,
@@ -331,7 +333,7 @@ impl ActorRegistry {
         }))
     }
 
-    /// Forgets the actor at `path` and all under it. A failed one stays readable for a while.
+    /// Removes the actor at `path` and its descendants. A failed actor remains available for inspection for a while.
     pub(crate) fn leave(&self, path: &str, failed: bool) {
         let mut gone = Vec::new();
         let mut table = lock(&self.0.table);
@@ -372,7 +374,7 @@ impl ActorRegistry {
         }
     }
 
-    /// Kills the actor at `path` and all under it, the last started first.
+    /// Kills the actor at `path` and its descendants, in reverse start order.
     pub(crate) fn kill_under(&self, path: &str) {
         let (actor, children) = {
             let table = lock(&self.0.table);

@@ -1,5 +1,7 @@
-//! The supervisor: it starts children in order, stops them in reverse, restarts failed ones as the `supervision`
-//! behavior decides, and escalates to its parent. Children are added and removed at run time by id.
+//! The supervisor actor, which starts its children in order and stops them in reverse order.
+//!
+//! The `supervision` behavior decides when to restart a failed child and when to escalate to the parent. Children can
+//! be added and removed by ID at run time.
 
 mod child;
 mod tree;
@@ -34,28 +36,28 @@ use crate::{
 /// Why a child was not added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddError {
-    /// There is one of that id; it may be on its way out.
+    /// A child with this ID already exists. It may be in the process of stopping.
     Taken {
-        /// The path of the child that is there.
+        /// The path of the existing child.
         path: Arc<str>,
     },
-    /// An id is part of a path: it has 1 to 100 characters, none of them `/`.
+    /// The ID is invalid. It becomes part of a path, so it must have 1 to 100 characters and no `/`.
     BadId {
-        /// The id, cut to 100 characters.
+        /// The ID, truncated to 100 characters.
         id: String,
     },
-    /// The supervisor has as many children as it may have.
+    /// The supervisor already has the maximum number of children.
     Full {
         /// The supervisor.
         path: Arc<str>,
         max: usize,
     },
-    /// The supervisor did not take the event.
+    /// The supervisor rejected the event.
     Refused(SendError),
 }
 
 impl AddError {
-    /// A stable name of the error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -86,7 +88,8 @@ impl From<SendError> for AddError {
     }
 }
 
-/// The children's specifications, kept beside the supervisor so that children added at run time survive its restart.
+/// The child specifications. They are stored outside the supervisor so that children added at run time survive its
+/// restart.
 #[derive(Default)]
 struct ChildTable {
     entries: Mutex<Entries>,
@@ -152,7 +155,7 @@ impl ChildTable {
 
 impl SupervisorData for ChildTable {
     fn clear(&self) {
-        // Dropped outside of the lock: a child's factory may own anything.
+        // Drop the entries after releasing the lock, because a child's factory may own arbitrary values.
         let entries = std::mem::take(&mut *lock(&self.entries));
         drop(entries);
     }
@@ -162,7 +165,7 @@ impl SupervisorData for ChildTable {
     }
 }
 
-/// A handle of a supervisor, through which children come and go.
+/// A handle to a supervisor, used to add and remove children.
 #[derive(Clone)]
 pub struct SupervisorHandle {
     handle: Handle<Supervision>,
@@ -192,13 +195,13 @@ impl SupervisorHandle {
         self.handle.path()
     }
 
-    /// The ids of its children in the order of starting, with those that are on their way in or out.
+    /// Returns the IDs of the children in start order, including children that are still starting or stopping.
     #[must_use]
     pub fn children(&self) -> Vec<String> {
         self.table.ids()
     }
 
-    /// Adds a child, which starts after all others. Its handle is found in the registry from now on.
+    /// Adds a child, which starts after all existing children. Its handle is available in the registry immediately.
     pub fn add(&self, spec: ChildSpec) -> Result<(), AddError> {
         let handle = &self.handle;
         let down = || AddError::Refused(SendError::Down { path: handle.path().clone() });
@@ -222,7 +225,7 @@ impl SupervisorHandle {
         })
     }
 
-    /// Adds an actor and returns its handle. States that are sent before it runs wait for it.
+    /// Adds an actor and returns its handle. `Latest` events that are sent before the actor starts are queued.
     pub fn add_actor<B, P, F>(&self, id: &str, restart: Restart, make: F) -> Result<Handle<B, P::Reply>, AddError>
     where
         B: Behavior,
@@ -235,24 +238,25 @@ impl SupervisorHandle {
         found.ok_or(AddError::Refused(SendError::Down { path: path.into() }))
     }
 
-    /// Removes the child `id`, which is stopped first; without one of that id, nothing happens.
+    /// Stops and removes the child `id`. Does nothing if there is no such child.
     pub fn remove(&self, id: &str) -> Result<(), SendError> {
         self.handle.send(Event::Remove { id: id.to_owned() })
     }
 }
 
-/// Performs what the behavior `supervision` decides.
+/// Performs the effects of the `supervision` behavior.
 pub(crate) struct ChildrenHandler {
     context: RuntimeContext,
     table: Arc<ChildTable>,
-    /// The runs of children that have been asked to start and have not ended, with the child's id.
+    /// Maps the run number of each starting or running child to its ID.
     running: BTreeMap<u64, String>,
-    /// The runs that have ended, as the children's entries report.
+    /// The exits that the children's entries have reported.
     ended: Arc<EndedRuns>,
 }
 
 impl ChildrenHandler {
-    /// The behavior and handler of a supervisor with `initial` children, and those that its last incarnation was given.
+    /// Builds a supervisor's behavior and handler. Its children are `initial` plus those that were added to the
+    /// previous incarnation at run time.
     fn assemble(
         context: &RuntimeContext,
         path: &Arc<str>,
@@ -293,7 +297,7 @@ impl ChildrenHandler {
                     Ok(()) => Event::Started { id, run },
                     Err(error) => Event::Exited { id, run, exit: Exit::Failed(error) },
                 };
-                // A supervisor that is gone needs no answer; its child has ended with it.
+                // If the supervisor has exited, so has the child, and the event is not needed.
                 let _ = back.send(event);
             };
             me.try_spawn_in_trace(started).map_err(|error| error.to_string())
@@ -316,7 +320,7 @@ impl ChildrenHandler {
     }
 }
 
-/// The key of the one timer for the child that is stopping; only one is at a time.
+/// The key of the stop timeout timer. One key is enough because only one child stops at a time.
 const OVERDUE: u64 = 0;
 
 impl EffectHandler<Supervision> for ChildrenHandler {
@@ -372,7 +376,8 @@ impl EffectHandler<Supervision> for ChildrenHandler {
     }
 
     fn on_failure(&mut self) {
-        // Where supervision did its work, nobody is left. ractor would kill the rest in the order of a hash map.
+        // After an orderly shutdown no children remain. Otherwise kill them here, because ractor would do it in hash
+        // map order.
         if std::mem::take(&mut self.running).is_empty() {
             return;
         }

@@ -1,4 +1,4 @@
-//! A clock and random bits for tests and examples: with tokio's paused time, equal seeds give equal runs.
+//! A clock and a random source for tests and examples. With tokio's time paused, the same seed gives the same run.
 
 use std::{sync::Mutex, time::Duration};
 
@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::locks::lock;
 
-/// A clock that follows tokio's time, which tests may pause; it begins 1 s after boot.
+/// A clock that follows tokio's time, which tests can pause. It starts at 1 s after boot.
 #[derive(Debug)]
 pub struct TestClock {
     start: Instant,
@@ -44,12 +44,12 @@ impl Clock for TestClock {
     }
 }
 
-/// Random bits from a seed.
+/// A seeded random source.
 #[derive(Debug)]
 pub struct TestEntropy(Mutex<u64>);
 
 impl TestEntropy {
-    /// The random bits of that seed.
+    /// Creates a random source from `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(Mutex::new(seed))

@@ -1,4 +1,4 @@
-//! The example runs to its end.
+//! Checks that the example runs to completion.
 
 #[path = "../examples/counter.rs"]
 mod counter;

@@ -1,4 +1,5 @@
-//! A behavior with its handler. This is all of an actor's loop that is compiled for each behavior.
+//! Pairs a behavior with its effect handler. This is the only part of the actor loop that is compiled once per
+//! behavior.
 
 use std::sync::Arc;
 
@@ -13,20 +14,21 @@ use crate::{
     mailbox::{FinishedTurn, MailboxLimits},
 };
 
-/// What the loop asks of any behavior and its handler.
+/// The type-erased interface through which the loop drives a behavior and its handler.
 pub(crate) trait AnyParts: Send {
-    /// Binds the handle that the handler gets to this incarnation.
+    /// Binds the handler's handle to this incarnation.
     fn bind(&mut self, incarnation: u64);
-    /// Runs the behavior. The effects are kept until [`AnyParts::perform`], and so is the event if it `is_recorded`.
+    /// Runs the behavior and buffers its effects until [`AnyParts::perform`]. If `is_recorded` is set, the event is
+    /// kept for the journal.
     fn decide(&mut self, turn: Turn, event: AnyEvent, is_recorded: bool);
-    /// Writes the turn into the journal. Returns the event's number, and the checkpoint if one was due.
+    /// Writes the turn to the journal. Returns the event's number, and a checkpoint if one was due.
     fn record(
         &mut self,
         before: Option<FinishedTurn>,
         turn: Turn,
         metadata: EventMetadata,
     ) -> (u64, Option<Arc<dyn AnyState>>);
-    /// Writes a turn that has failed into the journal, and returns the state before it.
+    /// Writes a failed turn to the journal and returns the state before that turn.
     fn record_failure(
         &mut self,
         before: Option<FinishedTurn>,
@@ -52,7 +54,7 @@ struct Parts<B: Behavior, P: EffectHandler<B>> {
     behavior: B,
     handler: P,
     me: Handle<B, P::Reply>,
-    /// The event of the present turn, until the journal has it.
+    /// The event of the current turn, until it is moved to the journal.
     event: Option<B::Event>,
     effects: Vec<B::Effect>,
 }
@@ -117,9 +119,9 @@ impl<B: Behavior, P: EffectHandler<B>> AnyParts for Parts<B, P> {
     }
 
     fn perform(&mut self, incarnation: u64) {
-        // The room of the list serves the next turn.
+        // Draining keeps the vector's capacity for the next turn.
         for effect in self.effects.drain(..) {
-            // An effect may be the end of the whole tree, after which nothing more happens.
+            // An effect may kill the whole tree, in which case the remaining effects are skipped.
             if self.me.entry().may_act(incarnation) {
                 self.handler.handle_effect(effect, &self.me);
             }

@@ -1,4 +1,4 @@
-//! What every actor can rely on: order, limits, timers, replies, and failures that stay inside.
+//! Tests of the guarantees that every actor has: ordering, limits, timers, replies and failure isolation.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn events_are_handled_in_order_and_published() {
     }
     rest().await;
     assert_eq!(log(&probe), ["First", "Add(1)", "Add(2)", "Add(3)"]);
-    // The burst came right after the first publication; it is published within 100 ms without being asked.
+    // The burst arrived right after the first publication. Its result is published automatically within 100 ms.
     pass_ms(100).await;
     let view = root.registry().state("node/p").unwrap();
     assert_eq!(view.state["total"], 6);
@@ -60,7 +60,7 @@ async fn a_crowded_mailbox_refuses_requests_and_keeps_room_for_the_rest() {
     let error = probe.send(TestEvent::Add(9)).unwrap_err();
     assert_eq!(error.code(), "ACTOR_BUSY");
     assert_eq!(error, SendError::Busy { path: "node/p".into(), depth: 3 });
-    // The state of a key is replaced in place, and a result still has room.
+    // A `Latest` event replaces the queued one with the same key, and there is still space for a result.
     for (key, value) in [(1, 10), (2, 20), (1, 11)] {
         probe.send(TestEvent::Load { key, value }).unwrap();
     }
@@ -109,7 +109,8 @@ async fn a_timer_that_waits_in_the_mailbox_can_still_be_taken_back() {
     for _ in 0..MAILBOX_BATCH {
         probe.send(TestEvent::Add(0)).unwrap();
     }
-    // After a batch others get their turn: the timers have fired and wait behind this event when it is handled.
+    // The actor yields after a batch. By the time it handles this event, the timers have fired and are queued behind
+    // it.
     probe.send(TestEvent::Do(vec![Effect::Cancel { key: 1 }, after(1_000, 2, 4)])).unwrap();
     pass_ms(10).await;
     let timers = |probe| log(probe).into_iter().filter(|line| line.starts_with("Timer")).collect::<Vec<_>>();
@@ -142,7 +143,8 @@ async fn tasks_are_bounded() {
         probe.try_spawn_in_trace(std::future::pending()).unwrap();
     }
     assert_eq!(probe.try_spawn_in_trace(std::future::pending()).unwrap_err().code(), "ACTOR_TOO_MANY");
-    // How many results an actor awaits may be up to others: more are late at once, and it goes on.
+    // Other actors can drive the number of pending tasks, so excess tasks expire immediately and the actor keeps
+    // running.
     probe.send(TestEvent::Do(vec![Effect::Work { ms: 1, value: 7, within_ms: 100 }])).unwrap();
     rest().await;
     assert_eq!(log(&probe).last().map(String::as_str), Some("Result(0)"));
@@ -158,7 +160,7 @@ async fn an_asker_gets_a_reply_or_a_reason() {
     assert_eq!(expired, AskError::Timeout { path: "node/p".into(), within: SECOND });
     assert_eq!(root.registry().view("node/p").unwrap().askers, 0);
 
-    // A failure of the actor ends the wait at once, and the question of the next incarnation is answered by it.
+    // If the actor fails, the wait ends immediately. The next incarnation replies to later requests.
     let asked = probe.now();
     let (ended, ()) =
         tokio::join!(probe.ask(SECOND, TestEvent::AskNever), async { probe.send(TestEvent::Boom).unwrap() });
@@ -183,7 +185,7 @@ async fn askers_are_bounded_and_leave_no_trace() {
     }
     rest().await;
     assert_eq!(probe.ask(SECOND, TestEvent::Ask).await.unwrap_err().code(), "ACTOR_TOO_MANY");
-    // Whoever stops waiting gives the place back.
+    // A caller that stops waiting frees its slot.
     asking.shutdown().await;
     assert_eq!(root.registry().view("node/p").unwrap().askers, 0);
     assert_eq!(probe.ask(SECOND, TestEvent::Ask).await, Ok(0));
@@ -198,7 +200,7 @@ async fn a_failing_turn_is_contained_and_explained() {
     probe.send(TestEvent::Load { key: 1, value: 30 }).unwrap();
     rest().await;
 
-    // Dead, and still readable: the state before the failure, the event, the error and the wait.
+    // A dead actor can still be inspected: the state before the failure, the event, the error and the backoff.
     let view = root.registry().view("node/p").unwrap();
     assert_eq!(view.status, Status::Restarting);
     assert!(view.restart_in_ms.is_some_and(|ms| ms <= 100));
@@ -211,7 +213,8 @@ async fn a_failing_turn_is_contained_and_explained() {
     assert_eq!(journal.last().unwrap().failure.as_deref(), Some("boom at 3"));
     assert_eq!(journal.iter().map(|entry| entry.sender.as_str()).collect::<Vec<_>>(), ["node/p", "outside", "outside"]);
     assert_eq!(probe.send(TestEvent::Add(1)).unwrap_err().code(), "ACTOR_DOWN");
-    // A state is news that nobody repeats: it waits for the next incarnation; the request behind the failure is lost.
+    // Nobody resends a `Latest` event, so it is kept for the next incarnation. The request queued behind the failure is
+    // lost.
     probe.send(TestEvent::Load { key: 2, value: 200 }).unwrap();
     pass_ms(500).await;
     assert_eq!(log(&probe), ["First", "Load { key: 1, value: 30 }", "Load { key: 2, value: 200 }"]);
@@ -228,7 +231,7 @@ async fn a_published_state_says_which_turn_led_to_it_and_turns_how_long_they_too
     pass_ms(500).await;
     let (registry, path) = (root.registry(), "node/p");
     let published = registry.state(path).unwrap();
-    // The first event is the actor's own.
+    // The first event is the actor's own start event.
     assert_eq!(published.after, Some(101));
     assert_eq!(registry.state_at(path, 101).unwrap().unwrap(), published.state);
     assert_ne!(registry.state_at(path, 100).unwrap().unwrap(), published.state, "the turn before differs");

@@ -1,4 +1,4 @@
-//! What a handle does, without its types: sending, asking, timers and tasks.
+//! The type-erased implementation of a handle: events, requests, timers and tasks.
 
 use std::{
     future::Future,
@@ -24,10 +24,10 @@ use crate::{
     mailbox::{Envelope, TimerFiring},
 };
 
-/// The sender of an event from a thread that is no actor's.
+/// The sender name for events that do not come from an actor.
 static OUTSIDE: LazyLock<Arc<str>> = LazyLock::new(|| "outside".into());
 
-/// Who sends an event from this thread, and what it is part of.
+/// Returns the sender and trace for an event sent from this thread.
 fn envelope() -> Envelope {
     let TraceContext { trace, by } = context::context();
     Envelope { sender: by.unwrap_or_else(|| OUTSIDE.clone()), trace }
@@ -36,7 +36,7 @@ fn envelope() -> Envelope {
 #[derive(Clone)]
 pub(super) struct Address {
     pub(super) entry: Arc<ActorEntry>,
-    /// The incarnation that it is bound to.
+    /// The incarnation that this address is bound to, if any.
     pub(super) incarnation: Option<u64>,
 }
 
@@ -46,8 +46,8 @@ impl Address {
     }
 
     fn fire(&self, event: AnyEvent, fired: Option<TimerFiring>) {
-        // What the actor asked for itself comes back from itself. An actor that is gone by then needs no answer, and an
-        // overflow has failed it already.
+        // The actor is the sender of its own timers and task results. Errors are ignored: an actor that has exited does
+        // not need the event, and an overflow has already failed the actor.
         let envelope = Envelope { sender: self.entry.path.clone(), trace: context::trace_id() };
         let _ = self.entry.deliver(self.incarnation, event, Some(envelope), fired);
     }
@@ -72,7 +72,8 @@ impl Address {
         self.fail_on(set);
     }
 
-    /// The actor gets the event of `work`, or `expired` after `within`, or `crowded` at once if it has too many tasks.
+    /// Sends the actor the result of `work`, or `expired` after `within`. At the task limit, sends `crowded`
+    /// immediately.
     pub(super) fn spawn_for_event(
         &self,
         within: Duration,
@@ -95,7 +96,7 @@ impl Address {
         }
     }
 
-    /// All tasks are of one type, so that tokio's code for a task is compiled once and not for each of them.
+    /// All tasks are boxed into one type, so that tokio's task code is compiled only once.
     pub(super) fn spawn(&self, runtime: &runtime::Handle, trace: Option<TraceId>, work: Task) -> Result<(), SendError> {
         self.entry.check(self.incarnation)?;
         let me = self.clone();
@@ -115,7 +116,7 @@ impl Address {
     }
 }
 
-/// An asker that waits. It gives its place back however the wait ends.
+/// A pending request. Dropping it frees its slot, however the wait ended.
 pub(super) struct Asking<'a> {
     entry: &'a ActorEntry,
     pub(super) id: ReplyId,

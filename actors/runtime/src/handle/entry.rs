@@ -1,4 +1,4 @@
-//! What is kept of one actor: mailbox, published state, journal, work and history. It outlives incarnations.
+//! The per-actor data that survives restarts: mailbox, published state, journal, tasks, timers and restart history.
 
 mod inspect;
 mod publish;
@@ -38,18 +38,18 @@ use crate::{
     registry::{self, RuntimeContext},
 };
 
-/// What the actor's loop gets through ractor: never an event itself, those wait in the mailbox.
+/// The signals that the actor loop receives through ractor. Events themselves are queued in the mailbox.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Message {
-    /// There are events.
+    /// The mailbox has events.
     Wake,
-    /// The published state has become too old.
+    /// The published state is out of date.
     Publish,
-    /// A child has ended in a way that ractor may have reported too early.
+    /// A child has exited, and ractor may have reported the exit before it was recorded.
     Children,
 }
 
-/// The runs of children that have ended and that their supervisor does not know of yet, in the order of their ends.
+/// Child exits that the supervisor has not processed yet, as run numbers and reasons, in order of exit.
 #[derive(Debug, Default)]
 pub(crate) struct EndedRuns(Mutex<Vec<(u64, Exit)>>);
 
@@ -59,29 +59,30 @@ impl EndedRuns {
     }
 }
 
-/// Where the end of an incarnation is reported, and under which number. ractor reports that *some* child has ended; its ids
-/// are global to the process, so this is how the supervisor knows which.
+/// Where an incarnation reports its exit, and under which run number. ractor only tells the supervisor that *some*
+/// child has exited, because ractor's IDs are global to the process and cannot be used. This report identifies the
+/// child.
 #[derive(Debug)]
 pub(crate) struct ExitReport {
     pub(crate) run: u64,
     pub(crate) ended: Arc<EndedRuns>,
 }
 
-/// The mailbox and whoever reads it now.
+/// The mailbox and the incarnation that is currently reading it.
 struct Gate {
     mailbox: Mailbox<AnyEvent>,
     incarnation: u64,
-    /// The running incarnation; none while the actor is down.
+    /// The running incarnation, or `None` while the actor is down.
     cell: Option<ActorCell>,
-    /// Where its end is reported.
+    /// Where the incarnation reports its exit.
     report: Option<ExitReport>,
-    /// A [`Message::Wake`] is on its way.
+    /// Whether a [`Message::Wake`] is already pending.
     woken: bool,
     /// Why the incarnation has to fail before its next event.
     failure: Option<String>,
     /// The last event of a graceful stop, if the behavior wants one.
     stop_event: Option<AnyEvent>,
-    /// Who waits for the incarnation to be ready.
+    /// Notified when the incarnation is ready.
     ready: Option<oneshot::Sender<()>>,
 }
 
@@ -89,7 +90,7 @@ struct Gate {
 #[derive(Default)]
 struct Life {
     exit: Option<Exit>,
-    /// The failure of the last incarnation, until its restart is written down.
+    /// The failure of the last incarnation, until the restart is recorded.
     failure: Option<Failure>,
     restarting_at: Option<MonotonicTime>,
     restarts: u64,
@@ -102,12 +103,12 @@ struct Failure {
     state_before: Option<String>,
 }
 
-/// An event that was taken, with the wall time of that if it was read.
+/// A dequeued event, with the wall time at which it was dequeued if the clock was read.
 type Next = (DequeuedEvent<AnyEvent>, Option<WallTime>);
 
 struct Published {
     state: Arc<dyn AnyState>,
-    /// The event that it is the state after; none if the incarnation had taken none.
+    /// The last event reflected in this state, or `None` if the incarnation had not handled any.
     after: Option<u64>,
     stats: serde_json::Value,
     at: MonotonicTime,
@@ -135,7 +136,7 @@ pub(crate) struct ActorEntry {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) registry: Weak<registry::Inner>,
     halted: Arc<AtomicBool>,
-    /// Whether it has no instruments, for benchmarks.
+    /// Whether instrumentation is disabled, for benchmarks.
     pub(crate) uninstrumented: bool,
     gate: Mutex<Gate>,
     life: Mutex<Life>,
@@ -146,7 +147,7 @@ pub(crate) struct ActorEntry {
 }
 
 impl ActorEntry {
-    /// The entry at `path`. That of an earlier actor of the same type is taken over.
+    /// Registers an entry at `path`. The entry of an earlier actor of the same type is reused.
     pub(crate) fn settle(
         context: &RuntimeContext,
         path: &Arc<str>,
@@ -158,7 +159,7 @@ impl ActorEntry {
         context.registry.settle(path, supervisor, order, |known: &Self| known.has_type(actor_type.id), new)
     }
 
-    /// `id` is that of the pair of behavior and reply.
+    /// `id` is the type ID of the tuple of behavior and reply.
     pub(crate) fn has_type(&self, id: TypeId) -> bool {
         self.actor_type.id == id
     }
@@ -198,7 +199,7 @@ impl ActorEntry {
         self.halted.load(Ordering::SeqCst)
     }
 
-    /// Begins an incarnation, which reads the mailbox from now on; its number.
+    /// Starts a new incarnation, which takes over the mailbox. Returns the incarnation's number.
     pub(crate) fn open(
         &self,
         cell: ActorCell,
@@ -228,8 +229,8 @@ impl ActorEntry {
         gate.incarnation
     }
 
-    /// Ends the incarnation: nothing reaches it any more, its tasks, timers and askers are ended with it. False if it had
-    /// ended before.
+    /// Ends the incarnation. It receives no more events, and its tasks, timers and pending requests are canceled.
+    /// Returns false if it had already ended.
     pub(crate) fn close(&self, incarnation: u64, exit: Exit) -> bool {
         let report = {
             let mut gate = lock(&self.gate);
@@ -246,12 +247,13 @@ impl ActorEntry {
             lock(&ended.0).push((run, exit));
         }
         lock(&self.work).abort_all();
-        // Dropping the senders lets the askers know that the actor has ended.
+        // Dropping the senders tells waiting callers that the actor has exited.
         drop(std::mem::take(&mut lock(&self.asks).1));
         true
     }
 
-    /// Completes when the next incarnation is ready, or has ended before; none if it is ready at once.
+    /// Returns a receiver that completes when the next incarnation becomes ready or exits. Returns `None` if the actor
+    /// does not signal readiness.
     pub(crate) fn expect_ready(&self, later: bool) -> Option<oneshot::Receiver<()>> {
         let (sender, receiver) = oneshot::channel();
         lock(&self.gate).ready = later.then_some(sender);
@@ -263,7 +265,7 @@ impl ActorEntry {
         if gate.check(self, incarnation).is_ok()
             && let Some(ready) = gate.ready.take()
         {
-            // Whoever waited may be gone.
+            // The receiver may have been dropped.
             let _ = ready.send(());
         }
     }
@@ -272,7 +274,7 @@ impl ActorEntry {
         self.check(incarnation).is_ok()
     }
 
-    /// Whether the actor runs, and in that incarnation.
+    /// Checks that the actor is running and, if `incarnation` is given, that it is the current incarnation.
     pub(crate) fn check(&self, incarnation: Option<u64>) -> Result<(), SendError> {
         lock(&self.gate).check(self, incarnation)
     }
@@ -304,9 +306,11 @@ impl ActorEntry {
         }
     }
 
-    /// Dequeues the incarnation's next event, or returns why the incarnation must fail. `finished` is the previous
-    /// turn, if its end is not recorded yet. The next turn then begins at that end, which saves reading the clock.
-    /// Without `finished`, the wall time at which the turn begins is returned too.
+    /// Dequeues the incarnation's next event, or returns the reason why the incarnation must fail.
+    ///
+    /// `finished` is the previous turn, if its end has not been recorded yet. The next turn then uses that end as its
+    /// start time, which saves a clock read. Without `finished`, the wall time at the start of the turn is also
+    /// returned.
     pub(crate) fn next(&self, incarnation: u64, finished: Option<FinishedTurn>) -> Result<Option<Next>, String> {
         let mut ended = finished;
         let mut wall = None;
@@ -324,7 +328,8 @@ impl ActorEntry {
                 if let Some(failure) = gate.failure.take() {
                     return Err(failure);
                 }
-                // Never before the event was sent: a timer that has fired must be over for the turn that handles it.
+                // A turn must not start before its event was sent. Otherwise a timer could appear to fire before its
+                // deadline.
                 let now = |sent| {
                     if let Some(finished) = finished {
                         return finished.at.max(sent);
@@ -349,7 +354,7 @@ impl ActorEntry {
         }
     }
 
-    /// There may be more events: the actor's loop comes back to them after ractor has looked for a stop.
+    /// Wakes the loop again because more events may be queued. In between, ractor checks for a stop request.
     pub(crate) fn wake_again(&self) {
         let mut gate = lock(&self.gate);
         gate.woken = false;
@@ -364,7 +369,7 @@ impl ActorEntry {
         lock(&self.gate).mailbox.done(finished);
     }
 
-    /// Whether this incarnation may act.
+    /// Whether this incarnation is still allowed to perform effects.
     pub(crate) fn may_act(&self, incarnation: u64) -> bool {
         let gate = lock(&self.gate);
         gate.incarnation == incarnation && gate.cell.is_some() && !self.is_halted()
@@ -395,7 +400,7 @@ impl ActorEntry {
         if asks.1.len() >= ACTOR_ASKS_MAX {
             return Err(SendError::TooMany { path: self.path.clone(), what: "askers", max: ACTOR_ASKS_MAX });
         }
-        // Never used twice, so that an answer that comes after a restart finds nobody.
+        // IDs are never reused, so a late reply after a restart cannot reach the wrong caller.
         asks.0 += 1;
         let id = asks.0;
         let (sender, receiver) = oneshot::channel();
@@ -412,13 +417,13 @@ impl ActorEntry {
         lock(&self.asks).1.remove(&id.0);
     }
 
-    /// Starts a task on `runtime` that ends with the incarnation.
+    /// Spawns a task on `runtime`. The task is aborted when the incarnation ends.
     pub(crate) fn spawn(
         self: &Arc<Self>,
         runtime: &runtime::Handle,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), SendError> {
-        // The lock is held until the task is listed, so that it cannot end before.
+        // Hold the lock until the task is in the map, so that it cannot try to remove itself first.
         let mut work = lock(&self.work);
         if work.tasks.len() >= ACTOR_TASKS_MAX {
             return Err(SendError::TooMany { path: self.path.clone(), what: "tasks", max: ACTOR_TASKS_MAX });
@@ -471,7 +476,7 @@ impl Gate {
         if let Some(cell) = &self.cell
             && !self.woken
         {
-            // Fails only for an actor that is ending, which needs no waking.
+            // This fails only if the actor is exiting, and then it does not need to be woken.
             self.woken = cell.send_message(Message::Wake).is_ok();
         }
     }

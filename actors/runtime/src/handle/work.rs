@@ -1,4 +1,4 @@
-//! The tasks and timers of one incarnation of an actor: counted, and ended with it.
+//! Tracks the tasks and timers of an incarnation, so that they can be counted and aborted when it ends.
 
 use std::{
     collections::BTreeMap,
@@ -12,10 +12,10 @@ use tokio::task::AbortHandle;
 
 use crate::{journal::panic_text, mailbox::TimerFiring};
 
-/// Work of whatever kind, as one type.
+/// A boxed task.
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Runs `work` to its end; an error is the text of its panic.
+/// Runs `work` to completion. If it panics, returns the panic message as the error.
 pub(super) async fn catch<T>(work: impl Future<Output = T>) -> Result<T, String> {
     let mut work = pin!(work);
     poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
@@ -35,7 +35,7 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// A number that no task or timer of this actor has had.
+    /// Returns a new ID for a task or timer of this actor.
     pub(super) const fn number(&mut self) -> u64 {
         self.next += 1;
         self.next

@@ -1,13 +1,13 @@
-//! The approximate size of a value, counted through serde without writing anything.
+//! Estimates the size of a value with a serde serializer that only counts bytes.
 
 use std::fmt;
 
 use serde::{Serialize, ser};
 
-/// About the bytes of `value`, without the room that its containers keep in reserve.
+/// Returns the approximate size of `value` in bytes, excluding the spare capacity of its containers.
 pub(super) fn bytes_of(value: &impl Serialize) -> usize {
     let mut counter = Counter(0);
-    // Counting fails only if the value's own Serialize does; what was counted until then is the answer.
+    // Counting fails only if the value's own `Serialize` fails. In that case, return the partial count.
     let _ = value.serialize(&mut counter);
     counter.0
 }
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(bytes_of(&"x".repeat(1_000)), 1_024);
         assert_eq!(bytes_of(&vec![0_u32; 100]), 424);
         assert_eq!(bytes_of(&Some((1_u8, 2_u16))), 4);
-        // A key that is no text, which JSON would refuse.
+        // A non-string key, which JSON would reject.
         assert_eq!(bytes_of(&BTreeMap::from([((1_u32, 2_u32), 3_u64)])), 40);
     }
 }

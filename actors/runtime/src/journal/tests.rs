@@ -1,4 +1,4 @@
-//! What a journal keeps and what it drops.
+//! Tests of journal retention, eviction and replay.
 
 use postroad_core::behavior::DeliveryClass;
 use proptest::proptest;
@@ -96,7 +96,7 @@ fn a_recording_has_what_led_to_the_last_state_right_after_a_checkpoint_too() {
         assert_eq!(recording.turns.last().map(|turn| turn.number), Some(number));
         assert_eq!(replay_recording(&recording).unwrap(), actor.state);
     }
-    // An incarnation that has taken no event has nothing that led to it.
+    // An incarnation that has handled no events has an empty recording.
     actor.journal.begin(Arc::new(Sum::default()));
     let recording = actor.journal.recording(actor.journal.last()).unwrap();
     assert!(recording.turns.is_empty());
@@ -135,7 +135,7 @@ fn how_long_the_last_turn_took_is_known_before_it_is_written_down() {
     actor.journal.finished(Some(finished));
     actor.take(Add::Number(2));
     assert_eq!(took(&actor.journal, Some(finished)), [Some(finished.took), None]);
-    // What failed has no such time, and an older turn's is not the last one's.
+    // A failed turn has no duration, and the duration of an older turn is not applied to the last turn.
     actor.journal.record_failure(Turn::default(), EventMetadata::unwaited("test".into()), Add::Poison, "poison");
     actor.journal.finished(Some(FinishedTurn { number: 3, ..finished }));
     assert_eq!(took(&actor.journal, Some(FinishedTurn { number: 3, ..finished })), [Some(finished.took), None, None]);
@@ -162,12 +162,12 @@ fn an_actor_that_restarts_keeps_its_past() {
 }
 
 proptest! {
-    /// Whatever the sizes of events are, the journal keeps its limits and the last state can be replayed.
+    /// For any event sizes, the journal stays within its limits and the last state can be replayed.
     #[test]
     fn bytes_are_bounded(lengths in vec(0_usize..20_000, 1..300)) {
         let mut actor = Actor::new();
         for length in lengths {
-            // Now and then an event that is larger than the whole journal may be.
+            // Occasionally add an event that exceeds the size limit of the whole journal.
             let length = if length % 97 == 0 { JOURNAL_BYTES_MAX + length } else { length };
             actor.take(Add::Text("x".repeat(length)));
             assert!(actor.journal.bytes() <= JOURNAL_BYTES_MAX);
@@ -177,7 +177,7 @@ proptest! {
         }
         for entry in actor.journal.entries().map(|noted| noted.entry(None)) {
             assert_eq!(actor.journal.replay(entry.number).unwrap(), actor.states[entry.number as usize]);
-            // Each has its own effects: what the state came to.
+            // Each entry has its own effect, which is the resulting total.
             assert_eq!(entry.effects, [actor.states[entry.number as usize].total]);
         }
     }

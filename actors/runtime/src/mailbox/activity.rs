@@ -1,4 +1,4 @@
-//! How many events an actor handled in each of the last sixty seconds, and how long that took.
+//! Counts how many events an actor handled in each of the last 60 seconds, and how long it spent on them.
 //!
 //! A *turn* is the handling of one event. Each turn is counted when it ends, so no task has to sample the actor.
 
@@ -24,7 +24,7 @@ impl Default for Activity {
     }
 }
 
-/// A second of the monotonic clock.
+/// Converts a monotonic time to whole seconds.
 const fn second(at: MonotonicTime) -> u64 {
     at.0 / 1_000_000_000
 }
@@ -61,7 +61,7 @@ impl Activity {
         }
     }
 
-    /// The turns per second, and the share of the time that they took, over the last `seconds` whole seconds.
+    /// Returns the turns per second and the busy fraction over the last `seconds` whole seconds.
     pub(crate) fn load(&self, now: MonotonicTime, seconds: usize) -> (f64, f64) {
         let sum = |counters| self.read(counters, now, seconds).map(u64::from).sum::<u64>() as f64;
         let duration = seconds.clamp(1, SECONDS - 1) as f64;

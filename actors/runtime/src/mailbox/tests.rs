@@ -1,4 +1,4 @@
-//! What a mailbox takes, replaces and refuses.
+//! Tests of how a mailbox accepts, replaces and rejects events.
 
 use proptest::{collection::vec, proptest};
 
@@ -106,7 +106,7 @@ fn waits_are_those_of_the_window_that_is_asked_for() {
     }
     assert_eq!(mailbox.stats(MonotonicTime::ZERO, 20).depth_max, 100);
     for number in 0..100 {
-        // One of a hundred waits for 3 s.
+        // One event in 100 waits for 3 s.
         let wait_ms = if number == 99 { 3_000 } else { 1 };
         let now = MonotonicTime((1_000 + wait_ms) * 1_000_000);
         mailbox.dequeue(|_| now).unwrap();
@@ -118,7 +118,7 @@ fn waits_are_those_of_the_window_that_is_asked_for() {
     let stats = mailbox.stats(second(5), 20);
     assert_eq!((stats.wait_p50_us, stats.wait_p99_us), (1_024, 1_024));
     assert_eq!((stats.handled, stats.last_kind, stats.busy), (100, Some("ask"), None));
-    // Later ones wait for longer.
+    // Later events wait longer.
     for _ in 0..10 {
         put(&mut mailbox, Mail::Ask(7), 40_000).unwrap();
         mailbox.dequeue(|_| second(42)).unwrap();
@@ -129,7 +129,7 @@ fn waits_are_those_of_the_window_that_is_asked_for() {
 }
 
 proptest! {
-    /// Whatever comes and goes, a mailbox gives events in the order of arrival and keeps its limits.
+    /// For any sequence of operations, the mailbox preserves the order of arrival and stays within its limits.
     #[test]
     fn order_and_bounds_hold(steps in vec((0_u8..4, 0_u64..4), 0..200)) {
         let mut mailbox = Mailbox::new(MailboxLimits { requests: 3, states: 3, reserved: 3 });

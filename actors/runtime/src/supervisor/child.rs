@@ -1,4 +1,4 @@
-//! What a supervisor needs to know of a child: its id, its rule, and how an incarnation of it is made.
+//! The specification of a supervised child: its ID, its restart policy and the factory that creates each incarnation.
 
 use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -17,24 +17,24 @@ use crate::{
     registry::{ActorRegistry, AnyActor, RuntimeContext},
 };
 
-/// What the maker of an actor is given.
+/// The argument of an actor's factory.
 pub struct ActorContext<B: Behavior, R = ()> {
-    /// Time, randomness and the other actors.
+    /// The clock, the random source and the registry.
     pub context: RuntimeContext,
-    /// A handle of the actor that is being made; it stays good through restarts.
+    /// A handle to the actor that is being created. It stays valid across restarts.
     pub me: Handle<B, R>,
     /// The path of its supervisor.
     pub supervisor: Option<Arc<str>>,
 }
 
-/// An incarnation on its way: done once it runs, or an error with its text.
+/// Resolves when the incarnation is running, or with an error message if it fails to start.
 pub(super) type StartFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
-/// Makes the behavior and the handler of an incarnation. The path is that of its supervisor.
+/// Creates the behavior and handler of an incarnation. The last argument is the supervisor's path.
 type MakeParts =
     dyn Fn(RuntimeContext, Arc<ActorEntry>, Option<Arc<str>>) -> Result<Box<dyn AnyParts>, String> + Send + Sync;
 
-/// A child: its id, when it is restarted, and how it is made.
+/// Specifies a child: its ID, when it is restarted, and how it is created.
 #[derive(Clone)]
 pub struct ChildSpec {
     pub(super) id: String,
@@ -50,7 +50,8 @@ impl fmt::Debug for ChildSpec {
 }
 
 impl ChildSpec {
-    /// An actor. `make` is called for every incarnation; an error counts as a failure of the child.
+    /// Specifies an actor. `make` is called for every incarnation, and an error from it counts as a failure of the
+    /// child.
     pub fn actor<B, P, F>(id: &str, restart: Restart, make: F) -> Self
     where
         B: Behavior,
@@ -66,7 +67,7 @@ impl ChildSpec {
         Self { id: id.to_owned(), rule, actor_type: ActorType::new::<B, P::Reply>(), make: Arc::new(make) }
     }
 
-    /// Gives the child its place in the tree: its path, its supervisor's path, and its number among the children.
+    /// Registers the child in the tree at `path`. `order` is its position among the supervisor's children.
     pub(super) fn place(
         &self,
         context: &RuntimeContext,
@@ -78,8 +79,8 @@ impl ChildSpec {
         Arc::new(SupervisedChild { entry, supervisor, make: self.make.clone() })
     }
 
-    /// A supervisor of its own with the children that `children` lists, called for every incarnation. Those that are added
-    /// at run time are kept through its restarts by themselves.
+    /// Specifies a nested supervisor. `children` is called for every incarnation to list its children. Children added
+    /// at run time are preserved across restarts automatically.
     pub fn supervisor<F>(id: &str, restart: Restart, children: F) -> Self
     where
         F: Fn(&ActorContext<Supervision>) -> Vec<Self> + Send + Sync + 'static,
@@ -88,14 +89,14 @@ impl ChildSpec {
             .stop_within(SUPERVISOR_STOP_WITHIN)
     }
 
-    /// With it, every child that was started after it is restarted, since those rely on it.
+    /// When this child restarts, also restarts all children that were started after it, because they depend on it.
     #[must_use]
     pub const fn rest_for_one(mut self) -> Self {
         self.rule.strategy = Strategy::RestForOne;
         self
     }
 
-    /// How long a stop may take before the child is killed; 5 s if not said, 60 s for a supervisor.
+    /// Sets how long the child may take to stop before it is killed. The default is 5 s, or 60 s for a supervisor.
     #[must_use]
     pub const fn stop_within(mut self, duration: Duration) -> Self {
         self.rule.stop_within = duration;
@@ -113,7 +114,7 @@ pub(super) fn assemble(
     ChildrenHandler::assemble(&context.context, context.me.path(), table, children)
 }
 
-/// A child at its place in the tree.
+/// A child that is registered in the tree.
 pub(super) struct SupervisedChild {
     entry: Arc<ActorEntry>,
     supervisor: Option<Arc<str>>,

@@ -1,4 +1,4 @@
-//! Trees of actors: their order, restarts, giving up, crashes, and two runs of one seed.
+//! Tests of supervision trees: start and stop order, restarts, escalation, crashes and determinism.
 
 use std::{
     fmt::Write as _,
@@ -25,7 +25,7 @@ use crate::{
 
 type Notes = Arc<Mutex<Vec<String>>>;
 
-/// A probe that notes when an incarnation of it is made and dropped.
+/// A probe that records when each of its incarnations is created and dropped.
 fn noted(id: &'static str, restart: Restart, notes: &Notes) -> ChildSpec {
     let notes = notes.clone();
     ChildSpec::actor(id, restart, move |_| {
@@ -101,7 +101,7 @@ async fn children_come_and_go_at_run_time() {
     let handle = supervisor
         .add_actor("b", Restart::Transient, |_| Ok((TestBehavior::default(), TestHandler::default())))
         .unwrap();
-    // A state that is sent before the actor runs waits for it.
+    // A `Latest` event that is sent before the actor starts is queued.
     handle.send(TestEvent::Load { key: 1, value: 5 }).unwrap();
     assert_eq!(supervisor.add(probe("b", Restart::Permanent)), Err(AddError::Taken { path: "node/b".into() }));
     assert_eq!(supervisor.add(probe("b/c", Restart::Permanent)).unwrap_err().code(), "CHILD_BAD_ID");
@@ -117,7 +117,7 @@ async fn children_come_and_go_at_run_time() {
     assert!(!handle.is_up());
     supervisor.add(probe("b", Restart::Temporary)).unwrap();
     rest().await;
-    // One that ends by itself leaves without a trace, one that failed stays readable for a while.
+    // A child that stops normally is removed completely. A failed child can still be inspected for a while.
     find(&root, "node/b").send(TestEvent::Do(vec![Effect::Stop])).unwrap();
     rest().await;
     assert_eq!(paths(&root), ["node", "node/a"]);
@@ -139,7 +139,7 @@ async fn children_added_at_run_time_survive_their_supervisors_restart() {
     supervisor.add(probe("added", Restart::Permanent)).unwrap();
     rest().await;
     let added = find(&root, "node/middle/added");
-    // Over the intensity, the supervisor fails, and the one above starts it again.
+    // Once the restart limit is exceeded, the supervisor fails and its parent restarts it.
     for _ in 0..=SUPERVISION_RESTARTS_MAX {
         while added.send(TestEvent::Boom).is_err() {
             pass_ms(10).await;
@@ -176,10 +176,10 @@ async fn the_root_reports_that_it_gave_up() {
     assert_eq!(root.ended().await, Exit::Failed(reason));
     assert_eq!(alive_tasks(), 0);
     assert!(take(&notes).ends_with("+b -b -a"));
-    // Each wait is longer than the half of the last, and none is longer than the longest.
+    // Each backoff is at least half of the previous one, and none exceeds the maximum.
     assert!(backoffs.windows(2).all(|pair| pair[1] >= pair[0] / 2) && backoffs.last() > backoffs.first());
     assert!(backoffs.iter().all(|ms| u128::from(*ms) <= SUPERVISION_BACKOFF_MAX.as_millis()));
-    // What happened can still be read.
+    // The restart history is still available.
     assert_eq!(root.registry().view("node/b").unwrap().history.len(), SUPERVISION_RESTARTS_MAX);
 }
 
@@ -207,7 +207,7 @@ async fn a_child_that_cannot_be_made_is_a_failed_child() {
         _ => Ok((TestBehavior::default(), TestHandler::default())),
     });
     let (root, _) = tree(context(1), vec![flaky, probe("after", Restart::Permanent)]).await;
-    // The one that cannot start holds nobody up.
+    // A child that cannot start does not block the others.
     assert_eq!(root.registry().view("node/after").unwrap().status, Status::Alive);
     pass_ms(2_000).await;
     let view = root.registry().view("node/flaky").unwrap();
@@ -233,7 +233,7 @@ async fn a_child_that_does_not_stop_is_killed() {
     let exit = root.stop().await;
     assert_eq!(exit, Exit::Normal);
     assert!((Duration::from_secs(2)..SUPERVISOR_STOP_WITHIN).contains(&asked.elapsed()));
-    // It was told, and did nothing.
+    // The actor received the stop event and ignored it.
     assert_eq!(handle.replay(handle.last_event()).unwrap().log, ["First", "Bye"]);
     rest().await;
     assert_eq!((alive_tasks(), Arc::strong_count(&life)), (0, 1));
@@ -246,7 +246,7 @@ async fn a_crash_ends_everybody_at_once() {
     let (a, b) = (find(&root, "node/a"), find(&root, "node/b"));
     b.send(TestEvent::Do(vec![Effect::WorkForever, Effect::After { ms: 10, key: 1, value: 1 }])).unwrap();
     rest().await;
-    // The crash comes in the midst of an actor's effects: not even the rest of them is performed.
+    // The crash happens between two effects of an actor, and the remaining effects are not performed.
     let crash = vec![Effect::Tell { path: "node/b".into(), value: 1 }, Effect::Crash, Effect::Panic];
     a.send(TestEvent::Do(crash)).unwrap();
     a.send(TestEvent::Add(1)).unwrap();
@@ -265,7 +265,7 @@ async fn a_crash_ends_everybody_at_once() {
     let statuses: Vec<Status> = root.registry().inspect().into_iter().map(|actor| actor.status).collect();
     assert_eq!(statuses, [Status::Killed; 3]);
     assert!(root.registry().state("node/a").is_some());
-    // Nothing of the node can start any more.
+    // Nothing can start on this node any more.
     assert!(ActorTree::start(root.context().clone(), "again", |_| Vec::new(), |_| {}).await.is_err());
 }
 
@@ -274,7 +274,7 @@ async fn a_node_that_is_gone_leaves_no_memory() {
     for crash in [false, true] {
         let life = Arc::new(());
         let (held, context) = (life.clone(), context(1));
-        // A factory that owns the context would keep the registry alive through itself.
+        // A factory that owns the context could keep the registry alive through a reference cycle.
         let owned = context.clone();
         let child = ChildSpec::actor("a", Restart::Permanent, move |_| {
             let _ = &owned;
@@ -292,7 +292,7 @@ async fn a_node_that_is_gone_leaves_no_memory() {
     }
 }
 
-/// A seeded day in the life of a node, and everything that could be seen of it.
+/// Runs a random scenario from `seed` and returns everything that was observable.
 fn scenario(seed: u64) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {

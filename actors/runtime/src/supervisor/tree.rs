@@ -1,4 +1,4 @@
-//! The supervisor at the root of a tree. Nobody is above it: when it fails, a callback is called.
+//! The root supervisor of an actor tree. It has no parent, so it reports its failure through a callback.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::{
     registry::{ActorRegistry, AnyActor, RuntimeContext},
 };
 
-/// A tree of actors. It runs until it is stopped, killed, or fails; dropping this lets it run on.
+/// A tree of actors. It runs until it is stopped, is killed or fails. Dropping this value does not stop the tree.
 #[derive(Debug)]
 pub struct ActorTree {
     context: RuntimeContext,
@@ -26,10 +26,11 @@ pub struct ActorTree {
 }
 
 impl ActorTree {
-    /// Starts a supervisor at the path `id` with the children that `children` lists, and waits for these. `failed` is
-    /// called with the reason when it has given up; everything under it has ended by then.
+    /// Starts a root supervisor at the path `id` and waits for the children that `children` returns to start. If the
+    /// supervisor fails, `failed` is called with the reason after all its descendants have exited.
     ///
-    /// An error says why the supervisor itself did not start; a child that does not start is a failure of the child.
+    /// Returns an error only if the supervisor itself cannot start. A child that cannot start counts as a failure of
+    /// that child.
     pub async fn start(
         context: RuntimeContext,
         id: &str,
@@ -48,25 +49,25 @@ impl ActorTree {
         let task = ActorStart { entry: entry.clone(), parts, report: None, trace: None }.start(None).await?;
         let (tell, ended) = oneshot::channel();
         tokio::spawn(async move {
-            // ractor's task never panics; it is cancelled only with the runtime.
+            // ractor's task never panics, and it is canceled only when the runtime shuts down.
             let _ = task.await;
             let exit = entry.exit().unwrap_or(Exit::Killed);
             if let Exit::Failed(reason) = &exit {
                 failed(reason.clone());
             }
-            // Nobody may be waiting.
+            // The receiver may have been dropped.
             let _ = tell.send(exit);
         });
         Ok(Self { context, supervisor, ended, exit: None })
     }
 
-    /// The root supervisor, through which children come and go.
+    /// The root supervisor, used to add and remove children.
     #[must_use]
     pub const fn supervisor(&self) -> &SupervisorHandle {
         &self.supervisor
     }
 
-    /// What every actor of the tree is given.
+    /// The context shared by all actors of the tree.
     #[must_use]
     pub const fn context(&self) -> &RuntimeContext {
         &self.context
@@ -78,7 +79,7 @@ impl ActorTree {
         &self.context.registry
     }
 
-    /// Waits until the tree has ended, and returns how.
+    /// Waits for the tree to exit and returns the reason.
     pub async fn ended(&mut self) -> Exit {
         if let Some(exit) = &self.exit {
             return exit.clone();
@@ -87,7 +88,7 @@ impl ActorTree {
         self.exit.insert(exit).clone()
     }
 
-    /// Stops everything in reverse order of its start, and kills what has not stopped in time.
+    /// Stops all actors in reverse start order, and kills any that do not stop in time.
     pub async fn stop(&mut self) -> Exit {
         let clock = self.context.clock.clone();
         self.supervisor.handle.entry().ask_to_stop();
@@ -105,7 +106,7 @@ impl ActorTree {
             tokio::select! {
                 biased;
                 exit = self.ended() => exit,
-                // It sits in a turn that does not return, and can do nothing more than end.
+                // An actor is stuck in a turn. It has been killed, so it can do nothing but exit.
                 () = limit => Exit::Killed,
             }
         };
@@ -113,7 +114,7 @@ impl ActorTree {
         exit
     }
 
-    /// Ends everything at once, as a crash would: see [`ActorRegistry::kill_all`].
+    /// Kills all actors immediately, as a crash would. See [`ActorRegistry::kill_all`].
     pub fn crash(&self) {
         self.context.registry.kill_all();
     }

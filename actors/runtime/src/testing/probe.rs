@@ -1,4 +1,4 @@
-//! A behavior and handler that do in tests whatever an event asks for, and shorthands around them.
+//! A scriptable test actor (the probe) that performs the effects listed in an event, and helpers for using it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -105,7 +105,7 @@ impl Behavior for TestBehavior {
                 }
             }
             TestEvent::Boom => {
-                // What a failing turn has changed must not be seen anywhere.
+                // Changes made by a failing turn must never become visible.
                 self.total = u64::MAX;
                 panic!("boom at {:?}", self.log.len());
             }
@@ -117,7 +117,7 @@ impl Behavior for TestBehavior {
 #[derive(Debug, Default)]
 pub(crate) struct TestHandler {
     pub(crate) limits: MailboxLimits,
-    /// Whether it takes a last event when asked to stop, and does not end on it.
+    /// If set, the actor asks for a stop event but then does not stop.
     pub(crate) stubborn: bool,
     /// Dropped with the incarnation.
     pub(crate) life: Option<Arc<()>>,
@@ -182,7 +182,7 @@ pub(crate) fn context(seed: u64) -> RuntimeContext {
     RuntimeContext::new(Arc::new(TestClock::default()), Arc::new(TestEntropy::new(seed)), "here")
 }
 
-/// A probe as a child.
+/// Returns the child specification of a probe.
 pub(crate) fn probe(id: &str, restart: Restart) -> ChildSpec {
     ChildSpec::actor(id, restart, |_| Ok((TestBehavior::default(), TestHandler::default())))
 }
@@ -197,7 +197,7 @@ pub(crate) async fn one(limits: MailboxLimits) -> (ActorTree, Handle<TestBehavio
     (root, handle)
 }
 
-/// Lets everybody do what can be done now: paused time moves only when all are idle.
+/// Runs all tasks until they are idle. Paused time advances only when every task is idle.
 pub(crate) async fn rest() {
     pass_ms(1).await;
 }

@@ -1,4 +1,4 @@
-//! What the registry, supervisors and people see of an actor, whatever its behavior.
+//! The type-erased interface through which the registry, supervisors and inspection tools access an actor.
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -117,7 +117,7 @@ impl AnyActor for ActorEntry {
     }
 
     fn state(&self) -> Option<StateView> {
-        // Serialized outside of the lock: states can be large, and actors must not wait for who inspects them.
+        // Serialize after releasing the lock. States can be large, and inspection must not block the actor.
         let (state, after, stats, at) = {
             let published = lock(&self.published);
             let published = published.as_ref()?;
@@ -132,9 +132,9 @@ impl AnyActor for ActorEntry {
     }
 
     fn journal(&self, max: usize) -> Vec<JournalEntryView> {
-        // The gate first: a turn that ends in between is in the journal by then.
+        // Read the gate first, so that a turn that ends between the two reads is already in the journal.
         let last = lock(&self.gate).mailbox.last_turn();
-        // Turned into JSON outside of the lock: the actor must not wait for who inspects them.
+        // Convert to JSON after releasing the lock, so that inspection does not block the actor.
         let entries = lock(&self.journal).newest(max, last);
         entries.iter().rev().map(|entry| entry.view()).collect()
     }
@@ -201,7 +201,7 @@ impl AnyActor for ActorEntry {
         let now: MonotonicTime = self.clock.now();
         let wall: WallTime = self.clock.wall();
         let failure = lock(&self.life).failure.take().unwrap_or_default();
-        // If the actor failed outside a turn, as by `AnyActor::fail`, its last published state is used.
+        // If the actor failed outside a turn, for example through `AnyActor::fail`, use its last published state.
         let published = || lock(&self.published).as_ref().map(|published| published.state.clone());
         let of_published = || Some(state_text(&published()?.to_json()));
         let state_before = failure.state_before.or_else(of_published);

@@ -1,4 +1,4 @@
-//! What an actor leaves for those who look at it: its state, its journal and its last failure.
+//! Publishes an actor's state, journal and last failure for inspection.
 
 use std::sync::{Arc, MutexGuard};
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl ActorEntry {
-    /// Runs the task that reminds the actor's loop of publishing; it counts as none of the actor's.
+    /// Spawns the task that reminds the actor loop to publish. It does not count toward the actor's task limit.
     pub(crate) fn publish_later(&self, reminder: Task) {
         let mut work = lock(&self.work);
         if let Some(old) = work.reminder.replace(tokio::spawn(reminder).abort_handle()) {
@@ -21,7 +21,7 @@ impl ActorEntry {
         }
     }
 
-    /// Shows this state, the one after the event `after`, from now on.
+    /// Publishes `state`, which is the state after event `after`.
     pub(crate) fn publish(
         &self,
         state: Arc<dyn AnyState>,
@@ -42,7 +42,7 @@ impl ActorEntry {
     }
 
     pub(crate) fn replay(&self, to: u64) -> Result<Arc<dyn AnyState>, ReplayError> {
-        // Played outside of the lock: the actor must not wait for who inspects it.
+        // Replay after releasing the lock, so that inspection does not block the actor.
         let recording = lock(&self.journal).any_recording(to)?;
         recording.last_state()
     }
@@ -51,8 +51,8 @@ impl ActorEntry {
         lock(&self.journal).last_event()
     }
 
-    /// Writes down on which event the incarnation failed and what its state was before, and publishes that state, which
-    /// is the one after the event `after`.
+    /// Records the event on which the incarnation failed and the state `before` it. Also publishes that state as the
+    /// state after event `after`.
     pub(crate) fn record_failure(&self, kind: &'static str, before: Option<Arc<dyn AnyState>>, after: Option<u64>) {
         let number = self.last_event();
         let state_before = before.as_ref().map(|state| state_text(&state.to_json()));
