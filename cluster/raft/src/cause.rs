@@ -1,31 +1,31 @@
-//! Why a term began, as far as this member saw it.
+//! Tracks why the current Raft term started, as far as this member observed it.
 
 use std::sync::{Mutex, PoisonError};
 
 use postroad_cluster::id::NodeId;
 use serde::Serialize;
 
-/// Why a term began.
+/// Why a term started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum TermCause {
     /// This member was not running, or has restarted since.
     Unknown,
     /// The group was created.
     Initialized,
-    /// The last leader transferred its leadership.
+    /// The previous leader transferred leadership.
     Transferred {
-        /// The leader before, as far as known.
+        /// The previous leader, if known.
         from: Option<NodeId>,
     },
     /// A member became a candidate because it had no leader.
     Election {
         candidate: NodeId,
-        /// The leader before, as far as known.
+        /// The previous leader, if known.
         silent: Option<NodeId>,
     },
 }
 
-/// What is known of the newest term.
+/// What this member knows about the latest term.
 #[derive(Debug)]
 pub(crate) struct TermHistory(Mutex<Known>);
 
@@ -43,7 +43,7 @@ impl TermHistory {
         Self(Mutex::new(Known { term: 0, cause: TermCause::Unknown, leader: None, asked: false }))
     }
 
-    /// A candidate asks for votes in `term`.
+    /// Records that `candidate` is requesting votes in `term`.
     pub(crate) fn candidate(&self, term: u64, candidate: NodeId, handed_over: bool) {
         self.change(|known| {
             if term > known.term {
@@ -57,14 +57,14 @@ impl TermHistory {
         });
     }
 
-    /// This member is a candidate in `term`.
+    /// Records that this member became a candidate in `term`.
     pub(crate) fn became_candidate(&self, term: u64, me: NodeId) {
         let mut asked = false;
         self.change(|known| asked = std::mem::take(&mut known.asked));
         self.candidate(term, me, asked);
     }
 
-    /// The leader asks this member to become a candidate.
+    /// Records that the leader asked this member to become a candidate.
     pub(crate) fn transfer_requested(&self) {
         self.change(|known| known.asked = true);
     }

@@ -1,6 +1,6 @@
-//! One member of the Raft group: it proposes commands, reads the state, transfers leadership and shuts down.
+//! A member of the Raft group, with methods to propose commands, read the state, transfer leadership and shut down.
 //!
-//! This is a layer over openraft, which the comments call "the library".
+//! This is a wrapper around openraft.
 
 use std::{
     collections::BTreeMap,
@@ -60,11 +60,11 @@ pub use status::{FollowerStatus, MemberRole, RaftStatus};
 pub struct Leadership {
     /// The leader, as far as this member knows.
     pub leader: Option<NodeId>,
-    /// The newest term that this member knows.
+    /// The latest term that this member knows of.
     pub term: u64,
 }
 
-/// A member of the control plane. Cloning shares it; when the last clone is dropped, the member stops.
+/// A member of the control plane. Clones share the same member, which stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Consensus(Arc<Member>);
 
@@ -77,23 +77,23 @@ struct Member {
     terms: Arc<TermHistory>,
     reversions: Arc<network::Reversions>,
     timeouts: Timeouts,
-    /// The highest format level that this member reads.
+    /// The highest format level that this member can read.
     reads: Level,
     leadership: Subscription<Leadership>,
-    /// When a leader last sent something to this member. Until one has, it is the time of the start.
+    /// When this member last heard from a leader, or its start time if it has not heard from one.
     leader_heard_at: Mutex<Instant>,
-    /// Whether a leader has sent something since the start.
+    /// Whether this member has heard from a leader since it started.
     has_heard_leader: AtomicBool,
     /// The task that runs [`watch_leadership`].
     watcher: AbortHandle,
-    /// Bounds the number of proposals that wait.
+    /// Limits the number of pending proposals.
     proposals: Semaphore,
-    /// Held during a change of the members, so that only one runs at a time.
+    /// Held during a membership change, so that only one runs at a time.
     changing: tokio::sync::Mutex<()>,
     /// The chunks of a Raft snapshot that is arriving from the leader.
     arriving: Mutex<Reassembly>,
     clock: Arc<dyn Clock>,
-    /// The member whose clock was too far ahead when it last led, and when this member noticed that.
+    /// The member whose clock was too far ahead when it was last the leader, and when that was detected.
     clock_ahead: Mutex<Option<(NodeId, Instant)>>,
 }
 
@@ -118,15 +118,15 @@ fn stop_reason(fatal: &Fatal<Types>) -> String {
 }
 
 impl Consensus {
-    /// Starts the member from what is on its disk. A new one waits until it creates a group or a leader adds it.
+    /// Starts the member from the data on its disk. A new member is idle until it creates a group or a leader adds it.
     ///
     /// # Errors
-    /// If the options are invalid, the store fails, or what it holds contradicts itself.
+    /// Fails if the options are invalid, the store fails, or the stored data is inconsistent.
     pub async fn start(options: Options) -> Result<Self, ConsensusError> {
         let mut config = options.config()?;
         let Options { me, log: store, state, transport, entropy, clock, observer, timeouts, reads, .. } = options;
-        // Check the store before the library reads it, because the library would turn the codes of these errors into
-        // text.
+        // Check the store before openraft reads it, because openraft would reduce these errors to text and lose their
+        // codes.
         store.vote()?;
         level::check_level(&store, &state, reads)?;
         runtime::prepare(&entropy);
@@ -172,7 +172,7 @@ impl Consensus {
         Ok(Self(member))
     }
 
-    /// Creates a group with this node as its only member, which others reach at `address`.
+    /// Creates a group with this node as its only member. Other nodes reach it at `address`.
     ///
     /// # Errors
     /// [`ConsensusError::AlreadyFounded`] if this member has a log or has voted.
@@ -190,18 +190,18 @@ impl Consensus {
         }
     }
 
-    /// Proposes a command and waits until it is applied here. Returns the index of its entry and its outcome.
+    /// Proposes a command and waits until it is applied locally. Returns its log index and its outcome.
     ///
     /// # Errors
-    /// Each [`ProposeError`] says whether the command can still take effect.
+    /// Each [`ProposeError`] variant documents whether the command may still take effect.
     pub async fn propose(&self, command: Command) -> Result<(u64, Outcome), ProposeError> {
         self.propose_in_trace(command, None).await
     }
 
-    /// Like [`Consensus::propose`], for a command that is part of a trace. Every member gets the trace with the entry.
+    /// Like [`Consensus::propose`], for a command that is part of a trace. The trace ID is replicated with the entry.
     ///
     /// # Errors
-    /// Those of [`Consensus::propose`].
+    /// Same as [`Consensus::propose`].
     pub async fn propose_in_trace(
         &self,
         command: Command,
@@ -234,20 +234,21 @@ impl Consensus {
         Ok(level::stored(&self.0.log.store, self.0.state_machine.store())?.0)
     }
 
-    /// The leader that the library names, unless that is this member. The library goes on naming a leader that has lost
-    /// its majority.
+    /// Returns the leader that openraft reported, unless it is this member. openraft keeps reporting a leader that has
+    /// lost quorum.
     fn other_leader(&self, leader: Option<u64>) -> Option<NodeId> {
         leader.map(NodeId).filter(|leader| *leader != self.0.me)
     }
 
-    /// Waits until this member has applied everything that was acknowledged anywhere before the call, so that
-    /// [`Consensus::state`] shows it. Returns the index that it has waited for.
+    /// Prepares a linearizable read. Waits until this member has applied everything that any member acknowledged before
+    /// the call, so that [`Consensus::state`] includes it. Returns the index that it waited for.
     ///
-    /// A follower asks the leader for that index. The leader asks a majority whether it still leads, and never relies
-    /// on its clock.
+    /// A follower asks the leader for that index. The leader confirms its leadership with a quorum and never relies on
+    /// its clock.
     ///
     /// # Errors
-    /// If no leader with a majority answers, or this member does not catch up, within [`limits::RAFT_READ_TIMEOUT`].
+    /// Fails if no leader with a quorum responds, or this member does not catch up, within
+    /// [`limits::RAFT_READ_TIMEOUT`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         let reading = async {
             let index = self.safe_index().await?;
@@ -263,7 +264,7 @@ impl Consensus {
         }
     }
 
-    /// The index that a read has to wait for, from whichever member leads.
+    /// Gets the index that a read must wait for from the current leader.
     async fn safe_index(&self) -> Result<u64, ReadError> {
         match self.leader() {
             Some(leader) if leader == self.0.me => self.leader_index().await,
@@ -281,7 +282,7 @@ impl Consensus {
         }
     }
 
-    /// The same on the leader, once a majority has confirmed that it still leads.
+    /// Returns the read index on the leader, after a quorum has confirmed its leadership.
     async fn leader_index(&self) -> Result<u64, ReadError> {
         match self.0.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
@@ -301,26 +302,26 @@ impl Consensus {
         self.0.me
     }
 
-    /// The state as this member has applied it. The call is cheap, and later entries do not change the returned state.
+    /// Returns the state that this member has applied. The call is cheap, and later entries do not change the result.
     #[must_use]
     pub fn state(&self) -> Arc<ClusterState> {
         self.0.state_machine.state()
     }
 
-    /// The state, with the last entries that matter to a node's snapshot.
+    /// Returns the state together with the most recent changes that affect the snapshot of `node`.
     #[must_use]
     pub fn state_for(&self, node: NodeId) -> (Arc<ClusterState>, LastChanges) {
         self.0.state_machine.state_for(node)
     }
 
-    /// The applied entries after `index` that were part of a trace, oldest first. A member remembers only the last
-    /// [`limits::TRACED_ENTRIES_MAX`], and none from before its start.
+    /// Returns the applied entries after `index` that belong to a trace, oldest first. A member keeps only the last
+    /// [`limits::TRACED_ENTRIES_MAX`], and none from before it started.
     #[must_use]
     pub fn traced_after(&self, index: u64) -> Vec<TracedEntry> {
         self.0.state_machine.traced_after(index)
     }
 
-    /// The trace of the newest entry after `have` and up to `version`, if one was traced.
+    /// Returns the trace of the newest traced entry after `have` and up to `version`, ignoring rejected commands.
     #[must_use]
     pub fn newest_trace(&self, have: u64, version: u64) -> Option<TraceId> {
         let mut entries = self.traced_after(have).into_iter();
@@ -328,20 +329,20 @@ impl Consensus {
         Some(newest.trace)
     }
 
-    /// Notifies of each applied entry.
+    /// Subscribes to the last applied entry.
     #[must_use]
     pub fn applied(&self) -> Subscription<AppliedAt> {
         self.0.state_machine.applied()
     }
 
-    /// Notifies of changes of the leader.
+    /// Subscribes to leader changes.
     #[must_use]
     pub fn leadership(&self) -> Subscription<Leadership> {
         self.0.leadership.clone()
     }
 
-    /// The leader, or `None` if nobody has led with a majority for longer than an election takes. The library itself
-    /// goes on naming the last leader, even one from before this member's start.
+    /// Returns the leader, or `None` if there has been no leader with a quorum for longer than an election takes.
+    /// openraft itself keeps reporting the last leader, even one from before this member started.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         let leader = self.0.leadership.clone().get().leader?;
@@ -349,14 +350,14 @@ impl Consensus {
         if is_heard && self.leaderless_for() < self.election_wait() { Some(leader) } else { None }
     }
 
-    /// Whether this member leads, as far as it knows; only a majority can confirm that it still does.
+    /// Whether this member believes that it is the leader. Only a quorum can confirm that it still is.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.0.leadership.clone().get().leader == Some(self.0.me)
     }
 
-    /// For how long this member has had no leader with a majority: a follower counts from the leader's last message, a
-    /// leader from the last answer of a majority.
+    /// Returns how long this member has been without a leader that has a quorum. A follower measures from the leader's
+    /// last message, and a leader from the last acknowledgment by a quorum.
     #[must_use]
     pub fn leaderless_for(&self) -> Duration {
         let since_leader_heard = self.0.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
@@ -365,14 +366,14 @@ impl Consensus {
         if metrics.current_leader != Some(self.0.me.0) {
             return since_leader_heard;
         }
-        // If this member is the only voter, it is a majority by itself.
+        // A single voter is a quorum on its own.
         if metrics.membership_config.membership().voter_ids().all(|voter| voter == self.0.me.0) {
             return Duration::ZERO;
         }
         metrics.last_quorum_acked.map_or(since_leader_heard, |acked| openraft::Instant::elapsed(&*acked))
     }
 
-    /// Waits until the member has stopped, by [`Consensus::shutdown`] or a failure, and returns the reason.
+    /// Waits until the member stops, through [`Consensus::shutdown`] or a failure, and returns the reason.
     pub async fn stopped(&self) -> String {
         let mut metrics = self.0.raft.metrics();
         loop {
@@ -387,20 +388,20 @@ impl Consensus {
         }
     }
 
-    /// Stops the member. What it has acknowledged is on disk.
+    /// Stops the member. Everything that it has acknowledged is on disk.
     pub async fn shutdown(&self) {
         if let Err(error) = self.0.raft.shutdown().await {
             tracing::error!(%error, "the control plane's member did not stop in order");
         }
     }
 
-    /// How long an election may take if its first vote fails.
+    /// How long an election may take if the first round fails.
     fn election_wait(&self) -> Duration {
         self.0.timeouts.election_max * 4
     }
 }
 
-/// Notifies of changes of the leader, and completes a change of the members that the last leader left half done.
+/// Publishes leader changes, and completes any membership change that the previous leader left unfinished.
 async fn watch_leadership(
     member: Weak<Member>,
     mut metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
@@ -408,7 +409,8 @@ async fn watch_leadership(
     terms: Arc<TermHistory>,
 ) {
     loop {
-        // The block ends the borrow of the metrics, which holds a lock. The membership is "joint" during its change.
+        // The block limits the borrow of the metrics, which holds a lock. The membership is "joint" while it is
+        // changing.
         let (current, is_joint) = {
             let metrics = metrics.borrow_and_update();
             let current = Leadership { leader: metrics.current_leader.map(NodeId), term: metrics.vote.leader_id.term };
@@ -426,7 +428,7 @@ async fn watch_leadership(
             tokio::spawn(async move { Consensus(member).complete_change().await });
         }
         if WatchReceiver::changed(&mut metrics).await.is_err() {
-            // The library has stopped.
+            // openraft has stopped.
             publish_if_changed(&leadership, Leadership { leader: None, ..current });
             return;
         }

@@ -1,4 +1,4 @@
-//! The errors of the control plane: each says what was found and what to do, with a stable code.
+//! The errors of the control plane. Each has a stable code and a message that gives the cause and the next step.
 
 use std::fmt;
 
@@ -14,11 +14,11 @@ use postroad_store::StoreError;
 pub enum ConsensusError {
     /// The store failed.
     Store(StoreError),
-    /// The timing or retention is invalid.
+    /// The timeouts or retention settings are invalid.
     Options { found: String },
-    /// What is on disk contradicts itself.
+    /// The data on disk is inconsistent.
     Corrupt { found: String },
-    /// This member belongs to a group already.
+    /// This member already belongs to a group.
     AlreadyFounded,
     /// The member has stopped.
     Stopped { why: String },
@@ -64,26 +64,26 @@ impl fmt::Display for ConsensusError {
 
 impl std::error::Error for ConsensusError {}
 
-/// Why a proposal has no outcome.
+/// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Nothing was proposed: this member does not lead, or leads without a majority.
+    /// The command was not proposed, because this member is not the leader or has lost quorum.
     NotLeader {
-        /// The leader, as far as known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Nothing was proposed: too many proposals wait.
+    /// The command was not proposed, because too many proposals are pending.
     Busy,
-    /// Nothing was proposed: the command is too large.
+    /// The command was not proposed, because it is too large.
     TooLarge {
         /// Its length in bytes.
         bytes: usize,
     },
-    /// Nothing was proposed: the cluster's format level does not admit the command.
+    /// The command was not proposed, because the cluster's format level does not support it.
     Level(Refusal),
-    /// It was proposed and may have been committed or may still be: check the state before proposing it again.
+    /// The command was proposed and may have been committed, or may still be. Check the state before retrying.
     Unknown { found: String },
-    /// The member has stopped. What had been proposed may have been committed.
+    /// The member has stopped. The command may have been committed.
     Stopped { why: String },
 }
 
@@ -125,15 +125,15 @@ impl fmt::Display for ProposeError {
 
 impl std::error::Error for ProposeError {}
 
-/// Why a read cannot be guaranteed to see everything that was acknowledged.
+/// Why a linearizable read failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// No leader is known, or the one known does not lead.
+    /// No leader is known, or the known leader is no longer the leader.
     NotLeader {
-        /// The leader, as far as known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// A majority did not answer, or this member did not catch up, within [`limits::RAFT_READ_TIMEOUT`].
+    /// A quorum did not respond, or this member did not catch up, within [`limits::RAFT_READ_TIMEOUT`].
     Timeout { waited_for: String },
     /// The member has stopped.
     Stopped { why: String },
@@ -168,18 +168,18 @@ impl fmt::Display for ReadError {
 
 impl std::error::Error for ReadError {}
 
-/// Why the members were not changed.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeError {
-    /// Nothing was changed: ask the leader. Also the answer of a leader that is to remove itself and has transferred
-    /// first.
+    /// Nothing was changed, and the request should go to the leader. A leader that is asked to remove itself also
+    /// returns this after it has transferred leadership.
     NotLeader {
-        /// The leader, as far as known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Nothing was changed, and why.
+    /// The change was rejected.
     Refused(Refusal),
-    /// It was begun and may be completed: check the members before asking again.
+    /// The change was started and may still complete. Check the membership before retrying.
     Unknown { found: String },
     /// The member has stopped.
     Stopped { why: String },

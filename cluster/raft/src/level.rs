@@ -1,11 +1,11 @@
-//! The format level of what a member has on its disk.
+//! Determines the format level of the data on a member's disk.
 
 use postroad_cluster::limits::RAFT_APPEND_BYTES_MAX;
 use postroad_core::{codec, level::Level};
 use postroad_store::{LogStore, StateStore, StoreError};
 
-/// The highest level in the log and in the state's snapshot, with the file that has it. The log may hold an entry that
-/// raises the level and is not applied yet, so the files' headers do not tell.
+/// Returns the highest level in the log and the state snapshot, and the file that contains it. The file headers are not
+/// enough, because the log may hold an entry that raises the level but has not been applied yet.
 pub(crate) fn stored(log: &LogStore, state: &StateStore) -> Result<(Level, &'static str), StoreError> {
     let snapshot = state.snapshot()?.map_or(Level::FIRST, |(_, data)| codec::level_of(&data));
     let mut highest = (snapshot.max(state.level()), "state.redb");
@@ -18,10 +18,10 @@ pub(crate) fn stored(log: &LogStore, state: &StateStore) -> Result<(Level, &'sta
     }
 }
 
-/// Checks that a program which `reads` up to that level can read a member's disk. It changes nothing.
+/// Checks that a release that supports levels up to `reads` can read a member's disk. The disk is not modified.
 ///
 /// # Errors
-/// [`StoreError::Newer`], and the failures of the store.
+/// [`StoreError::Newer`], or any error from the store.
 pub fn check_level(log: &LogStore, state: &StateStore, reads: Level) -> Result<(), StoreError> {
     let (level, file) = stored(log, state)?;
     if level > reads { Err(StoreError::Newer { file, level, release: None }) } else { Ok(()) }

@@ -1,27 +1,26 @@
-//! The Raft group of the control nodes. It replicates commands, applies them to the state of `postroad-cluster`, and
-//! keeps its log in `postroad-store`. Only this crate uses openraft, and no other crate has to name that library's
-//! types.
+//! The Raft group of the control nodes. It replicates commands, applies them to the state in `postroad-cluster`, and
+//! keeps its log in `postroad-store`. Only this crate uses openraft, and no other crate needs openraft's types.
 //!
 //! Start with [`Consensus`], which is one member of the group.
 //!
-//! | file               | job                                                                                     |
-//! |--------------------|-----------------------------------------------------------------------------------------|
-//! | `consensus.rs`     | proposes commands, reads the state, transfers leadership and shuts the member down      |
-//! | `consensus/`       | answers other members, changes the membership, catches up, and reports the status       |
-//! | `options.rs`       | what a member needs to start, with the ports [`RaftTransport`] and [`Observer`]         |
-//! | `cause.rs`         | why a term began                                                                        |
-//! | `quorum.rs`        | decides which changes of the membership are refused                                     |
-//! | `error.rs`         | every error, with its code                                                              |
-//! | `level.rs`         | checks that this release reads the format level of what is stored                       |
-//! | `log.rs`           | keeps the log and the vote in the store                                                 |
-//! | `state_machine.rs` | keeps the agreed state in memory, and its snapshots in the store                        |
-//! | `network.rs`       | sends requests to other members                                                         |
-//! | `reassembly.rs`    | puts together a snapshot that arrives in chunks                                         |
-//! | `recovery.rs`      | lets one member go on alone when the others are lost for good                           |
-//! | `types.rs`         | converts between openraft's types and ours                                              |
-//! | `runtime.rs`       | gives openraft tasks, timers and random numbers, the same in production and simulation  |
-//! | `watch.rs`         | a value that tasks wait on, and that wakes them in a repeatable order                   |
-//! | `mutation.rs`      | deliberate faults, which tests must find                                                |
+//! | file               | purpose                                                                             |
+//! |--------------------|-------------------------------------------------------------------------------------|
+//! | `consensus.rs`     | proposes commands, reads the state, transfers leadership and shuts the member down  |
+//! | `consensus/`       | handles incoming requests, membership changes, catching up and status reports       |
+//! | `options.rs`       | a member's start options, and the ports [`RaftTransport`] and [`Observer`]          |
+//! | `cause.rs`         | tracks why a term started                                                           |
+//! | `quorum.rs`        | decides which membership changes are safe                                           |
+//! | `error.rs`         | the errors and their codes                                                          |
+//! | `level.rs`         | checks that this release can read the format level of the stored data               |
+//! | `log.rs`           | keeps the log and the vote in the store                                             |
+//! | `state_machine.rs` | keeps the replicated state in memory, and its snapshots in the store                |
+//! | `network.rs`       | sends requests to other members                                                     |
+//! | `reassembly.rs`    | reassembles a snapshot from its chunks                                              |
+//! | `recovery.rs`      | lets one member continue alone after a permanent loss of quorum                     |
+//! | `types.rs`         | converts between openraft's types and ours                                          |
+//! | `runtime.rs`       | provides tasks, timers and random numbers to openraft, in production and simulation |
+//! | `watch.rs`         | a watch channel that wakes tasks in a deterministic order                           |
+//! | `mutation.rs`      | injected faults that the tests must detect                                          |
 
 mod cause;
 mod consensus;

@@ -1,4 +1,4 @@
-//! The log and the vote on the store, as the library needs them.
+//! Implements openraft's log storage, which holds the log and the vote, on top of the store.
 
 use std::{
     collections::VecDeque,
@@ -28,19 +28,19 @@ use crate::{
     types::{self, Entry, LogId, Types, Vote},
 };
 
-/// The log of this member. Cloning shares it.
+/// The log of this member. Clones share the same log.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
     pub(crate) me: NodeId,
     pub(crate) store: LogStore,
     pub(crate) terms: Arc<TermHistory>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
-    /// Only the planted defect of [`crate::mutation::skip_vote_sync`] puts a vote here.
+    /// Used only by the injected fault [`crate::mutation::skip_vote_sync`].
     pub(crate) unsynced_vote: Arc<std::sync::Mutex<Option<Vec<u8>>>>,
 }
 
-/// Any failure of the store ends the member: the library cannot handle one, and a member must not go on when a vote or
-/// entry may or may not be on disk.
+/// Converts a store error into an error that stops the member. openraft cannot recover from storage errors, and a
+/// member must not continue when it is unknown whether a vote or entry reached the disk.
 pub(crate) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }
@@ -61,7 +61,8 @@ fn stored_place(bytes: &[u8]) -> io::Result<LogId> {
     types::log_id(stored::<LogPosition>(bytes)?).map_err(|error| corrupt("a place in the log", error))
 }
 
-/// A `done` for writes that nobody waits for: a failure closes the store, so the next write returns it.
+/// Returns a completion callback for writes that nobody awaits. A failure closes the store, so the next write reports
+/// it.
 fn unawaited(what: &'static str) -> Done {
     Box::new(move |result| {
         if let Err(error) = result {
@@ -70,7 +71,7 @@ fn unawaited(what: &'static str) -> Done {
     })
 }
 
-/// Runs `write` with a `done` and waits for it.
+/// Passes a completion callback to `write` and waits until it is called.
 pub(crate) async fn durable(write: impl FnOnce(Done) -> Result<(), StoreError>) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
     let done: Done = Box::new(move |result| drop(sender.send(result)));
@@ -126,7 +127,7 @@ impl RaftLog {
     }
 }
 
-/// Reads the entries of a range in pieces, so that they are never all in memory for a member far behind.
+/// Reads a range of entries in batches, so that a member that is far behind does not load them all into memory.
 struct Pieces {
     store: LogStore,
     next: u64,
@@ -233,7 +234,8 @@ impl RaftLogStorage<Types> for RaftLog {
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let Some(bytes) = self.store.committed().map_err(failed)? else { return Ok(None) };
         let committed = stored_place(&bytes)?;
-        // It is a hint that saves waiting for the leader. It may be ahead of a log whose end was not durable yet.
+        // The stored commit index is only a hint that avoids waiting for the leader. It may be ahead of the log if the
+        // log's tail was not durable yet.
         Ok(Some(committed).min(self.last_place()?))
     }
 

@@ -1,5 +1,5 @@
-//! Deliberate faults, with which tests prove that their checks find them. A switch is per thread, since one thread is
-//! one simulated world.
+//! Injected faults, which tests use to prove that their checks work. The switches are thread-local because each
+//! simulation run has its own thread.
 
 use std::cell::Cell;
 
@@ -9,7 +9,7 @@ thread_local! {
     static VOTES_UNSYNCED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes the log acknowledge votes before they are on disk: a node that crashes may vote twice in one term.
+/// Makes the log acknowledge votes before they are on disk, so a node that crashes may vote twice in one term.
 pub fn skip_vote_sync(on: bool) {
     VOTES_UNSYNCED.set(on);
 }

@@ -1,4 +1,4 @@
-//! Requests to other members, over the transport. Their answers are checked: none may end this member.
+//! Sends Raft requests to other members. Responses are validated, so that no response can stop this member.
 
 use std::{
     collections::BTreeMap,
@@ -40,8 +40,8 @@ pub(crate) struct MemberClients {
     pub(crate) reversions: Arc<Reversions>,
 }
 
-/// When each member last lacked an entry that it had acknowledged to this leader. Its disk was restored from a copy, or
-/// does not keep what it has synced.
+/// When each member was last found to be missing an entry that it had acknowledged to this leader. This means that its
+/// disk was restored from a copy or loses synced data.
 #[derive(Default)]
 pub(crate) struct Reversions(Mutex<BTreeMap<NodeId, Instant>>);
 
@@ -59,7 +59,7 @@ impl Reversions {
 pub(crate) struct MemberClient {
     peers: MemberClients,
     to: NodeId,
-    /// The highest index that it has acknowledged to this client, which lives for one term at most.
+    /// The highest index that the member has acknowledged to this client. A client lives for at most one term.
     acknowledged: Option<u64>,
 }
 
@@ -71,14 +71,14 @@ impl RaftNetworkFactory<Types> for MemberClients {
     }
 }
 
-/// Sends a message to a member and returns its answer, or the reason as text.
+/// Sends a request to a member and returns its response or an error message.
 pub(crate) async fn request(
     transport: &dyn RaftTransport,
     to: NodeId,
     message: &RaftRequest,
     deadline: Duration,
 ) -> Result<RaftResponse, String> {
-    // The transport keeps the deadline, too; this bounds one that does not.
+    // The transport also enforces the deadline. This timeout guards against a transport that does not.
     let call = transport.call(to, codec::encode(message), deadline);
     let answer = match tokio::time::timeout(deadline, call).await {
         Ok(answer) => answer?,
@@ -108,7 +108,7 @@ impl From<RecordError> for RPCError<Types> {
 impl MemberClient {
     async fn ask(&self, message: &RaftRequest, deadline: Duration) -> Result<RaftResponse, RPCError<Types>> {
         let answer = request(&*self.peers.transport, self.to, message, deadline).await;
-        // "Unreachable" makes the library wait before it tries again.
+        // `Unreachable` makes openraft back off before it retries.
         answer.map_err(|found| RPCError::Unreachable(Unreachable::from_string(found)))
     }
 
@@ -117,7 +117,7 @@ impl MemberClient {
         Ok(VoteResponse::new(types::vote(vote)?, types::log_id_of(last)?, granted))
     }
 
-    /// A vote that another member reports as newer, if it is.
+    /// Validates that a vote that another member reports as newer really is newer.
     fn newer(&self, mine: &Vote, theirs: VoteRecord) -> Result<Vote, RPCError<Types>> {
         let theirs = types::vote(theirs)?;
         if matches!(theirs.partial_cmp(mine), Some(std::cmp::Ordering::Less | std::cmp::Ordering::Equal)) {
@@ -147,7 +147,7 @@ impl MemberClient {
                     if next != end as u64 {
                         retries += 1;
                     }
-                    // Below `total`, which is the length of a slice.
+                    // The cast is safe because `next` is below `total`, which is the length of a slice.
                     offset = next as usize;
                 }
                 Ok(_) => return Err(unexpected(self.to).into()),
@@ -166,7 +166,7 @@ impl MemberClient {
     }
 }
 
-/// Before a chunk is sent again: long enough for a new connection.
+/// The delay before a chunk is resent. It is long enough to establish a new connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 impl RaftNetworkV2<Types> for MemberClient {
@@ -183,7 +183,7 @@ impl RaftNetworkV2<Types> for MemberClient {
             entries: request.entries.iter().map(types::entry_bytes).collect(),
             committed: types::place_of(request.leader_commit.as_ref()),
         };
-        // A heartbeat is of no use after the next one. Entries may need longer than that on a slow path.
+        // A heartbeat is useless once the next one is due, but entries may need more time on a slow link.
         let deadline = if request.entries.is_empty() { option.soft_ttl() } else { option.hard_ttl() * 4 };
         let previous = request.prev_log_id.as_ref().map(|id| id.index);
         match self.ask(&message, deadline).await? {
@@ -287,7 +287,7 @@ mod tests {
         reassembly::{Chunk, ChunkResult, Reassembly},
     };
 
-    /// A member that reassembles, and loses every third chunk.
+    /// A member that reassembles snapshots and drops every third chunk.
     #[derive(Default)]
     struct Receiver {
         calls: AtomicU64,

@@ -1,4 +1,4 @@
-//! What a member needs to start, with its two ports.
+//! The options for starting a Raft member, and its two ports: the transport and the observer.
 
 use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -12,17 +12,17 @@ use postroad_store::{LogStore, StateStore};
 
 use crate::error::ConsensusError;
 
-/// The future answer of another member.
+/// A future that resolves to another member's response.
 pub type Reply = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
-/// Sends messages to other members, by `postroad-control/1` in production.
+/// Sends messages to other members. Production uses the `postroad-control/1` protocol.
 pub trait RaftTransport: Send + Sync + 'static {
-    /// Delivers `message` to [`crate::Consensus::handle`] of `to` and returns its answer, or fails with the reason, at
-    /// the latest after `deadline`. Each message may arrive late, out of order, twice or never.
+    /// Delivers `message` to [`crate::Consensus::handle`] on `to`, and returns the response or an error message within
+    /// `deadline`. Messages may be delayed, reordered, duplicated or lost.
     fn call(&self, to: NodeId, message: Vec<u8>, deadline: Duration) -> Reply;
 }
 
-/// An applied entry, for checks.
+/// Describes an applied entry for invariant checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppliedEntry {
     pub index: u64,
@@ -33,49 +33,49 @@ pub struct AppliedEntry {
     pub state_hash: u64,
 }
 
-/// Observes what a member does, for the checks of the simulation and of tests. It is called in the member's own tasks
-/// and must not wait.
+/// Observes a member for the invariant checks in the simulation and in tests. The methods are called from the member's
+/// own tasks and must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// `node` has applied an entry; after a restart the same ones again.
+    /// `node` has applied an entry. After a restart, the same entries are reported again.
     fn on_apply(&self, node: NodeId, entry: &AppliedEntry) {
         let _ = (node, entry);
     }
 
-    /// `node` has replaced its state by a snapshot, whose last entry this is.
+    /// `node` has installed a snapshot. `entry` is the last entry in the snapshot.
     fn on_install(&self, node: NodeId, entry: &AppliedEntry) {
         let _ = (node, entry);
     }
 
-    /// `node`, which may be `leader` itself, has seen that a majority elected `leader` in `term`.
+    /// `node`, which may be `leader` itself, has learned that a quorum elected `leader` in `term`.
     fn on_leader(&self, node: NodeId, term: u64, leader: NodeId) {
         let _ = (node, term, leader);
     }
 
-    /// `node` is about to announce its vote for `candidate` in `term`: the vote is on its disk.
+    /// `node` has persisted its vote for `candidate` in `term` and is about to announce it.
     fn on_vote(&self, node: NodeId, term: u64, candidate: NodeId) {
         let _ = (node, term, candidate);
     }
 
-    /// `node` starts with this vote on its disk: a term, and the candidate.
+    /// `node` is starting with this vote (term and candidate) on its disk.
     fn on_start(&self, node: NodeId, vote: Option<(u64, NodeId)>) {
         let _ = (node, vote);
     }
 }
 
-/// How long members wait for each other. A heartbeat must be longer than the longest round trip, and an election
+/// The Raft timeouts. The heartbeat interval must exceed the longest round trip, and the election timeout must span
 /// several heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// Between two heartbeats of the leader.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// The minimum silence after which a member becomes a candidate.
+    /// The minimum election timeout, after which a member that has not heard from a leader becomes a candidate.
     pub election_min: Duration,
-    /// The maximum; each member chooses at random between the two.
+    /// The maximum election timeout. Each member picks a random value between the minimum and the maximum.
     pub election_max: Duration,
 }
 
 impl Default for Timeouts {
-    /// For control nodes on different continents.
+    /// The defaults work for control nodes on different continents.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(500),
@@ -88,9 +88,9 @@ impl Default for Timeouts {
 /// How much of the log is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Entries after which a snapshot is made.
+    /// The number of entries between snapshots.
     pub snapshot_entries: u64,
-    /// Entries that are kept behind the snapshot.
+    /// The number of entries to keep in the log after a snapshot has covered them.
     pub keep_entries: u64,
 }
 
@@ -106,21 +106,21 @@ pub struct Options {
     /// This node.
     pub me: NodeId,
     pub log: LogStore,
-    /// Its snapshots.
+    /// The store for state snapshots.
     pub state: StateStore,
     /// The transport to the other members.
     pub transport: Arc<dyn RaftTransport>,
-    /// The source of the seed for threads that have none (see [`crate::runtime::seed`]).
+    /// Seeds the random generator of threads that have no seed yet (see [`crate::runtime::seed`]).
     pub entropy: Arc<dyn Entropy>,
-    /// The clock that a leader's is compared with.
+    /// The clock against which the leader's timestamps are checked.
     pub clock: Arc<dyn Clock>,
     /// The observer, if there is one.
     pub observer: Option<Arc<dyn Observer>>,
-    /// How long to wait.
+    /// The heartbeat and election timeouts.
     pub timeouts: Timeouts,
-    /// How much to keep.
+    /// The snapshot and log retention settings.
     pub retention: Retention,
-    /// The highest format level that this member reads.
+    /// The highest format level that this member can read.
     pub reads: Level,
 }
 
@@ -139,7 +139,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Options {
-    /// The library's settings; each that matters is set here.
+    /// Builds openraft's configuration. Every setting that matters is set explicitly.
     pub(crate) fn config(&self) -> Result<Config, ConsensusError> {
         let Timeouts { heartbeat, election_min, election_max } = self.timeouts;
         if election_max > Duration::from_mins(1) || self.retention.snapshot_entries == 0 {
@@ -158,12 +158,13 @@ impl Options {
             snapshot_max_chunk_size: limits::RAFT_CHUNK_BYTES as u64,
             api_channel_size: Some(limits::RAFT_QUEUE_MAX),
             enable_pre_vote: Some(true),
-            // A restarted leader would go on leading without an election, by a vote that only it knows to be the
-            // newest.
+            // Otherwise a restarted leader would resume leading without an election, although only it considers its
+            // vote the newest.
             enable_leader_restore: Some(false),
-            // A leader without a majority falls silent, so that those who reach each other can elect another.
+            // A leader that has lost quorum stops sending heartbeats, so that the members that can reach each other
+            // elect a new one.
             quorum_loss_probe_interval: Some(millis(election_max) * 2),
-            // Otherwise an answer of another member, whose disk may have lost its end, could end this one.
+            // Otherwise a response from a member whose disk lost the tail of its log could stop this member.
             allow_log_reversion: Some(true),
             ..Config::default()
         };

@@ -1,4 +1,4 @@
-//! Which change of the members is refused, and why: pure decisions over what the leader knows.
+//! Pure checks that decide whether a membership change is safe, based on the leader's view of the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +15,15 @@ pub(crate) struct MembershipView {
     pub(crate) me: NodeId,
     pub(crate) voters: BTreeSet<NodeId>,
     pub(crate) learners: BTreeSet<NodeId>,
-    /// Those that answered within an election's time, including this one.
+    /// The members that responded within the election timeout, including this member.
     pub(crate) live: BTreeSet<NodeId>,
-    /// Up to where each other member's log is known to be equal.
+    /// The last entry that is known to be replicated on each other member.
     pub(crate) matched: BTreeMap<NodeId, Option<u64>>,
     pub(crate) last: u64,
 }
 
 impl MembershipView {
-    /// Entries that `node` is behind.
+    /// How many entries `node` is behind.
     pub(crate) fn lag(&self, node: NodeId) -> u64 {
         if node == self.me {
             return 0;
@@ -32,12 +32,12 @@ impl MembershipView {
         (self.last + 1).saturating_sub(next)
     }
 
-    /// Whether every member answers.
+    /// Whether every member is responding.
     pub(crate) fn all_answer(&self) -> bool {
         self.voters.union(&self.learners).all(|node| self.live.contains(node))
     }
 
-    /// Whether the group may lose `node`, voter or not.
+    /// Checks that `node`, a voter or a learner, can be removed.
     pub(crate) fn check_removal(&self, node: NodeId) -> Result<(), Refusal> {
         if !self.voters.contains(&node) {
             return if self.learners.contains(&node) { Ok(()) } else { Err(not_a_member(node)) };
@@ -54,7 +54,7 @@ impl MembershipView {
         self.check_majority(&rest, "Bring the others back first, or remove one that is gone for good")
     }
 
-    /// Whether `node` may become a voter.
+    /// Checks that `node` can become a voter.
     pub(crate) fn check_promotion(&self, node: NodeId) -> Result<(), Refusal> {
         if self.voters.contains(&node) {
             return Ok(());
@@ -84,11 +84,11 @@ impl MembershipView {
         self.check_majority(&voters, "Bring the unreachable control nodes back, or remove them, before adding another")
     }
 
-    /// Whether there is room for one more member.
+    /// Checks that the group is below its member limit.
     pub(crate) fn check_addition(&self, node: NodeId) -> Result<(), Refusal> {
         let members = self.voters.len() + self.learners.len();
         let known = self.voters.contains(&node) || self.learners.contains(&node);
-        // As many learners as voters is enough to replace every voter at once.
+        // Allowing as many learners as voters is enough to replace all voters at the same time.
         if known || members < 2 * CONTROL_VOTERS_MAX {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl MembershipView {
         ))
     }
 
-    /// The live voter that is least behind; of equal ones the one with the lowest number.
+    /// Returns the most up-to-date live voter other than this member. Ties go to the lowest node ID.
     pub(crate) fn transfer_target(&self) -> Result<NodeId, Refusal> {
         let others = self.voters.iter().copied().filter(|voter| *voter != self.me && self.live.contains(voter));
         others.min_by_key(|voter| (self.lag(*voter), *voter)).ok_or_else(|| {
@@ -111,7 +111,7 @@ impl MembershipView {
         })
     }
 
-    /// Whether there is a majority now: a change needs one of the voters before it, too.
+    /// Checks that the current voters have a quorum, because a change also needs a quorum of the old configuration.
     fn check_now(&self) -> Result<(), Refusal> {
         let live = self.voters.intersection(&self.live).count();
         let majority = self.voters.len() / 2 + 1;

@@ -1,4 +1,4 @@
-//! A snapshot that arrives in chunks: one at a time, bounded, and started over whenever another one arrives.
+//! Reassembles a Raft snapshot from its chunks. The size is bounded, and a new snapshot discards any incomplete one.
 
 use postroad_cluster::{
     control::wire::raft::StateSnapshotMeta,
@@ -6,7 +6,7 @@ use postroad_cluster::{
     limits::{RAFT_CHUNK_BYTES, RAFT_SNAPSHOT_BYTES_MAX},
 };
 
-/// The snapshot that is arriving.
+/// The snapshot that is being received.
 #[derive(Debug, Default)]
 pub(crate) struct Reassembly {
     arriving: Option<Arriving>,
@@ -23,11 +23,11 @@ struct Arriving {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ChunkResult {
-    /// The next chunk is expected from here.
+    /// The next chunk is expected at this offset.
     From(u64),
     /// The snapshot is complete.
     Whole(Vec<u8>),
-    /// The chunk cannot be part of a snapshot, and why.
+    /// The chunk is invalid. Holds the reason.
     Refused(String),
 }
 

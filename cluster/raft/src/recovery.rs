@@ -1,4 +1,4 @@
-//! Recovery when most control nodes are lost for good: a surviving node continues alone, with everything on its disk.
+//! Recovery from a permanent loss of quorum. A surviving control node continues alone with the data on its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,32 +15,33 @@ use postroad_store::{LogStore, StateStore};
 
 use crate::{error::ConsensusError, level, log::durable, types};
 
-/// What a member that does not run has on its disk.
+/// The Raft data on the disk of a stopped member.
 #[derive(Debug)]
 pub struct StoppedMember {
     me: NodeId,
     log: LogStore,
     store: StateStore,
     state: ClusterState,
-    /// Up to where the state is applied.
+    /// The last entry that was applied to the state.
     last: Option<LogPosition>,
     membership: MembershipRecord,
 }
 
-/// A control node that the rest of its group has left behind.
+/// A control node that the recovery dropped from the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostMember {
     /// The control node.
     pub node: NodeId,
-    /// Why the node could not be removed, so that its record stays and waits for a new host; `None` if it was removed.
+    /// Why the node could not be removed, in which case its record is kept for a replacement host. `None` if it was
+    /// removed.
     pub kept_since: Option<String>,
 }
 
 impl StoppedMember {
-    /// Reads the disk. It also applies entries that are not known to be committed, because they may have been.
+    /// Reads the disk. This also applies entries that are not known to be committed, because they may have been.
     ///
     /// # Errors
-    /// If the disk fails or holds no group.
+    /// Fails if the disk fails or does not contain a group.
     pub fn read(me: NodeId, log: LogStore, store: StateStore) -> Result<Self, ConsensusError> {
         level::check_level(&log, &store, Level::NEWEST)?;
         let (meta, data) = store.snapshot()?.unzip();
@@ -56,10 +57,10 @@ impl StoppedMember {
         Ok(member)
     }
 
-    /// Writes `state` to an empty disk, with this node as the group's only member, as after a restore.
+    /// Writes `state` to an empty disk with this node as the only member, for example after a restore.
     ///
     /// # Errors
-    /// If the disk fails. The call may then be repeated.
+    /// Fails if the disk fails. It is safe to retry.
     pub async fn begin_from(
         me: NodeId,
         log: LogStore,
@@ -94,26 +95,26 @@ impl StoppedMember {
         }
     }
 
-    /// What the cluster agreed on.
+    /// The cluster state.
     #[must_use]
     pub const fn state(&self) -> &ClusterState {
         &self.state
     }
 
-    /// The other control nodes that vote.
+    /// The other voting control nodes.
     #[must_use]
     pub fn other_voters(&self) -> BTreeSet<NodeId> {
         self.membership.voters.iter().flatten().copied().filter(|voter| *voter != self.me).collect()
     }
 
-    /// Makes this member the only one, and removes the others from the cluster: should one come back after all, nobody
-    /// accepts it.
+    /// Makes this node the only member and removes the other voters from the cluster, so that they are rejected if they
+    /// ever come back.
     ///
     /// # Errors
-    /// If the disk fails. The command may then be repeated.
+    /// Fails if the disk fails. It is safe to retry.
     pub async fn go_on_alone(mut self, wall: WallTime) -> Result<Vec<LostMember>, ConsensusError> {
         let lost = self.other_voters();
-        // Nodes may have newer versions than this disk, and would take nothing older.
+        // Skip ahead, because nodes may hold newer versions than this disk and would reject anything older.
         let last = self.last.unwrap_or(LogPosition { term: 0, index: 0 });
         let mut index = last.index + RECOVERY_VERSION_JUMP;
         let mut next = || {
@@ -124,7 +125,8 @@ impl StoppedMember {
         if self.state.time > wall.after(CLOCK_AHEAD_MAX) {
             self.state.apply(next(), command(Action::TimeReset));
         }
-        // The lost hosts can prove every join token, and may have the only record that one was used or revoked.
+        // The lost hosts can produce a proof for every join token, and may hold the only record that a token was used
+        // or revoked.
         self.state.distrust_lost_controls(self.state.time.max(wall));
         let mut left = Vec::new();
         for node in lost {
@@ -140,7 +142,7 @@ impl StoppedMember {
         Ok(left)
     }
 
-    /// Stores the state as a snapshot in a term that nobody else has had, and the log as purged behind it.
+    /// Stores the state as a snapshot in a new term, and purges the log up to that snapshot.
     async fn write(&self, last_term: u64, index: u64) -> Result<(), ConsensusError> {
         let voted: Option<VoteRecord> = self.log.vote()?.map(|vote| decode(&vote)).transpose()?;
         let term = last_term.max(voted.map_or(0, |vote| vote.term)) + 1;
@@ -160,10 +162,11 @@ impl StoppedMember {
     }
 }
 
-/// Empties the disk of a node that is no member of the group. The vote goes last, so it shows that something is left.
+/// Erases the Raft data of a node that is not a member of the group. The vote is erased last, so a remaining vote shows
+/// that the erase is incomplete.
 ///
 /// # Errors
-/// If the disk fails. The call may then be repeated.
+/// Fails if the disk fails. It is safe to retry.
 pub async fn forget_group(log: &LogStore, store: &StateStore) -> Result<(), ConsensusError> {
     store.clear()?;
     durable(|done| log.clear(done)).await.map_err(|error| corrupt(&error.to_string()))

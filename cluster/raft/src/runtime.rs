@@ -1,5 +1,7 @@
-//! Tasks, timers and random numbers for the library. Production and simulation use the same runtime; what differs is
-//! the generator, which the simulation seeds, and the clock of the tokio runtime beneath, which it pauses.
+//! The async runtime for openraft, which provides tasks, timers and random numbers.
+//!
+//! Production and the simulation use the same runtime. The simulation only seeds the random generator and pauses
+//! tokio's clock.
 
 use std::{
     cell::RefCell,
@@ -17,19 +19,19 @@ use rand::{SeedableRng, rngs::StdRng};
 use crate::watch::Watch;
 
 thread_local! {
-    /// The library calls a static function and has no instance, so only the thread can tell worlds apart.
+    /// openraft gets its generator from a static function, so only a thread-local can keep simulation runs apart.
     static GENERATOR: RefCell<Option<StdRng>> = const { RefCell::new(None) };
 }
 
 static ENTROPY: OnceLock<Arc<dyn Entropy>> = OnceLock::new();
 
-/// Seeds this thread's generator. A simulation calls it first on the thread of its world; a thread that was not seeded
-/// gets its seed from the entropy that the first [`crate::Consensus`] of the process was given.
+/// Seeds this thread's generator. A simulation run calls this first on its thread. Other threads are seeded from the
+/// entropy source that was passed to the first [`crate::Consensus`] in the process.
 pub fn seed(seed: u64) {
     GENERATOR.with_borrow_mut(|generator| *generator = Some(StdRng::seed_from_u64(seed)));
 }
 
-/// Makes sure that every thread has a seed, once it needs one.
+/// Stores the entropy source, so that any thread can seed its generator on demand.
 pub(crate) fn prepare(entropy: &Arc<dyn Entropy>) {
     let seeded = GENERATOR.with_borrow(Option::is_some);
     if !seeded {
@@ -44,7 +46,7 @@ fn from_entropy() -> StdRng {
     StdRng::from_seed(seed)
 }
 
-/// Tokio, with a generator and a watch channel of ours.
+/// The tokio runtime with our own random generator and watch channel.
 #[derive(Debug)]
 pub(crate) struct Runtime;
 
@@ -108,7 +110,7 @@ impl AsyncRuntime for Runtime {
             .block_on(future)
     }
 
-    /// At once and on this thread: other threads would make the order random, and nothing of ours blocks for long.
+    /// Runs `work` inline. Other threads would make the order nondeterministic, and none of our work blocks for long.
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, io::Error>> + Send
     where
         F: FnOnce() -> T + Send + 'static,

@@ -1,4 +1,4 @@
-//! The agreed state in memory: entries are applied to it in order, and its snapshots are kept on the store.
+//! The Raft state machine. It applies entries in order to the in-memory cluster state and saves snapshots to the store.
 
 use std::{
     collections::VecDeque,
@@ -32,7 +32,7 @@ use crate::{
     watch,
 };
 
-/// Up to where the state is applied.
+/// The position up to which the log has been applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedAt {
     /// The last entry applied, if any.
@@ -48,17 +48,17 @@ pub struct TracedEntry {
     pub trace: TraceId,
     /// The kind of its command.
     pub kind: &'static str,
-    /// Whether the command was refused.
+    /// Whether the command was rejected.
     pub refused: bool,
 }
 
-/// FNV-1a, 64 bits: distinguishes states in checks, not for keys.
+/// Computes a 64-bit FNV-1a hash. It is for comparing states in checks and must not be used for keys.
 #[must_use]
 pub fn hash_of(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3))
 }
 
-/// The state machine of this member. Cloning shares it.
+/// The state machine of this member. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct StateMachine(Arc<Shared>);
 
@@ -66,7 +66,8 @@ struct Shared {
     me: NodeId,
     present: Mutex<Present>,
     store: StateStore,
-    /// One snapshot is saved at a time, and no older one after a newer one: the log behind it may be gone.
+    /// The position of the last saved snapshot. The lock ensures that snapshots are saved one at a time and that an
+    /// older snapshot never replaces a newer one, because the log between them may have been purged.
     saved: tokio::sync::Mutex<Option<LogPosition>>,
     applied: watch::Sender<AppliedAt>,
     observer: Option<Arc<dyn Observer>>,
@@ -78,7 +79,7 @@ struct Present {
     changes: Changes,
     last: Option<LogId>,
     membership: StoredMembership,
-    /// The last entries that are part of a trace, oldest first, bounded. No entry depends on them.
+    /// A bounded list of the most recent traced entries, oldest first. It does not affect how entries are applied.
     traced: VecDeque<TracedEntry>,
 }
 
@@ -191,7 +192,7 @@ pub(crate) struct FrozenState {
 }
 
 impl FrozenState {
-    /// The snapshot's bytes, checked to be readable. An unreadable snapshot is worse than a log that grows.
+    /// Encodes the snapshot and verifies that it can be decoded. An unreadable snapshot is worse than a growing log.
     fn bytes(&self) -> io::Result<Vec<u8>> {
         let bytes = codec::encode(&*self.state);
         if bytes.len() > RAFT_SNAPSHOT_BYTES_MAX {

@@ -1,5 +1,5 @@
-//! The library's types and their conversion to and from ours. Data from outside is checked here: numbers out of bounds
-//! and impossible memberships are refused.
+//! Defines openraft's types and converts between them and our wire types. The conversions validate external data and
+//! reject out-of-range numbers and invalid memberships.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -21,7 +21,7 @@ use postroad_core::{
 };
 
 openraft::declare_raft_types!(
-    /// The type configuration of the library. The leader's identity is that of plain Raft: one leader a term.
+    /// The type configuration for openraft. It uses standard Raft leader IDs, with at most one leader per term.
     pub(crate) Types:
         D = Proposal,
         R = ApplyResult,
@@ -50,16 +50,16 @@ pub(crate) struct Proposal {
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The library logs entries by this; a command may hold a secret, so it is not printed.
+        // openraft logs entries with this format. A command may contain a secret, so its content is not printed.
         write!(f, "command of {}", self.command.proposer)
     }
 }
 
-/// The outcome of an applied entry; `None` for those that are not commands.
+/// The outcome of an applied entry, or `None` if the entry is not a command.
 #[derive(Clone, Debug)]
 pub(crate) struct ApplyResult(pub(crate) Option<Outcome>);
 
-/// Why bytes or records of other members are refused.
+/// Why data from another member was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RecordError {
     Wire(WireError),
@@ -161,7 +161,8 @@ pub(crate) fn entry_bytes(entry: &Entry) -> Vec<u8> {
     codec::encode_at(level, &LogRecord { place: log_position(&entry.log_id), payload })
 }
 
-/// Entries that follow `previous` without a gap and with terms that never fall or pass `term`.
+/// Decodes entries and checks that they follow `previous` without gaps. Their terms must never decrease or exceed
+/// `term`.
 pub(crate) fn entries(term: u64, previous: Option<LogPosition>, bytes: &[Vec<u8>]) -> Result<Vec<Entry>, RecordError> {
     let mut before = previous;
     let mut entries = Vec::with_capacity(bytes.len());
@@ -186,7 +187,7 @@ pub(crate) fn meta(record: StateSnapshotMeta) -> Result<Meta, RecordError> {
     })
 }
 
-/// `None` for a snapshot of nothing, which is never made.
+/// Returns `None` for an empty snapshot, which is never created.
 pub(crate) fn meta_record(meta: &Meta) -> Option<StateSnapshotMeta> {
     Some(StateSnapshotMeta {
         last: log_position(meta.last_log_id.as_ref()?),

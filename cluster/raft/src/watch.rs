@@ -1,5 +1,5 @@
-//! A value that tasks wait on. They wake in the order in which they began to wait: tokio's own channel of this kind
-//! wakes in random order, which no seed repeats.
+//! A deterministic watch channel that wakes tasks in the order in which they started waiting. tokio's watch channel
+//! wakes them in a random order, which a random seed cannot reproduce.
 
 use std::{
     fmt,
@@ -14,13 +14,13 @@ use openraft_rt::{
     watch::{self, RecvError, SendError},
 };
 
-/// The kind of channel that the library uses.
+/// Implements openraft's watch channel trait.
 pub(crate) struct Watch;
 
-/// The end that sets the value.
+/// The sending half of the channel.
 pub(crate) struct Sender<T>(Arc<Channel<T>>);
 
-/// The end that reads the value and waits for newer ones. Values in between may be missed, the last one never.
+/// The receiving half of the channel. It may miss intermediate values, but never the latest one.
 pub struct Subscription<T> {
     channel: Arc<Channel<T>>,
     number: u64,
@@ -38,7 +38,7 @@ struct Ends {
     senders: usize,
     subscriptions: usize,
     last_number: u64,
-    /// At most one for each subscription.
+    /// At most one waker per subscription.
     waiting: Vec<(u64, Waker)>,
 }
 
@@ -61,7 +61,8 @@ impl<T> Channel<T> {
         Subscription { channel: Arc::clone(channel), number, seen }
     }
 
-    /// Wakes all waiters after `change`; outside the lock, since waking may run any code.
+    /// Runs `change` and wakes all waiters if it returns true. Waking can run arbitrary code, so it happens outside the
+    /// lock.
     fn wake(&self, change: impl FnOnce(&mut Ends) -> bool) {
         let mut ends = self.ends();
         let waiting = if change(&mut ends) { mem::take(&mut ends.waiting) } else { Vec::new() };
@@ -72,7 +73,7 @@ impl<T> Channel<T> {
     }
 }
 
-/// A channel with its first value, which counts as seen.
+/// Creates a channel with an initial value, which is marked as seen.
 pub(crate) fn channel<T>(value: T) -> (Sender<T>, Subscription<T>) {
     let ends = Ends { senders: 1, ..Ends::default() };
     let channel = Arc::new(Channel { value: RwLock::new(value), ends: Mutex::new(ends) });
@@ -93,14 +94,14 @@ impl<T> Sender<T> {
         changed
     }
 
-    /// One more end that reads; the current value counts as seen.
+    /// Creates another receiver. The current value is marked as seen.
     pub(crate) fn subscription(&self) -> Subscription<T> {
         Channel::subscribe(&self.0, None)
     }
 }
 
 impl<T> Subscription<T> {
-    /// The current value, which counts as seen from now on.
+    /// Returns the current value and marks it as seen.
     pub fn get(&mut self) -> T
     where
         T: Clone,
@@ -109,7 +110,7 @@ impl<T> Subscription<T> {
         self.channel.read().clone()
     }
 
-    /// Waits for a value that was not seen yet; `false` if there will be none.
+    /// Waits for a value that has not been seen yet. Returns `false` if all senders have been dropped.
     pub async fn changed(&mut self) -> bool {
         let Self { channel, number, seen } = self;
         poll_fn(|context| {
@@ -130,7 +131,7 @@ impl<T> Subscription<T> {
         .await
     }
 
-    /// Waits until a value meets `condition` and returns it; `None` if none will.
+    /// Waits for a value that meets `condition` and returns it. Returns `None` if all senders are dropped first.
     pub async fn until(&mut self, mut condition: impl FnMut(&T) -> bool) -> Option<T>
     where
         T: Clone,

@@ -1,4 +1,4 @@
-//! Changes of the members and leadership transfers: one at a time, by the leader, never below a majority that answers.
+//! Membership changes and leadership transfers. The leader runs one at a time and rejects any that would lose quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ fn refused(error: ChangeMembershipError<openraft::alias::CommittedLeaderIdOf<Typ
 }
 
 impl Consensus {
-    /// Adds a node as a learner, reached at `address`. Adding a member again changes nothing.
+    /// Adds a node as a learner that is reachable at `address`. Adding an existing member has no effect.
     ///
     /// # Errors
     /// See [`ChangeError`].
@@ -48,29 +48,29 @@ impl Consensus {
         self.change(|view| view.check_addition(node), changes, true).await
     }
 
-    /// Makes a learner that has caught up a voter. There can be 1 to 7.
+    /// Promotes a learner that has caught up to a voter. A group has 1 to 7 voters.
     ///
     /// # Errors
-    /// Refused with `CONTROL_TOO_MANY_VOTERS`, `CONTROL_LEARNER_BEHIND`, `QUORUM_WOULD_BE_LOST` and others.
+    /// Rejected with `CONTROL_TOO_MANY_VOTERS`, `CONTROL_LEARNER_BEHIND`, `QUORUM_WOULD_BE_LOST` or another code.
     pub async fn promote(&self, node: NodeId) -> Result<(), ChangeError> {
         let changes = ChangeMembers::AddVoterIds(BTreeSet::from([node.0]));
         self.change(|view| view.check_promotion(node), changes, true).await
     }
 
-    /// Makes a voter a learner. A leader that is to demote itself transfers its leadership first and answers
-    /// [`ChangeError::NotLeader`] with its successor.
+    /// Demotes a voter to a learner. If the leader is asked to demote itself, it transfers leadership instead and
+    /// returns [`ChangeError::NotLeader`] with the new leader.
     ///
     /// # Errors
-    /// Refused with `CONTROL_LAST_VOTER` and `QUORUM_WOULD_BE_LOST` if the rest would have no majority.
+    /// Rejected with `CONTROL_LAST_VOTER` or `QUORUM_WOULD_BE_LOST` if the remaining voters would have no quorum.
     pub async fn demote(&self, node: NodeId) -> Result<(), ChangeError> {
         self.lose(node, true).await
     }
 
-    /// Removes a member from the group. A leader that is to remove itself transfers its leadership first and answers
-    /// [`ChangeError::NotLeader`] with its successor.
+    /// Removes a member from the group. If the leader is asked to remove itself, it transfers leadership instead and
+    /// returns [`ChangeError::NotLeader`] with the new leader.
     ///
     /// # Errors
-    /// Refused with `CONTROL_LAST_VOTER` and `QUORUM_WOULD_BE_LOST` if the rest would have no majority.
+    /// Rejected with `CONTROL_LAST_VOTER` or `QUORUM_WOULD_BE_LOST` if the remaining voters would have no quorum.
     pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
         self.lose(node, false).await
     }
@@ -90,12 +90,13 @@ impl Consensus {
         self.change(|view| view.check_removal(node), changes, keep_learning).await
     }
 
-    /// Transfers leadership to the voter that is least behind, and returns it once it leads. Nothing acknowledged is
-    /// lost, and proposals meanwhile are answered with [`ProposeError::NotLeader`](crate::ProposeError::NotLeader).
+    /// Transfers leadership to the most up-to-date voter, and returns the new leader once it has taken over. No
+    /// acknowledged entry is lost. During the transfer, proposals fail with
+    /// [`ProposeError::NotLeader`](crate::ProposeError::NotLeader).
     ///
     /// # Errors
-    /// Refused with `CONTROL_NO_SUCCESSOR` if no other voter answers; unknown if none took over in time, in which case
-    /// the others elect a leader, perhaps this one again.
+    /// Rejected with `CONTROL_NO_SUCCESSOR` if no other voter responds. The outcome is unknown if no voter took over in
+    /// time. In that case the members hold an election, which this member may win again.
     pub async fn step_down(&self) -> Result<NodeId, ChangeError> {
         let _changing = self.0.changing.try_lock().map_err(|_| in_progress())?;
         let (_, successor) = self.agreeing(MembershipView::transfer_target).await?;
@@ -113,8 +114,8 @@ impl Consensus {
         }
     }
 
-    /// Runs `check`, and repeats it after each heartbeat while it refuses and some member is silent. A new leader has
-    /// no answers yet, so such a refusal is final only after an election timeout.
+    /// Runs `check`, and retries after each heartbeat while it fails and some member is unresponsive. A new leader has
+    /// not received any responses yet, so such a failure becomes final only after an election timeout.
     async fn agreeing<T>(
         &self,
         check: impl Fn(&MembershipView) -> Result<T, Refusal>,
@@ -133,7 +134,7 @@ impl Consensus {
         }
     }
 
-    /// Completes a change that the last leader left half done, unless one of this leader is in progress.
+    /// Completes a change that the previous leader left unfinished, unless this leader has its own change in progress.
     pub(super) async fn complete_change(&self) {
         let Ok(_changing) = self.0.changing.try_lock() else { return };
         if let Err(error) = self.complete().await {

@@ -1,5 +1,7 @@
-//! Requests of other members. Everything is checked before the library sees it: whatever arrives, the answer is a
-//! message, and a message that cannot come from a correct member changes nothing.
+//! Handles Raft requests from other members.
+//!
+//! Every request is validated before openraft sees it. Any input gets a response, and a message that a correct member
+//! could not have sent has no effect.
 
 use std::sync::{PoisonError, atomic::Ordering};
 
@@ -28,7 +30,7 @@ use crate::{
     types::{self, Entry, LogId, RecordError, Types},
 };
 
-/// Why a message was refused or failed.
+/// Why a message was rejected or could not be processed.
 struct Failure {
     code: &'static str,
     message: String,
@@ -67,7 +69,7 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Whether `from` may send this `vote`: only its own, as the leader or as a candidate.
+/// Checks that `vote` is the sender's own, as the leader if `leads` is set and as a candidate otherwise.
 fn check_speaker(from: NodeId, vote: VoteRecord, leads: bool) -> Result<(), Failure> {
     if vote.node == from && vote.granted == leads {
         return Ok(());
@@ -77,7 +79,8 @@ fn check_speaker(from: NodeId, vote: VoteRecord, leads: bool) -> Result<(), Fail
 }
 
 impl Consensus {
-    /// Answers a message that `from`, whose identity the connection has proven, sent by its [`crate::RaftTransport`].
+    /// Handles a message that `from` sent through its [`crate::RaftTransport`], and returns the response. The
+    /// connection must already have authenticated `from`.
     pub async fn handle(&self, from: NodeId, message: Vec<u8>) -> Vec<u8> {
         let answer = match codec::decode(&message) {
             Ok(message) => self.answer(from, message).await,
@@ -131,7 +134,7 @@ impl Consensus {
         }
     }
 
-    /// Refuses what this member does not read, so that its disk stays one that its release can open.
+    /// Rejects data at a format level that this member cannot read, so that its release can always open its disk.
     fn check_level(&self, what: &'static str, bytes: &[u8]) -> Result<(), Failure> {
         let level = codec::level_of(bytes);
         if level <= self.0.reads {
@@ -164,7 +167,7 @@ impl Consensus {
         self.note_leader_heard();
         self.check_applied(previous_id, &request.entries)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous_id);
-        // A new leader names no commit, or an old one, until it has committed an entry of its own term.
+        // A new leader reports no commit index, or an old one, until it has committed an entry of its own term.
         let is_present =
             last >= request.leader_commit && last.is_some_and(|last| types::log_position(&last).term == vote.term);
         Ok(match self.0.raft.append_entries(request).await? {
@@ -182,8 +185,9 @@ impl Consensus {
         })
     }
 
-    /// Refuses entries whose time is far ahead of this member's clock, and with them their leader, so that the others
-    /// elect another one. The cluster's time never goes back, so a majority's clocks have to agree before it moves.
+    /// Rejects entries whose timestamp is far ahead of this member's clock. Their leader is rejected too, so that the
+    /// others elect a new one. Cluster time never goes backward, so the clocks of a quorum must agree before it
+    /// advances.
     ///
     /// Committed entries are accepted, because then this member's clock is the one that is wrong. Entries of earlier
     /// terms are accepted too, because their leader's clock may have been corrected since.
@@ -209,7 +213,7 @@ impl Consensus {
         self.check_clock(leader)
     }
 
-    /// Refuses a member whose clock was found to be ahead, for the duration of a few elections.
+    /// Rejects a member for the duration of a few elections after its clock was found to be ahead.
     fn check_clock(&self, from: NodeId) -> Result<(), Failure> {
         let known = *self.0.clock_ahead.lock().unwrap_or_else(PoisonError::into_inner);
         match known {
@@ -226,8 +230,8 @@ impl Consensus {
         *self.0.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// No leader can have another entry where one is applied. A leader that claims so has lost its disk or is faulty,
-    /// and is refused rather than followed.
+    /// Rejects a leader whose log conflicts with an entry that is already applied. This is impossible in correct Raft,
+    /// so such a leader has lost its disk or is faulty.
     fn check_applied(&self, previous: Option<LogId>, entries: &[Entry]) -> Result<(), Failure> {
         let Some(applied) = self.0.state_machine.last() else { return Ok(()) };
         let claimed = previous.into_iter().chain(entries.iter().map(|entry| entry.log_id));
@@ -284,7 +288,7 @@ impl Consensus {
             ChunkResult::Refused(found) => return Err(Failure::refused(found)),
             ChunkResult::Whole(data) => data,
         };
-        // A snapshot that cannot be read would end this member once the library has it.
+        // Validate the snapshot first, because an unreadable snapshot would stop this member once openraft has it.
         self.check_level("state", &data)?;
         codec::decode::<ClusterState>(&data).map_err(RecordError::Wire)?;
         let answer = self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: data }).await?;

@@ -1,4 +1,4 @@
-//! The group as people and the leader's own decisions see it.
+//! Reports the status of the Raft group, for display and for the leader's membership checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,13 +15,13 @@ use crate::{cause::TermCause, error::ChangeError, quorum::MembershipView, types:
 /// The current role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum MemberRole {
-    /// It leads, as far as it knows.
+    /// The member believes that it is the leader.
     Leader,
-    /// It votes and follows.
+    /// A voting member that follows the leader.
     Follower,
     /// It is a candidate in an election.
     Candidate,
-    /// It has no vote, or no group yet.
+    /// A non-voting member, or a node that is not in a group yet.
     Learner,
     Stopped,
 }
@@ -29,13 +29,14 @@ pub enum MemberRole {
 /// Another member, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct FollowerStatus {
-    /// The last entry that is known to be equal there.
+    /// The last entry that is known to be replicated on the member.
     pub matched: Option<u64>,
-    /// Entries that it is behind.
+    /// How many entries the member is behind.
     pub lag_entries: u64,
-    /// How long ago the last message that it answered was sent, in ms; `None` if it never answered this leader.
+    /// The time in ms since the last acknowledged message was sent, or `None` if the member has never responded to this
+    /// leader.
     pub silent_ms: Option<u64>,
-    /// How long ago it was found to have lost entries that it had acknowledged, in ms.
+    /// The time in ms since the member was found to have lost entries that it had acknowledged.
     pub reverted_ms: Option<u64>,
 }
 
@@ -45,37 +46,37 @@ pub struct RaftStatus {
     /// This node.
     pub me: NodeId,
     pub role: MemberRole,
-    /// The leader, as far as known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The newest term.
+    /// The current term.
     pub term: u64,
-    /// Why it began.
+    /// Why the term started.
     pub cause: TermCause,
-    /// The node that it gave its vote to in the newest term.
+    /// The node that this member voted for in the current term.
     pub voted_for: NodeId,
-    /// The end of the log here.
+    /// The last entry in the local log.
     pub last_log: Option<u64>,
     /// The last entry known to be committed.
     pub committed: Option<u64>,
-    /// The last entry applied here.
+    /// The last entry applied locally.
     pub applied: Option<u64>,
     /// The last entry in the snapshot.
     pub snapshot: Option<u64>,
     /// The last entry that was removed from the log.
     pub purged: Option<u64>,
-    /// The members that vote, with their addresses.
+    /// The voting members and their addresses.
     pub voters: BTreeMap<NodeId, String>,
-    /// The members without a vote, with their addresses.
+    /// The non-voting members and their addresses.
     pub learners: BTreeMap<NodeId, String>,
-    /// Whether a change of the members is half done.
+    /// Whether a membership change is in progress.
     pub changing: bool,
-    /// The other members; on the leader only.
+    /// The other members. Only the leader reports them.
     pub followers: BTreeMap<NodeId, FollowerStatus>,
     /// Why the member has stopped, if it has.
     pub stopped: Option<String>,
 }
 
-/// Whether a member has answered a message of this age or younger.
+/// Whether a member has acknowledged a message that was sent no more than `bound` ago.
 fn is_live(silence: Option<Duration>, bound: Duration) -> bool {
     silence.is_some_and(|silence| silence <= bound)
 }
@@ -142,7 +143,7 @@ impl Consensus {
         }
     }
 
-    /// The members, if this one leads.
+    /// Returns the membership, or an error if this member is not the leader.
     pub(super) fn leader_view(&self) -> Result<MembershipView, ChangeError> {
         let metrics = self.metrics();
         if let Err(fatal) = &metrics.running_state {

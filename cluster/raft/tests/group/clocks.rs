@@ -1,4 +1,4 @@
-//! The cluster's time never goes back, so it moves only as far as a majority's clocks agree.
+//! Tests that cluster time, which never goes backward, advances only as far as the clocks of a quorum agree.
 
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ fn a_leader_whose_clock_is_far_ahead_is_replaced_and_its_time_forgotten() {
     });
 }
 
-// The log may hold times from before the clocks were set right. After a restart no leader knows yet that they are
-// committed, and it sends the later half of its log again to learn what the others have.
+// The log may hold timestamps from before the clocks were corrected. After a restart the leader does not know yet that
+// they are committed, and it resends the later half of its log to find out what the others have.
 #[test]
 fn times_of_earlier_terms_are_no_reason_to_refuse_a_leader() {
     world(33, |world| async move {

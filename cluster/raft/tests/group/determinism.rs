@@ -1,4 +1,4 @@
-//! One seed is one world.
+//! Tests that the same random seed always produces the same run.
 
 use postroad_raft::Retention;
 

@@ -1,4 +1,4 @@
-//! A disk in memory.
+//! An in-memory disk that loses unsynced writes in a crash.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use postroad_store::{Disk, DiskFile};
 
 use crate::support::lock;
 
-/// The files of one node; what was not synced is lost in a crash.
+/// The files of one node. Unsynced writes are lost in a crash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemoryDisk(Arc<Mutex<Files>>);
 

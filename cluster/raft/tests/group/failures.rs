@@ -1,4 +1,4 @@
-//! Crashes, partitions and restarts lose nothing that was acknowledged.
+//! Tests that crashes, partitions and restarts lose no acknowledged entry.
 
 use std::time::Duration;
 
@@ -101,10 +101,10 @@ fn a_leader_without_a_majority_decides_nothing() {
     world(13, |world| async move {
         let mut world = world.group(3).await;
         world.isolate(node(1));
-        // While its lease lasts it accepts the proposal, and cannot tell its outcome.
+        // While its leader lease lasts, the node accepts the proposal but cannot determine the outcome.
         let first = alone(&world, 1).await;
         assert!(matches!(first, Err(ProposeError::Unknown { .. })), "{first:?}");
-        // Later it refuses at once.
+        // After that, it rejects proposals immediately.
         let later = alone(&world, 1).await;
         assert!(matches!(later, Err(ProposeError::NotLeader { leader: None })), "{later:?}");
         assert!(world.member(node(1)).read_index().await.is_err());
@@ -126,7 +126,7 @@ fn a_member_that_was_cut_off_disturbs_nobody() {
         sleep(Duration::from_secs(20)).await;
         world.heal();
         sleep(Duration::from_secs(5)).await;
-        // Without pre-votes its term would have grown with every election.
+        // Without pre-vote, the node's term would have grown with every election.
         let after = world.status(node(1));
         assert_eq!((after.leader, after.term), (before.leader, before.term));
         world.propose_some(1).await;

@@ -1,16 +1,16 @@
-//! Whole groups in one process: a network with delays, losses and partitions, disks that lose what was not synced, and
-//! crashes.
+//! Tests that run complete Raft groups in one process. The simulated network delays, drops and partitions messages,
+//! nodes crash, and disks lose unsynced writes.
 //!
-//! | file             | what it proves                                                               |
-//! |------------------|------------------------------------------------------------------------------|
-//! | `support.rs`     | the world: network, crashes, and checks on everything that is applied        |
-//! | `disk.rs`        | the world's disks, which lose what was not synced                            |
-//! | `members.rs`     | the members of the group, and that no change loses the majority              |
-//! | `failures.rs`    | crashes, partitions and restarts lose nothing that was acknowledged          |
-//! | `retention.rs`   | snapshots, purged logs, members that were away long, sizes of messages       |
-//! | `messages.rs`    | whatever arrives is answered, and changes nothing it must not                |
-//! | `clocks.rs`      | one wrong clock does not move the cluster's time                             |
-//! | `determinism.rs` | one seed is one world                                                        |
+//! | file             | contents                                                                   |
+//! |------------------|----------------------------------------------------------------------------|
+//! | `support.rs`     | the harness: network, crashes, and invariant checks on every applied entry |
+//! | `disk.rs`        | the harness's disks, which lose unsynced writes                            |
+//! | `members.rs`     | membership changes, none of which may lose quorum                          |
+//! | `failures.rs`    | crashes, partitions and restarts lose no acknowledged entry                |
+//! | `retention.rs`   | snapshots, log purging, long absences and message sizes                    |
+//! | `messages.rs`    | every message gets a response, and invalid messages have no effect         |
+//! | `clocks.rs`      | one wrong clock does not advance cluster time                              |
+//! | `determinism.rs` | the same random seed always produces the same run                          |
 
 mod clocks;
 mod determinism;

@@ -1,4 +1,4 @@
-//! The members of the group, and that no change loses the majority.
+//! Tests of membership changes, including that no change loses quorum.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ fn one_to_seven_vote_and_no_more() {
     });
 }
 
-// Whoever is left alone must not name a leader, whether it led, followed, or has just started.
+// A member that is left alone must not report a leader, whether it was the leader, was a follower or has just started.
 #[test]
 fn without_a_majority_status_names_no_leader() {
     for left in 1..=3 {
@@ -91,7 +91,7 @@ fn leadership_is_transferred_without_loss() {
         world.check().await;
         let cause = world.status(successor).cause;
         assert_eq!(cause, TermCause::Transferred { from: Some(node(1)) });
-        // Only the leader can.
+        // Only the leader can step down.
         let refused = world.member(node(1)).step_down().await;
         assert_eq!(refused, Err(ChangeError::NotLeader { leader: Some(successor) }));
     });
@@ -119,7 +119,7 @@ fn no_removal_loses_the_majority() {
         assert_eq!(code(leader.remove(other).await), "QUORUM_WOULD_BE_LOST");
         assert_eq!(code(leader.demote(other).await), "QUORUM_WOULD_BE_LOST");
         assert_eq!(code(leader.remove(node(9)).await), "CONTROL_NOT_A_MEMBER");
-        // The dead one may be removed, and then one of two, but never the last.
+        // The dead voter can be removed, and then one of the remaining two, but never the last voter.
         leader.remove(node(3)).await.unwrap();
         world.propose_some(2).await;
         leader.demote(other).await.unwrap();
@@ -150,7 +150,7 @@ fn a_leader_that_is_to_be_removed_transfers_first() {
     });
 }
 
-// The beginning of the log says that n1 votes alone.
+// The first entries of the log list n1 as the only voter.
 #[test]
 fn a_founder_that_returns_does_not_lead_the_past() {
     for restarts in [false, true] {
@@ -188,7 +188,7 @@ fn a_founder_that_returns_does_not_lead_the_past() {
     }
 }
 
-// The log says first that n2 votes with n1, and later that it votes alone.
+// The log first lists n1 and n2 as voters, and later only n2.
 #[test]
 fn a_returning_member_remembers_over_a_restart_that_it_is_behind() {
     world(9, |world| async move {

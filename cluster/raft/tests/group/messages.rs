@@ -1,4 +1,4 @@
-//! Whatever arrives is answered, and changes nothing it must not.
+//! Tests that every incoming message gets a response, and that invalid messages have no effect.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ fn append(vote: VoteRecord, previous: Option<LogPosition>, entries: Vec<Vec<u8>>
     RaftRequest::Append { vote, previous, entries, committed: None }
 }
 
-/// One message of each kind, as a correct member could send it to a group of term 1.
+/// One valid message of each kind, as a correct member could send it to a group in term 1.
 fn sound() -> Vec<RaftRequest> {
     let place = LogPosition { term: 1, index: 3 };
     let candidate = VoteRecord { term: 2, node: node(2), granted: false };
@@ -64,7 +64,7 @@ fn what_no_correct_member_sends_is_refused() {
         let far = LogPosition { term: 9, index: 3 };
         let placed = |message: &RaftRequest| codec::encode(message);
         for bad in [
-            // In another member's name, or of a candidate as leader and the other way round.
+            // Messages that impersonate another member, or that mix up the leader and candidate roles.
             append(leads(9, 3), None, vec![]),
             append(VoteRecord { granted: false, ..leads(9, 2) }, None, vec![]),
             RaftRequest::Vote { vote: leads(9, 2), last: None, handed_over: true },
@@ -82,13 +82,13 @@ fn what_no_correct_member_sends_is_refused() {
             append(leads(9, 2), None, vec![record(1, 1)]),
             append(leads(9, 2), None, vec![record(10, 0)]),
             append(leads(9, 2), None, vec![vec![1, 2, 3]]),
-            // Another history than the one that was applied.
+            // A history that conflicts with the applied entries.
             append(leads(9, 2), None, vec![record(9, 0)]),
             append(leads(9, 2), Some(far), vec![record(9, 4)]),
         ] {
             let answer = ask(&world, node(2), &bad).await;
             assert!(is_refused(&answer), "{bad:?} was answered by {answer:?}");
-            // Nor does a member send itself messages.
+            // A member also rejects messages that claim to come from itself.
             assert!(is_refused(&ask(&world, node(1), &bad).await), "{:?}", placed(&bad));
         }
         let status = world.status(node(1));
@@ -98,7 +98,7 @@ fn what_no_correct_member_sends_is_refused() {
     });
 }
 
-// A new leader names no commit, so only the term of an entry shows whether it is of the present.
+// A new leader reports no commit index, so only the term of an entry shows whether the member has caught up.
 #[test]
 fn a_member_stands_for_election_only_after_an_entry_of_its_leaders_term() {
     for (term, stands) in [(1, false), (3, true)] {

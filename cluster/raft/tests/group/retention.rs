@@ -1,4 +1,4 @@
-//! Snapshots, purged logs, members that were away long, and the sizes of messages.
+//! Tests of snapshots, log purging, members that return after a long absence, and message sizes.
 
 use postroad_cluster::{
     command::{Action, Command},
@@ -27,7 +27,7 @@ fn a_member_that_was_away_long_gets_a_snapshot() {
         world.propose_some(1).await;
         world.check().await;
         assert!(world.installs() > before);
-        // It can lead with that snapshot, also after a restart of all.
+        // The member can become the leader with that snapshot, even after all members restart.
         for one in world.running() {
             world.crash(one).await;
         }
@@ -83,7 +83,7 @@ fn messages_stay_small_whatever_a_member_has_missed() {
         let mut world = world.group(3).await;
         world.crash(node(3)).await;
         for _ in 0..12 {
-            // Refused by the state machine, but entries all the same.
+            // The state machine rejects these commands, but they are still log entries.
             assert!(world.propose(long(RAFT_COMMAND_BYTES_MAX - 100)).await.refusal().is_some());
         }
         world.start(node(3)).await;

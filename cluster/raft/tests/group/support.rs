@@ -1,4 +1,4 @@
-//! The world of these tests: every member on one thread and one paused clock, with checks of every step.
+//! The test harness, which runs all members on one thread with one paused clock and checks invariants at every step.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,7 @@ pub(crate) const TIMING: Timeouts = Timeouts {
     election_max: Duration::from_millis(400),
 };
 
-/// The longest that a condition may take to become true, in virtual time.
+/// The maximum time to wait for a condition, in virtual time.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -44,7 +44,7 @@ pub(crate) fn node(number: u64) -> NodeId {
     NodeId(number)
 }
 
-/// Runs `body` in a world of its own, on a thread of its own.
+/// Runs `body` in a new simulation on its own thread.
 #[expect(clippy::disallowed_methods, reason = "a seed's thread is the world, nothing else runs beside it")]
 pub(crate) fn world<T, F>(seed: u64, body: impl FnOnce(World) -> F + Send + 'static) -> T
 where
@@ -71,7 +71,7 @@ struct Wire {
 }
 
 impl Wire {
-    /// How long a message takes, or that it is lost.
+    /// Returns the latency of a message, or `None` if the message is lost.
     fn delay(&mut self, from: NodeId, to: NodeId) -> Option<Duration> {
         self.messages += 1;
         let delay = Duration::from_micros(self.generator.random_range(500..4_000));
@@ -137,7 +137,7 @@ impl RaftTransport for Sender {
 
 // ---- checks
 
-/// What every member did, and every contradiction.
+/// Records what every member did, and every invariant violation.
 #[derive(Default)]
 struct Checks {
     entries: BTreeMap<u64, (u64, u64)>,
@@ -191,7 +191,7 @@ impl Observer for Watcher {
     }
 }
 
-// ---- world
+// ---- harness
 
 #[derive(Debug)]
 struct NoEntropy;
@@ -202,7 +202,7 @@ impl Entropy for NoEntropy {
     }
 }
 
-/// What every member's clock shows.
+/// The wall time on every member's clock.
 pub(crate) const WALL: WallTime = WallTime(2_000_000);
 
 #[derive(Debug)]
@@ -222,7 +222,7 @@ impl Clock for FixedClock {
     }
 }
 
-/// A group and everything around it.
+/// A Raft group with its simulated network and disks.
 pub(crate) struct World {
     shared: Arc<Shared>,
     disks: BTreeMap<NodeId, MemoryDisk>,
@@ -252,7 +252,7 @@ impl World {
         }
     }
 
-    /// A group of `count` voters, created and with a leader.
+    /// Creates a group of `count` voters with a leader.
     pub(crate) async fn group(mut self, count: u64) -> Self {
         self.start(node(1)).await;
         self.member(node(1)).init("n1:9443".to_owned()).await.unwrap();
@@ -295,7 +295,7 @@ impl World {
         lock(&self.shared.members).0.insert(node, (incarnation, member));
     }
 
-    /// The node stops at once, and what was not synced is lost.
+    /// Stops the node immediately. Unsynced writes are lost.
     pub(crate) async fn crash(&mut self, node: NodeId) {
         self.disks[&node].crash();
         let gone = lock(&self.shared.members).0.remove(&node);
@@ -303,14 +303,14 @@ impl World {
         member.shutdown().await;
     }
 
-    /// The node starts anew with an empty disk, as a control node that has had another role meanwhile.
+    /// Restarts the node with an empty disk, like a control node that had another role in the meantime.
     pub(crate) async fn forget(&mut self, node: NodeId) {
         self.crash(node).await;
         self.disks.remove(&node);
         self.start(node).await;
     }
 
-    /// The last handle of a member is dropped without a shutdown.
+    /// Drops the last handle of a member without shutting it down.
     pub(crate) fn abandon(&mut self, node: NodeId) {
         lock(&self.shared.members).0.remove(&node).expect("it runs");
     }
@@ -337,14 +337,14 @@ impl World {
         self.member(node).status()
     }
 
-    /// No message passes between `one` and the rest any more.
+    /// Blocks all messages between `one` and the other members.
     pub(crate) fn isolate(&self, one: NodeId) {
         for other in self.disks.keys().copied().filter(|other| *other != one) {
             lock(&self.shared.wire).cut.extend([(one, other), (other, one)]);
         }
     }
 
-    /// No message passes from `from` to `to` any more; the other direction stays.
+    /// Blocks messages from `from` to `to`. The other direction still works.
     pub(crate) fn cut(&self, from: NodeId, to: NodeId) {
         lock(&self.shared.wire).cut.insert((from, to));
     }
@@ -366,7 +366,7 @@ impl World {
         }
     }
 
-    /// The leader, confirmed by a read with a majority.
+    /// Returns the leader, confirmed by a quorum read.
     pub(crate) async fn leader(&self) -> Consensus {
         let mut found = None;
         self.wait("there is a leader", async || {
@@ -383,7 +383,7 @@ impl World {
         found.expect("waited for")
     }
 
-    /// Proposes until it is acknowledged, as a client would whose command may be repeated.
+    /// Retries a proposal until it is acknowledged, like a client with an idempotent command.
     pub(crate) async fn propose(&mut self, action: Action) -> Outcome {
         let begin = Instant::now();
         loop {
@@ -410,7 +410,7 @@ impl World {
         }
     }
 
-    /// Every running member has everything that was acknowledged, and no check has failed.
+    /// Asserts that every running member has all acknowledged entries and that no invariant was violated.
     pub(crate) async fn check(&self) {
         let last = self.acknowledged.last().copied().unwrap_or_default();
         self.wait("all members have everything", async || {
