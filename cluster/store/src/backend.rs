@@ -1,4 +1,4 @@
-//! redb's storage on a file of the disk port, and the latch that closes a database after its first failure.
+//! A redb storage backend on top of the disk port, and the latch that closes a database after its first failure.
 
 use std::{
     io,
@@ -9,11 +9,13 @@ use redb::StorageBackend;
 
 use crate::{disk::DiskFile, error::StoreError};
 
-/// The bytes before redb's own first page: our header, padded to a page so that redb's pages stay aligned.
+/// The offset of redb's first page. Our header is padded to a full page so that redb's pages stay aligned.
 pub(crate) const HEADER_BYTES: u64 = 4_096;
 
-/// Remembers the first failure of a database. After a failed write or sync the content of the disk is unknown, and a
-/// later sync that succeeds proves nothing (Linux drops the pages that it could not write), so this instance tries nothing again.
+/// Remembers the first failure of a database, after which this instance performs no more I/O.
+///
+/// After a failed write or sync, the content of the disk is unknown. A later successful sync proves nothing, because
+/// Linux drops the pages that it could not write.
 #[derive(Debug)]
 pub(crate) struct FailureLatch {
     file: &'static str,
@@ -25,7 +27,7 @@ impl FailureLatch {
         Arc::new(Self { file, first: OnceLock::new() })
     }
 
-    /// An error if the database is closed.
+    /// Returns an error if the database is closed.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         match self.first.get() {
             None => Ok(()),
@@ -35,10 +37,10 @@ impl FailureLatch {
         }
     }
 
-    /// Closes the database; returns the first failure, which may be an earlier one than `error`.
+    /// Closes the database and returns its first failure, which may be older than `error`.
     pub(crate) fn close(&self, error: StoreError) -> StoreError {
         let first = self.first.get_or_init(|| {
-            // A full disk is met again at every new try, so its callers log it.
+            // A full disk fails again on every retry, so the callers decide when to log it.
             if !error.is_full() {
                 tracing::error!(file = self.file, code = %error.code(), %error, "the store is closed after a failure");
             }
@@ -56,7 +58,7 @@ impl FailureLatch {
     }
 }
 
-/// The cause alone: the error around it already has the advice.
+/// Returns only the cause of an error, because the enclosing error already includes advice.
 fn tail(error: &StoreError) -> String {
     match error {
         StoreError::Disk { tried, found, .. } | StoreError::Full { tried, found, .. } => {
@@ -67,7 +69,7 @@ fn tail(error: &StoreError) -> String {
     }
 }
 
-/// A file of the port as redb's storage, from [`HEADER_BYTES`] on.
+/// Exposes a disk file to redb, starting at the offset [`HEADER_BYTES`].
 #[derive(Debug)]
 pub(crate) struct Backend {
     pub(crate) file: Arc<dyn DiskFile>,

@@ -1,4 +1,5 @@
-//! One database file: how it is created, recognized and opened, and transactions whose failure or panic closes it.
+//! Creates, identifies and opens a database file, and runs its transactions. A failed or panicking transaction closes
+//! the database.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -15,11 +16,12 @@ use crate::{
     error::StoreError,
 };
 
-/// The first bytes of every file of ours; the line ending shows a copy that went through a text mode.
+/// The magic bytes at the start of every file. The line ending detects a copy made in text mode.
 const MAGIC: &[u8; 16] = b"postroad store\r\n";
-/// Where the header names the first release that reads the file's format level, for the programs that do not.
+/// The header field that holds the first release that supports the file's format level. Older releases show it in
+/// errors.
 const RELEASE_AT: std::ops::Range<usize> = 32..32 + limits::RELEASE_CHARS_MAX;
-/// The header is one sector, which a disk writes whole or not at all.
+/// The header fits in one sector, which a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 /// The databases of a node.
@@ -50,9 +52,9 @@ impl Kind {
 /// The content of a file's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Header {
-    /// The file is new, or a crash interrupted its creation: nothing in it was ever acknowledged.
+    /// The file is new, or a crash interrupted its creation. Nothing in it was ever acknowledged.
     Begun,
-    /// The file is complete; redb's database follows, with nothing above this format level in it.
+    /// The file is fully initialized. It contains a redb database with no data above this format level.
     Made(Level),
 }
 
@@ -67,7 +69,7 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// Opens the file of `kind`, creating it with `tables` if it is new and `may_make`.
+    /// Opens the file of `kind`. If the file is new and `may_make` is set, initializes it with `tables`.
     pub(crate) fn open(
         disk: &dyn Disk,
         kind: Kind,
@@ -83,8 +85,9 @@ impl Database {
         }
     }
 
-    /// redb's own creation does not survive a crash: it refuses a file without its magic for good, even if it was never
-    /// used. So our header first marks the file as begun, and as complete only after everything else.
+    /// Initializes a new file. redb's own initialization is not crash-safe: it permanently rejects a file without its
+    /// magic bytes, even if the file was never used. Our header therefore marks the file as `Begun` first, and as
+    /// `Made` last.
     fn make(
         file: &Arc<dyn DiskFile>,
         kind: Kind,
@@ -106,7 +109,7 @@ impl Database {
     fn attach(file: &Arc<dyn DiskFile>, kind: Kind, level: Level) -> Result<Self, StoreError> {
         let name = kind.file();
         let len = file.len().map_err(|error| StoreError::disk(name, "read the length", &error))?;
-        // redb would treat the empty rest as a new database.
+        // redb would treat an empty remainder as a new database.
         if len <= HEADER_BYTES {
             return Err(StoreError::Corrupt { file: name, found: format!("cut off after {len} bytes") });
         }
@@ -116,8 +119,8 @@ impl Database {
     fn attach_redb(file: &Arc<dyn DiskFile>, kind: Kind, level: Level, check: bool) -> Result<Self, StoreError> {
         let latch = FailureLatch::new(kind.file());
         let backend = Backend { file: Arc::clone(file), latch: Arc::clone(&latch) };
-        // Without the check redb trusts a file that was closed properly, and may panic over a damaged one. It reads the
-        // whole file, which a node's databases are small enough for.
+        // Without the integrity check, redb trusts a file that was closed cleanly and may panic if it is corrupt. The
+        // check reads the whole file, which is acceptable because a node's databases are small.
         let redb = guard(&latch, "open the database", || {
             redb::Builder::new()
                 .set_cache_size(kind.cache_bytes())
@@ -128,7 +131,7 @@ impl Database {
         Ok(Self { redb, latch, file: Arc::clone(file), kind, level: Mutex::new(level) })
     }
 
-    /// Opens the file of a closed database again, and repairs it as after a crash.
+    /// Reopens the file of a closed database and runs crash recovery on it.
     pub(crate) fn reopen(&self) -> Result<Self, StoreError> {
         match read_header(&*self.file, self.kind, Level::NEWEST)? {
             Header::Made(level) => Self::attach(&self.file, self.kind, level),
@@ -140,8 +143,8 @@ impl Database {
         *self.level.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Raises the format level in the header, durably. A program that does not read it then refuses the file before it
-    /// changes anything.
+    /// Durably raises the format level in the header. A release that does not support the level then rejects the file
+    /// before modifying it.
     pub(crate) fn raise_level(&self, level: Level) -> Result<(), StoreError> {
         let mut present = self.level.lock().unwrap_or_else(PoisonError::into_inner);
         if level > *present {
@@ -158,15 +161,15 @@ impl Database {
         &self.latch
     }
 
-    /// An error that names this file and closes it: its content is invalid.
+    /// Closes the database because its content is invalid, and returns an error that names the file.
     pub(crate) fn corrupt(&self, found: String) -> StoreError {
         self.latch.close(StoreError::Corrupt { file: self.latch.file(), found })
     }
 
-    /// One durable transaction, in two phases: all of `act`, or nothing.
+    /// Runs `act` in an atomic, durable transaction with a two-phase commit.
     ///
-    /// One phase survives lost sectors too, by checksums alone, and would save one of the two syncs. But its
-    /// checksum is not cryptographic, and entries hold what users write.
+    /// A one-phase commit would save one of the two syncs, and also survives lost sectors by relying on checksums.
+    /// However, those checksums are not cryptographic, and entries contain user-controlled data.
     pub(crate) fn write<T>(
         &self,
         act: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>,
@@ -180,12 +183,12 @@ impl Database {
         })
     }
 
-    /// A view of what is committed now, to be read from by [`Database::read`].
+    /// Opens a read transaction on the committed data, for use with [`Database::read`].
     pub(crate) fn begin_read(&self) -> Result<ReadTransaction, StoreError> {
         guard(&self.latch, "begin to read", || Ok(self.redb.begin_read()?))
     }
 
-    /// Reads from a view.
+    /// Runs `act` in the read transaction `view`.
     pub(crate) fn read<T>(
         &self,
         view: &ReadTransaction,
@@ -195,15 +198,15 @@ impl Database {
     }
 }
 
-/// Whether the file of `kind` is complete, for a program that `reads` up to that level; changes nothing.
+/// Whether the file of `kind` is fully initialized. Fails if its level is above `reads`. The file is not modified.
 pub(crate) fn is_made(disk: &dyn Disk, kind: Kind, reads: Level) -> Result<bool, StoreError> {
     let name = kind.file();
     let file = disk.open(name).map_err(|error| StoreError::disk(name, "open the file", &error))?;
     Ok(read_header(&*file, kind, reads)? != Header::Begun)
 }
 
-/// Runs `act` unless the database is closed, and closes it if `act` fails or panics: after either, what redb holds in
-/// memory cannot be trusted.
+/// Runs `act` unless the database is closed. If `act` fails or panics, the database is closed, because redb's in-memory
+/// state can no longer be trusted.
 fn guard<T>(
     latch: &FailureLatch,
     tried: &'static str,
@@ -251,7 +254,7 @@ fn read_header(file: &dyn DiskFile, kind: Kind, reads: Level) -> Result<Header, 
     let mut sector = [0; SECTOR_BYTES];
     file.read(0, &mut sector[..len.min(SECTOR_BYTES as u64) as usize]).map_err(failed)?;
     if sector == [0; SECTOR_BYTES] {
-        // Only a file as short as this can be one whose first write was lost in a crash.
+        // A zero header is valid only in a file of at most one sector, whose first write was lost in a crash.
         return if len <= SECTOR_BYTES as u64 {
             Ok(Header::Begun)
         } else {
@@ -278,7 +281,7 @@ fn read_header(file: &dyn DiskFile, kind: Kind, reads: Level) -> Result<Header, 
     Ok(if sector[21] == 1 { Header::Made(level) } else { Header::Begun })
 }
 
-/// FNV-1a, 64 bits: enough against accidental damage in 24 bytes.
+/// A 64-bit FNV-1a hash, which is enough to detect accidental corruption in 24 bytes.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3))
 }

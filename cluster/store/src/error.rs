@@ -1,59 +1,59 @@
-//! The errors of the store: each says what was tried, what was found and what to do.
+//! The errors of the store. Each message gives the operation, the cause and the next step.
 
 use std::{fmt, io};
 
 use postroad_cluster::refusal::{Code, code};
 use postroad_core::level::Level;
 
-/// Why the store refused or failed.
+/// Why a store operation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreError {
-    /// The disk failed. The database is closed: see [`StoreError::Closed`].
+    /// The disk failed, and the database is now closed. See [`StoreError::Closed`].
     Disk {
         file: &'static str,
         tried: &'static str,
         /// The system's error.
         found: String,
     },
-    /// The disk has no room. The node's own database opens again once there is some; the others are closed.
+    /// The disk is full. The node database reopens once there is free space, but the other databases stay closed.
     Full {
         file: &'static str,
         tried: &'static str,
         /// The system's error.
         found: String,
     },
-    /// An earlier failure closed this database, since nobody knows how much of the failed write is on the disk. A restart
-    /// reads what is there.
+    /// An earlier failure closed this database, because it is unknown how much of the failed write reached the disk. A
+    /// restart recovers from whatever is on disk.
     Closed {
         file: &'static str,
         /// The first failure.
         reason: String,
     },
-    /// The file is one of ours, but its content is damaged.
+    /// The file is a Postroad database, but its content is corrupt.
     Corrupt { file: &'static str, found: String },
-    /// The file is not a database of ours, or it is another one of ours.
+    /// The file is not a Postroad database, or is the wrong kind of Postroad database.
     Foreign { file: &'static str, found: String },
-    /// The file holds data of a format level that this program does not read.
+    /// The file has a format level that this release cannot read.
     Newer {
         file: &'static str,
         level: Level,
-        /// The first release that reads it, where the file says so.
+        /// The first release that can read the file, if the header records it.
         release: Option<String>,
     },
-    /// The file is gone, while others of this node are there.
+    /// The file is missing, although the node's other files exist.
     Missing { file: &'static str },
-    /// The queue of the writer thread is full; nothing was written. Try again after a while.
+    /// The writer thread's queue is full, and nothing was written. Retry later.
     Busy { file: &'static str },
-    /// A key, value, entry or snapshot exceeds its bound; nothing was written.
+    /// A key, value, entry or snapshot exceeds its size limit, and nothing was written.
     TooLarge {
         /// What is too large.
         what: &'static str,
         /// Its size in bytes.
         bytes: usize,
-        /// The bound in bytes.
+        /// The limit in bytes.
         bytes_max: usize,
     },
-    /// Entries do not continue the log; nothing was written.
+    /// The entries are not contiguous with the log, and nothing was written.
     OutOfOrder {
         /// The next index of the log.
         expected: u64,
@@ -92,8 +92,8 @@ impl StoreError {
         }
     }
 
-    /// A failed sync is never [`Self::Full`]. It reports an earlier write that has failed, whose pages Linux may have
-    /// dropped by now.
+    /// Converts a sync error. The result is never [`Self::Full`], because a failed sync reports an earlier failed write
+    /// whose pages Linux may already have dropped.
     pub(crate) fn sync(file: &'static str, tried: &'static str, error: &io::Error) -> Self {
         Self::Disk { file, tried, found: error.to_string() }
     }
@@ -110,7 +110,7 @@ impl fmt::Display for StoreError {
             Self::Full { file, tried, found } => {
                 write!(f, "{file}: tried to {tried}, but: {found}; make room on the disk of the data directory")
             }
-            // The cause stands last, where `shortened` keeps it.
+            // The cause comes last, where `shortened` preserves it.
             Self::Closed { file, reason } => write!(
                 f,
                 "{file}: closed after a failure, so nothing more is written or read; start the node again once the \

@@ -1,19 +1,19 @@
-//! What a node stores: three redb databases on the disk port. A crash loses no write that was acknowledged.
+//! A node's persistent storage: three redb databases on top of the disk port. A crash loses no acknowledged write.
 //!
-//! Start with [`Databases`], which opens all three. Every method is synchronous, and none holds a transaction when it
-//! returns.
+//! Start with [`Databases`], which opens all three. Every method is synchronous, and no transaction stays open after a
+//! method returns.
 //!
-//! | file            | job                                                                              |
-//! |-----------------|----------------------------------------------------------------------------------|
-//! | `log.rs`        | `log.redb`: the Raft log and vote                                                |
-//! | `state.rs`      | `state.redb`: the snapshot of Raft's state machine                               |
-//! | `node.rs`       | `node.redb`: keys, certificates, accepted snapshots, promises and settings       |
-//! | `time_floor.rs` | the time below which a node's clock never goes                                   |
-//! | `queue.rs`      | queues the writes of a database, and commits them in groups                      |
-//! | `database.rs`   | creates, recognizes and opens a database file, and runs its transactions         |
-//! | `backend.rs`    | puts redb on a file of the port, and closes a database after its first failure   |
-//! | `disk.rs`       | the disk port                                                                    |
-//! | `error.rs`      | [`StoreError`], which says what was tried, what was found and what to do         |
+//! | file            | purpose                                                                        |
+//! |-----------------|--------------------------------------------------------------------------------|
+//! | `log.rs`        | `log.redb`: the Raft log and vote                                              |
+//! | `state.rs`      | `state.redb`: the snapshot of the Raft state machine                           |
+//! | `node.rs`       | `node.redb`: keys, certificates, accepted snapshots, promises and settings     |
+//! | `time_floor.rs` | the lower bound on a node's trusted time                                       |
+//! | `queue.rs`      | queues the writes to a database and commits them in groups                     |
+//! | `database.rs`   | creates, identifies and opens a database file, and runs its transactions       |
+//! | `backend.rs`    | adapts the disk port to redb, and closes a database after its first failure    |
+//! | `disk.rs`       | the disk port                                                                  |
+//! | `error.rs`      | [`StoreError`], whose messages give the operation, the cause and the next step |
 
 mod backend;
 mod database;
@@ -49,28 +49,28 @@ pub struct Databases {
 }
 
 impl Databases {
-    /// Opens `log.redb`, `state.redb` and `node.redb` of `disk`, creating them on a new disk. If a crash interrupts
-    /// that, the next call starts over.
+    /// Opens `log.redb`, `state.redb` and `node.redb` on `disk`, and creates them if the disk is new. If a crash
+    /// interrupts the creation, the next call starts over.
     ///
     /// # Errors
-    /// [`StoreError::Missing`] if `node.redb` is there and another file is not. A node that started with its old
+    /// [`StoreError::Missing`] if `node.redb` exists but another file does not. A node that started with its old
     /// identity and an empty log would have forgotten its vote, and could vote twice.
     ///
-    /// [`StoreError::Foreign`], [`StoreError::Corrupt`] and [`StoreError::Disk`] name the file. No file is changed
-    /// then, except that one of them may have been repaired after a crash.
+    /// [`StoreError::Foreign`], [`StoreError::Corrupt`] and [`StoreError::Disk`] name the affected file. In these cases
+    /// no file is modified, except by crash recovery.
     pub fn open(disk: &dyn Disk, writing: WriteMode) -> Result<Self, StoreError> {
         Self::open_reading(disk, writing, Level::NEWEST)
     }
 
-    /// Like [`Databases::open`], for a program that reads the format levels up to `reads`.
+    /// Like [`Databases::open`], for a release that supports the format levels up to `reads`.
     ///
     /// # Errors
-    /// Also [`StoreError::Newer`], before any file is opened as a database.
+    /// Also returns [`StoreError::Newer`], before any file is opened as a database.
     pub fn open_reading(disk: &dyn Disk, writing: WriteMode, reads: Level) -> Result<Self, StoreError> {
         // `node.redb` is created last, so that its presence means that all three are complete.
         let is_new = !database::is_made(disk, database::Kind::Node, reads)?;
         if !is_new {
-            // Only the error matters: it refuses the state of a later release before the log is opened.
+            // Only the error matters here. It rejects state from a newer release before the log is opened.
             database::is_made(disk, database::Kind::State, reads)?;
         }
         Ok(Self {
@@ -80,11 +80,11 @@ impl Databases {
         })
     }
 
-    /// Checks that this program can read the files of `disk`. It reads only their headers, so another process may have
+    /// Checks that this release can read the files on `disk`. It reads only their headers, so another process may have
     /// them open.
     ///
     /// # Errors
-    /// [`StoreError::Newer`], [`StoreError::Foreign`] and the failures of the disk.
+    /// [`StoreError::Newer`], [`StoreError::Foreign`], or a disk error.
     pub fn check_headers(disk: &dyn Disk) -> Result<(), StoreError> {
         for kind in [database::Kind::Node, database::Kind::State, database::Kind::Log] {
             database::is_made(disk, kind, Level::NEWEST)?;

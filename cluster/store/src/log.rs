@@ -1,5 +1,5 @@
-//! The Raft log and vote in `log.redb`: entries are readable as soon as they are appended, and durable when `done` is
-//! called.
+//! Stores the Raft log and vote in `log.redb`. Entries are readable as soon as they are appended, and durable once
+//! their `done` callback is called.
 
 use std::{
     collections::BTreeMap,
@@ -27,15 +27,15 @@ const CATCHING_UP: &str = "catching up";
 /// An entry: its index and its bytes.
 type Entry = (u64, Vec<u8>);
 
-/// The Raft log. Cloning shares it; the last clone dropped commits what is queued.
+/// The Raft log. Clones share the same log, and dropping the last clone commits all queued operations.
 ///
-/// Votes, appended entries, truncations and purges share one ordered queue: after a crash the log is as it was after
-/// some call of that order, at the earliest the last one whose `done` was called with `Ok`. Every `done` is called
-/// exactly once, also when the method itself returns an error.
+/// Votes, appends, truncations and purges share one ordered queue. After a crash, the log reflects a prefix of that
+/// queue that includes every operation whose `done` callback received `Ok`. Every `done` is called exactly once, even
+/// if the method itself returns an error.
 ///
-/// When the queue is full a call waits until the writer thread takes it, which it does after each commit. A refusal
-/// would end the Raft node, which cannot handle an append that fails; and waiting is what a leader on a slow disk
-/// should do. A commit that takes longer than [`limits::STORE_TIMEOUT`] counts as a failed disk.
+/// When the queue is full, a call blocks until the writer thread drains the queue, which it does after each commit.
+/// Returning an error would stop the Raft node, which cannot handle a failed append, and a leader with a slow disk
+/// should wait anyway. A commit that takes longer than [`limits::STORE_TIMEOUT`] is treated as a disk failure.
 #[derive(Clone)]
 pub struct LogStore {
     queue: Arc<Queue<LogCommitter>>,
@@ -56,17 +56,18 @@ enum Operation {
     Clear,
 }
 
-/// The log as its callers see it; the database may lag.
+/// The in-memory view of the log that callers see. The database may lag behind it.
 #[derive(Default)]
 struct Memory {
-    /// The first and last index of the log, if it has entries. Entries of the database outside of it do not count.
+    /// The first and last index of the log, if it has entries. Database entries outside this range are ignored.
     range: Option<(u64, u64)>,
-    /// The end of the log that may not be durable yet, each entry with the number of its operation.
+    /// The tail of the log that may not be durable yet. Each entry carries the number of the operation that appended
+    /// it.
     unsynced: BTreeMap<u64, (u64, Arc<[u8]>)>,
     purged: Option<Entry>,
     vote: Option<Vec<u8>>,
     committed: Option<Vec<u8>>,
-    /// Whether `committed` is newer than the database's.
+    /// Whether `committed` is newer than the value in the database.
     committed_waits: bool,
     is_catching_up: bool,
     /// Whether `is_catching_up` differs from the value in the database.
@@ -74,7 +75,7 @@ struct Memory {
 }
 
 impl Memory {
-    /// The next index of the log, if it must be a certain one.
+    /// The index that the next entry must have, or `None` if the log is empty.
     fn next(&self) -> Option<u64> {
         self.range.map(|(_, last)| last + 1)
     }
@@ -84,7 +85,8 @@ impl Memory {
         let mut next = self.next();
         for (found, _) in entries {
             let expected = next.unwrap_or(lowest);
-            // An empty log may begin anywhere after what was purged; u64::MAX is no index, so that `next` exists.
+            // An empty log may start at any index after the purged ones. `u64::MAX` is rejected so that `next` cannot
+            // overflow.
             let fits = if next.is_none() { *found >= expected } else { *found == expected };
             if !fits || *found == u64::MAX {
                 return Err(StoreError::OutOfOrder { expected, found: *found });
@@ -128,8 +130,8 @@ impl LogStore {
         Ok(Self { queue: Arc::new(Queue::new(LogCommitter { database, memory }, writing)?) })
     }
 
-    /// Appends entries, each (index, bytes) one index after the last, to the log. They are readable as soon as this
-    /// returns. An entry has at most [`postroad_core::limits::MESSAGE_BYTES_MAX`] bytes.
+    /// Appends `(index, bytes)` entries, whose indexes must be consecutive. They are readable as soon as this returns.
+    /// An entry may have at most [`postroad_core::limits::MESSAGE_BYTES_MAX`] bytes.
     pub fn append(&self, entries: Vec<(u64, Vec<u8>)>, done: Done) -> Result<(), StoreError> {
         let too_large = entries.iter().find(|(_, bytes)| bytes.len() > postroad_core::limits::MESSAGE_BYTES_MAX);
         if let Some((_, bytes)) = too_large {
@@ -153,7 +155,7 @@ impl LogStore {
         })
     }
 
-    /// Saves the vote, in the same order as the entries.
+    /// Saves the vote. The write is ordered with respect to the entries.
     pub fn save_vote(&self, vote: Vec<u8>, done: Done) -> Result<(), StoreError> {
         self.submit(vote.len(), done, move |memory, push, done| {
             memory.vote = Some(vote.clone());
@@ -162,13 +164,13 @@ impl LogStore {
         })
     }
 
-    /// The vote saved last, durable or not.
+    /// Returns the most recently saved vote, which may not be durable yet.
     pub fn vote(&self) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(self.memory()?.vote.clone())
     }
 
-    /// Saves up to where the log is committed. It is written with the next operation or at the end, so that after a
-    /// crash it may be older; it never waits.
+    /// Saves the commit index without blocking. It is written with the next operation or on close, so it may be stale
+    /// after a crash.
     pub fn save_committed(&self, committed: Vec<u8>) -> Result<(), StoreError> {
         let mut memory = self.memory()?;
         memory.committed = Some(committed);
@@ -176,12 +178,12 @@ impl LogStore {
         Ok(())
     }
 
-    /// What [`LogStore::save_committed`] saved last.
+    /// Returns the value that was last passed to [`LogStore::save_committed`].
     pub fn committed(&self) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(self.memory()?.committed.clone())
     }
 
-    /// Saves whether the log has yet to reach the present of its group. It is written with the next operation.
+    /// Saves whether the log is still catching up with its group. The flag is written with the next operation.
     #[doc(hidden)]
     pub fn set_catching_up(&self, is_catching_up: bool) -> Result<(), StoreError> {
         let mut memory = self.memory()?;
@@ -195,7 +197,8 @@ impl LogStore {
         Ok(self.memory()?.is_catching_up)
     }
 
-    /// The entries of `[from, until)` that exist, in order, as many as `bytes_max` holds, but at least one.
+    /// Returns the entries in `[from, until)` in order, up to `bytes_max` bytes. The first entry is returned even if it
+    /// is larger.
     pub fn entries(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let memory = self.memory()?;
         let Some((first, last)) = memory.range else { return Ok(Vec::new()) };
@@ -204,12 +207,13 @@ impl LogStore {
         if from >= until {
             return Ok(Vec::new());
         }
-        // The unsynced entries are the end of the log, and everything before them is committed.
+        // The unsynced entries are the tail of the log. Everything before them is in the database.
         let unsynced: Vec<(u64, Arc<[u8]>)> =
             memory.unsynced.range(from..until).map(|(index, (_, bytes))| (*index, Arc::clone(bytes))).collect();
         let split = unsynced.first().map_or(until, |(index, _)| *index);
         let database = &self.queue.committer().database;
-        // The view is opened under the lock and read without it: it keeps what a purge removes meanwhile.
+        // Open the read transaction under the lock, but read without it. The transaction still sees entries that a
+        // concurrent purge removes.
         let view = (from < split).then(|| database.begin_read()).transpose()?;
         drop(memory);
         let mut gathered = Gathered { entries: Vec::new(), bytes: 0, bytes_max, full: false };
@@ -244,8 +248,8 @@ impl LogStore {
         })
     }
 
-    /// Removes the entries through `index`, which need not exist, and keeps `marker` for [`LogStore::purged`].
-    /// An index before that of an earlier purge changes nothing.
+    /// Removes the entries up to and including `index`, which does not have to exist, and stores `marker` for
+    /// [`LogStore::purged`]. Does nothing if a later index has already been purged.
     pub fn purge_through(&self, index: u64, marker: Vec<u8>, done: Done) -> Result<(), StoreError> {
         self.submit(marker.len(), done, move |memory, push, done| {
             if memory.purged.as_ref().is_some_and(|(purged, _)| *purged > index) {
@@ -258,7 +262,7 @@ impl LogStore {
         })
     }
 
-    /// Removes everything, the vote too, from the log of a node that is no member of any group.
+    /// Removes all entries and the vote. This is for a node that is not a member of any group.
     #[doc(hidden)]
     pub fn clear(&self, done: Done) -> Result<(), StoreError> {
         self.submit(0, done, |memory, push, done| {
@@ -279,8 +283,8 @@ impl LogStore {
         Ok(lock(&committer.memory))
     }
 
-    /// Waits for room, then has `act` change the memory and push its operation under one lock, so that both have the
-    /// same order.
+    /// Waits for space in the queue, then runs `act`. `act` updates the in-memory view and enqueues its operation under
+    /// one lock, so that both happen in the same order.
     fn submit(
         &self,
         bytes: usize,
@@ -325,7 +329,7 @@ impl Gathered {
         Ok(())
     }
 
-    /// The entries, if they are without gaps and within their bound.
+    /// Returns the entries after checking that they are contiguous and within the size limit.
     fn check(self, database: &Database, from: u64) -> Result<Vec<Entry>, StoreError> {
         for (expected, (index, bytes)) in (from..).zip(&self.entries) {
             if *index != expected {
@@ -339,7 +343,7 @@ impl Gathered {
     }
 }
 
-/// The index before a purge's marker.
+/// The size of the index that precedes the marker in a purge record.
 const PURGED_INDEX_BYTES: usize = 8;
 
 fn load(database: &Database) -> Result<Memory, StoreError> {
@@ -449,7 +453,7 @@ impl Committer for LogCommitter {
     }
 
     fn close(&self) {
-        // An error is harmless: the next start only finds an older commit index.
+        // An error is harmless here, because the next start just finds an older commit index.
         if lock(&self.memory).committed_waits {
             let _ = self.commit_with(&[]);
         }

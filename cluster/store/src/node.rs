@@ -1,4 +1,4 @@
-//! What every node stores in `node.redb`: keys and values in a few tables, written in transactions.
+//! The transactional key-value tables that every node stores in `node.redb`.
 
 mod committer;
 
@@ -44,7 +44,7 @@ impl Table {
     }
 }
 
-/// One change of a transaction.
+/// One write in a transaction.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyWrite {
     pub table: Table,
@@ -54,7 +54,7 @@ pub struct KeyWrite {
     pub value: Option<Vec<u8>>,
 }
 
-/// Without the value, which may be a private key.
+/// Omits the value, which may be a private key.
 impl fmt::Debug for KeyWrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeyWrite")
@@ -68,13 +68,14 @@ impl fmt::Debug for KeyWrite {
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// The node's own database. Cloning shares it. Reads see only what is durable: a crash cannot undo a promise that was
-/// read.
+/// The node's own database. Clones share the same database. Reads see only durable data, so a crash cannot undo a
+/// promise that has been read.
 ///
-/// When its queue is full, [`NodeStore::write_then`] is refused with [`StoreError::Busy`]: its callers answer requests
-/// of other nodes, which try again, and must not block an actor's thread.
+/// When the queue is full, [`NodeStore::write_then`] fails with [`StoreError::Busy`]. Its callers must not block an
+/// actor's thread, and they serve requests from other nodes, which will retry.
 ///
-/// While the disk is full, reads and writes fail. The writes are kept, and take effect in their order once there is room.
+/// While the disk is full, reads and writes fail. The writes are kept in memory and applied in order once there is free
+/// space.
 #[derive(Clone)]
 pub struct NodeStore {
     queue: Arc<Queue<NodeCommitter>>,
@@ -103,7 +104,7 @@ impl NodeStore {
         Ok(Self { queue: Arc::new(Queue::new(NodeCommitter::new(database), writing)?) })
     }
 
-    /// Opens `node.redb` of a disk that has no other database, creating it on a new one.
+    /// Opens or creates `node.redb` on a disk that has no other databases.
     ///
     /// # Errors
     /// See [`crate::Databases::open`].
@@ -111,12 +112,12 @@ impl NodeStore {
         Self::open(disk, writing, true)
     }
 
-    /// The format level that the file is marked with.
+    /// The format level in the file's header.
     pub fn level(&self) -> Level {
         self.queue.committer().database().level()
     }
 
-    /// Marks the file with a format level, before anything of that level is written to it.
+    /// Raises the format level in the file's header. Call this before writing any data of that level.
     pub fn raise_level(&self, level: Level) -> Result<(), StoreError> {
         self.queue.committer().database().raise_level(level)
     }
@@ -134,7 +135,7 @@ impl NodeStore {
         Ok(value)
     }
 
-    /// Every key of the table and its value, in the order of the keys.
+    /// Returns all rows of the table, sorted by key.
     pub fn list(&self, table: Table) -> Result<Vec<Row>, StoreError> {
         let database = &self.queue.committer().database();
         let view = database.begin_read()?;
@@ -152,15 +153,15 @@ impl NodeStore {
         Ok(rows)
     }
 
-    /// Makes all changes in one transaction, durable when this returns. It waits for the disk, and must not be
-    /// called by a [`Done`].
+    /// Applies all writes in one transaction and blocks until they are durable. This must not be called from a [`Done`]
+    /// callback.
     pub fn write(&self, puts: Vec<KeyWrite>) -> Result<(), StoreError> {
         let bytes = check_sizes(&puts)?;
         self.queue.write(puts, bytes)
     }
 
-    /// Makes all changes in one transaction without waiting; `done` is called when they are durable. It is called
-    /// exactly once, also when this returns an error.
+    /// Applies all writes in one transaction without blocking, and calls `done` when they are durable. `done` is called
+    /// exactly once, even if this returns an error.
     pub fn write_then(&self, puts: Vec<KeyWrite>, done: Done) -> Result<(), StoreError> {
         let room = check_sizes(&puts).and_then(|bytes| self.queue.check_room(bytes).map(|()| bytes));
         match room {
@@ -170,20 +171,21 @@ impl NodeStore {
         self.queue.flush()
     }
 
-    /// The same, but a full disk counts as a slow one: `done` waits until there is room.
+    /// Like [`NodeStore::write_then`], but treats a full disk as a slow disk: `done` is postponed until there is free
+    /// space.
     pub fn write_when_possible(&self, puts: Vec<KeyWrite>, done: Done) -> Result<(), StoreError> {
         self.write_then(puts, self.queue.committer().postponed_while_full(done))
     }
 
-    /// Why nothing can be read or written now.
+    /// Returns the error that currently prevents reads and writes, if any.
     pub fn failure(&self) -> Option<StoreError> {
         self.queue.committer().failure()
     }
 
-    /// Tries again to write what a full disk has refused, without waiting. It costs nothing at other times.
+    /// Retries the writes that failed on a full disk, without blocking. Does nothing if there was no such failure.
     pub fn retry(&self) {
         if self.failure().is_some_and(|failure| failure.is_full()) {
-            // The outcome shows in `failure`.
+            // The result is available through `failure`.
             let _ = self.write_then(Vec::new(), Box::new(drop));
         }
     }

@@ -1,4 +1,5 @@
-//! The ordered queue before a database: everything queued during a sync becomes the next commit.
+//! The ordered write queue of a database. It implements group commit: everything queued during one sync goes into the
+//! next commit.
 
 use std::{
     collections::VecDeque,
@@ -12,21 +13,22 @@ use postroad_cluster::limits;
 
 use crate::{backend::FailureLatch, error::StoreError};
 
-/// The thread that writes to the disk.
+/// Which thread writes to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
-    /// Each database has a thread, which commits in groups. Production uses this.
+    /// Each database has a writer thread that commits in groups. Production uses this mode.
     Thread,
-    /// The caller writes, with one commit per call. The simulation uses this, since threads would make the order
-    /// random.
+    /// The caller writes, with one commit per call. The simulation uses this mode, because threads would make the order
+    /// nondeterministic.
     Inline,
 }
 
-/// Called exactly once, with `Ok` when what it covers is durable, else with the error that the call has returned or
-/// that closed the database. It runs on the writer thread (or in the call, if inline) and must not block.
+/// A completion callback, which is called exactly once. It receives `Ok` when the operation is durable, and otherwise
+/// the error that the call returned or that closed the database. It runs on the writer thread (or on the caller's
+/// thread in inline mode) and must not block.
 pub type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// Locks, also after a panic elsewhere: every state here is consistent between two statements.
+/// Locks a mutex and ignores poisoning, because all state here is consistent between any two statements.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -37,7 +39,7 @@ pub(crate) fn fail(done: Done, error: StoreError) -> Result<(), StoreError> {
     Err(error)
 }
 
-/// An operation and its place in the queue.
+/// An operation and its sequence number in the queue.
 pub(crate) struct Numbered<O> {
     pub(crate) number: u64,
     pub(crate) operation: O,
@@ -47,15 +49,15 @@ pub(crate) struct Numbered<O> {
 pub(crate) trait Committer: Send + Sync + 'static {
     /// One operation.
     type Operation: Send + 'static;
-    /// Commits all of `batch`, in order, or nothing.
+    /// Commits all of `batch` atomically and in order.
     fn commit(&self, batch: &[Numbered<Self::Operation>]) -> Result<(), StoreError>;
     /// Called when `batch` is durable, before any `done`.
     fn settled(&self, _batch: &[Numbered<Self::Operation>]) {}
-    /// Writes at the end what belongs to no operation.
+    /// Called on close to write any pending data that is not part of an operation.
     fn close(&self) {}
     /// The latch of the database.
     fn latch(&self) -> Arc<FailureLatch>;
-    /// An error if no operation can succeed any more.
+    /// Returns an error if the database has failed permanently.
     fn check(&self) -> Result<(), StoreError> {
         self.latch().check()
     }
@@ -107,11 +109,11 @@ impl<C: Committer> Queue<C> {
         &self.shared.committer
     }
 
-    /// Waits until the queue has room for `bytes` more. The wait ends with the current commit, since the next one takes
-    /// the whole queue; a disk that needs longer than [`limits::STORE_TIMEOUT`] is given up.
+    /// Waits until the queue has space for `bytes` more. The wait ends with the current commit, because the next commit
+    /// takes the whole queue. If it takes longer than [`limits::STORE_TIMEOUT`], the disk is considered failed.
     pub(crate) fn wait_for_room(&self, bytes: usize) -> Result<(), StoreError> {
         let committer = self.committer();
-        // The writer thread itself, in a `done`, would wait for itself.
+        // A `done` callback runs on the writer thread, which would deadlock if it waited here.
         let is_writer = self.writer.as_ref().is_some_and(|writer| writer.thread().id() == thread::current().id());
         let waiting = lock(&self.shared.waiting);
         let (waiting, timeout) = self
@@ -125,7 +127,7 @@ impl<C: Committer> Queue<C> {
         if timeout.timed_out() { Err(self.stalled()) } else { committer.check() }
     }
 
-    /// [`StoreError::Busy`] if the queue has no room for `bytes` more.
+    /// Returns [`StoreError::Busy`] if the queue has no space for `bytes` more.
     pub(crate) fn check_room(&self, bytes: usize) -> Result<(), StoreError> {
         self.committer().check()?;
         let is_full = lock(&self.shared.waiting).is_full(bytes);
@@ -142,7 +144,7 @@ impl<C: Committer> Queue<C> {
         number
     }
 
-    /// Writes the queue: by the thread, or now.
+    /// Wakes the writer thread, or commits the queue immediately in inline mode.
     pub(crate) fn flush(&self) -> Result<(), StoreError> {
         if self.writer.is_some() {
             self.shared.work.notify_one();
@@ -191,12 +193,12 @@ impl<C: Committer> Shared<C> {
                 return;
             }
             drop(waiting);
-            // The callers get an error by their `done`.
+            // The callers receive any error through their `done` callbacks.
             let _ = self.drain();
         }
     }
 
-    /// Commits everything that is queued at once.
+    /// Commits all queued operations in one batch.
     fn drain(&self) -> Result<(), StoreError> {
         let committing = lock(&self.committing);
         let taken = {
@@ -213,7 +215,7 @@ impl<C: Committer> Shared<C> {
             self.room.notify_all();
         }
         for done in dones {
-            // A panicking callback must neither end the thread nor keep the others from being called.
+            // A panicking callback must not stop the thread or prevent the other callbacks from running.
             let result = result.clone();
             if catch_unwind(AssertUnwindSafe(move || done(result))).is_err() {
                 tracing::error!("a callback of the store panicked");
@@ -225,7 +227,7 @@ impl<C: Committer> Shared<C> {
     fn commit(&self, batch: &[Numbered<C::Operation>]) -> Result<(), StoreError> {
         self.committer.check()?;
         self.committer.commit(batch)?;
-        // A caller that gave up waiting got an error, so nothing may be acknowledged after that.
+        // A caller that timed out has already received an error, so nothing may be acknowledged after that.
         self.committer.latch().check()?;
         self.committer.settled(batch);
         Ok(())
@@ -237,7 +239,8 @@ impl<C: Committer> Drop for Queue<C> {
         lock(&self.shared.waiting).stopping = true;
         self.shared.work.notify_one();
         if let Some(writer) = self.writer.take() {
-            // The last handle may be dropped by a `done`, on the writer thread itself, which then ends by itself.
+            // A `done` callback may drop the last handle on the writer thread. That thread cannot join itself and exits
+            // on its own.
             if writer.thread().id() != thread::current().id() && writer.join().is_err() {
                 tracing::error!("the store's writer thread panicked");
             }

@@ -1,4 +1,5 @@
-//! The state machine's snapshot in `state.redb`, replaced as a whole.
+//! Stores the snapshot of the Raft state machine in `state.redb`. Each new snapshot replaces the previous one
+//! atomically.
 
 use std::{fmt, sync::Arc};
 
@@ -18,13 +19,13 @@ const CHUNKS: TableDefinition<u32, &[u8]> = TableDefinition::new("snapshot_chunk
 const HEADS: TableDefinition<&str, &[u8]> = TableDefinition::new("snapshot_heads");
 const NEWEST: &str = "newest";
 
-/// The length of the data, before its meta in the head.
+/// The size of the data length field, which precedes the metadata in the head record.
 const LENGTH_BYTES: usize = 8;
 
-/// The meta and the data of a snapshot.
+/// The metadata and the data of a snapshot.
 pub type Stored = (Vec<u8>, Vec<u8>);
 
-/// The snapshots. Cloning shares them.
+/// The snapshot store. Clones share the same store.
 #[derive(Clone)]
 pub struct StateStore {
     queue: Arc<Queue<StateCommitter>>,
@@ -48,7 +49,7 @@ impl StateStore {
             transaction.open_table(HEADS)?;
             Ok(())
         })?;
-        // A damaged file is to be found now, and not when the state machine needs its snapshot.
+        // Detect a corrupt file now, instead of when the state machine needs its snapshot.
         database.read(&database.begin_read()?, |view| {
             view.open_table(CHUNKS)?;
             view.open_table(HEADS)?;
@@ -57,25 +58,25 @@ impl StateStore {
         Ok(Self { queue: Arc::new(Queue::new(StateCommitter { database }, writing)?) })
     }
 
-    /// The format level that the file is marked with.
+    /// The format level in the file's header.
     pub fn level(&self) -> Level {
         self.queue.committer().database.level()
     }
 
-    /// Marks the file with a format level, before anything of that level is written to it.
+    /// Raises the format level in the file's header. Call this before writing any data of that level.
     pub fn raise_level(&self, level: Level) -> Result<(), StoreError> {
         self.queue.committer().database.raise_level(level)
     }
 
-    /// Replaces the snapshot; it is durable when this returns. `data` has at most
-    /// [`limits::STORE_SNAPSHOT_BYTES_MAX`] bytes.
+    /// Replaces the snapshot and blocks until it is durable. The size limit is [`limits::STORE_SNAPSHOT_BYTES_MAX`]
+    /// bytes.
     pub fn save_snapshot(&self, meta: Vec<u8>, data: Vec<u8>) -> Result<(), StoreError> {
         let bytes = check_size(&meta, &data)?;
         self.queue.write(Some(Snapshot { meta, data }), bytes)
     }
 
-    /// Replaces the snapshot without waiting: `done` is called when it is durable, exactly once, also when this returns
-    /// an error. [`StoreError::Busy`] while the queue is full.
+    /// Replaces the snapshot without blocking, and calls `done` when it is durable. `done` is called exactly once, even
+    /// if this returns an error. Fails with [`StoreError::Busy`] while the queue is full.
     pub fn save_snapshot_then(&self, meta: Vec<u8>, data: Vec<u8>, done: Done) -> Result<(), StoreError> {
         let room = check_size(&meta, &data).and_then(|bytes| self.queue.check_room(bytes).map(|()| bytes));
         match room {
@@ -85,13 +86,13 @@ impl StateStore {
         self.queue.flush()
     }
 
-    /// Removes the snapshot; that is durable when this returns.
+    /// Removes the snapshot and blocks until the removal is durable.
     #[doc(hidden)]
     pub fn clear(&self) -> Result<(), StoreError> {
         self.queue.write(None, 0)
     }
 
-    /// The meta and data of the last durable snapshot.
+    /// Returns the metadata and data of the last durable snapshot.
     pub fn snapshot(&self) -> Result<Option<Stored>, StoreError> {
         let database = &self.queue.committer().database;
         let view = database.begin_read()?;
@@ -106,7 +107,7 @@ fn check_size(meta: &[u8], data: &[u8]) -> Result<usize, StoreError> {
     if bytes > bytes_max { Err(StoreError::TooLarge { what: "snapshot", bytes, bytes_max }) } else { Ok(bytes) }
 }
 
-/// A snapshot as it was read, or what is wrong with it.
+/// A snapshot, or a description of how it is corrupt.
 type Read = Result<Stored, String>;
 
 fn read_snapshot(view: &ReadTransaction) -> Result<Option<Read>, redb::Error> {
@@ -143,7 +144,7 @@ impl Committer for StateCommitter {
     type Operation = Option<Snapshot>;
 
     fn commit(&self, batch: &[Numbered<Option<Snapshot>>]) -> Result<(), StoreError> {
-        // Each replaces those before it, so only the last one needs to be written.
+        // Each snapshot replaces the previous ones, so only the last one needs to be written.
         let Some(Numbered { operation: snapshot, .. }) = batch.last() else { return Ok(()) };
         self.database.write(|transaction| write_snapshot(transaction, snapshot.as_ref()))
     }

@@ -1,4 +1,4 @@
-//! A disk in memory for this crate's tests; the simulated one, which crashes, is in a higher crate.
+//! An in-memory disk for this crate's tests. The simulated disk, which can also crash, is in a higher-level crate.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use crate::{
     queue::{Done, lock},
 };
 
-/// Files in memory, whose syncs can be blocked or made to fail. Clones are the same disk.
+/// In-memory files whose syncs can be blocked or made to fail. Clones share the same disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<String, Arc<MemoryFile>>>>,
@@ -38,7 +38,7 @@ struct MemoryFile {
 }
 
 impl MemoryDisk {
-    /// Syncs wait until the gate opens again.
+    /// Blocks or unblocks all syncs.
     pub(crate) fn shut(&self, is_shut: bool) {
         lock(&self.gate.state).is_shut = is_shut;
         self.gate.changed.notify_all();
@@ -114,12 +114,12 @@ impl DiskFile for MemoryFile {
     }
 }
 
-/// A `done` for calls whose error is asserted by their result.
+/// A `done` callback for calls whose return value is asserted instead.
 pub(crate) fn ignore() -> Done {
     Box::new(drop)
 }
 
-/// A `done` that must get `Ok`.
+/// A `done` callback that expects `Ok`.
 pub(crate) fn expect_ok() -> Done {
     Box::new(|result| result.unwrap())
 }

@@ -1,5 +1,4 @@
-//! The time floor: a node's trusted time, from a wall clock that anybody may set and a boot clock that only runs
-//! forward.
+//! The time floor, which computes a node's trusted time from an adjustable wall clock and a monotonic boot clock.
 
 use postroad_cluster::limits;
 use postroad_core::time::{MonotonicTime, WallTime};
@@ -13,25 +12,25 @@ const KEY: &[u8] = b"floor";
 const VERSION: u8 = 1;
 const ROW_BYTES: usize = 41;
 
-/// A trusted pair of the two clocks.
+/// A trusted pair of readings from the two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Anchor {
-    /// The boot that the moment counts from; `None` until the first [`TimeFloor::trusted_wall_time`].
+    /// The boot that `now` is measured from, or `None` until the first [`TimeFloor::trusted_wall_time`] call.
     boot_id: Option<u64>,
     now: MonotonicTime,
     wall: WallTime,
 }
 
-/// A node's trusted time. Expired grants and certificates must not become valid because a clock went back, and valid
-/// ones must not expire because it went forward.
+/// A node's trusted time. Expired grants and certificates must not become valid because a clock went backward, and
+/// valid ones must not expire because a clock jumped forward.
 ///
-/// - Time never goes below an earlier trusted time, nor below the newest accepted issue time: something signed exists,
-///   so its time has passed, and the clocks are compared from there.
-/// - Within one boot of the host the wall clock may differ from the boot clock by [`limits::TIME_JUMP_MAX`] in all,
-///   counted from one trusted pair of both. More is a jump: time then follows the boot clock, until a control node
-///   confirms a time by [`TimeFloor::confirm`].
-/// - After a new boot there is no clock to compare with (the host may have been off for a month), so a wall clock above
-///   the floor is trusted, and below it time starts at the floor.
+/// - The time never drops below an earlier trusted time or below the newest accepted issue time. A signed object proves
+///   that its issue time has passed, so the clocks are compared from that point on.
+/// - Within one boot, the wall clock may drift from the boot clock by [`limits::TIME_JUMP_MAX`] in total, measured from
+///   a trusted pair of readings. A larger difference is a jump. The time then follows the boot clock until a control
+///   node confirms a time through [`TimeFloor::confirm`].
+/// - After a reboot there is no clock to compare with, because the host may have been off for a month. A wall clock
+///   above the floor is trusted. Otherwise the time starts at the floor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeFloor {
     anchor: Option<Anchor>,
@@ -41,10 +40,10 @@ pub struct TimeFloor {
 }
 
 impl TimeFloor {
-    /// The floor stored in `node`, or none.
+    /// Loads the floor from `node`, or returns an empty floor if none is stored.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if the stored row has an unknown form, and the errors of reading.
+    /// [`StoreError::Corrupt`] if the stored row has an unknown format, or any read error.
     pub fn load(node: &NodeStore) -> Result<Self, StoreError> {
         let Some(row) = node.get(Table::TimeFloor, KEY)? else { return Ok(Self::default()) };
         Self::decode(&row).ok_or_else(|| StoreError::Corrupt {
@@ -53,7 +52,7 @@ impl TimeFloor {
         })
     }
 
-    /// The trusted time when the host's boot `boot_id` has lasted until `now` and its wall clock shows `wall`.
+    /// Returns the trusted time, given the host's boot ID, its boot clock `now` and its wall clock `wall`.
     pub fn trusted_wall_time(&mut self, boot_id: u64, now: MonotonicTime, wall: WallTime) -> WallTime {
         let floor = self.believed.max(self.accepted);
         let same_boot = self.anchor.filter(|anchor| anchor.boot_id.is_none_or(|id| id == boot_id));
@@ -68,41 +67,41 @@ impl TimeFloor {
             time
         };
         if self.accepted > time {
-            // That time has passed, since something was signed then: time continues from there.
+            // Something was signed at that time, so the time has passed. Continue from there.
             self.anchor = Some(Anchor { boot_id: Some(boot_id), now, wall: self.accepted });
         }
         self.believed = time.max(floor);
         self.believed
     }
 
-    /// Accepts the issue time of something signed and verified, which has then passed.
+    /// Raises the floor to the issue time of a verified signed object, because that time must have passed.
     pub fn accept_issue_time(&mut self, issued: WallTime) {
         self.accepted = self.accepted.max(issued);
     }
 
-    /// Accepts a control node's time at `now`: from here on the wall clock is compared with it. Time still does not go
-    /// back; if `wall` is earlier, time stops until that is reached.
+    /// Accepts a control node's time `wall` at `now` as the new reference for the wall clock. The trusted time still
+    /// never goes backward. If `wall` is earlier, the trusted time stands still until the reference catches up.
     pub fn confirm(&mut self, now: MonotonicTime, wall: WallTime) {
         let boot_id = self.anchor.and_then(|anchor| anchor.boot_id);
         self.anchor = Some(Anchor { boot_id, now, wall });
     }
 
-    /// Stores the floor, durable when this returns; once a minute and at the end is enough.
+    /// Stores the floor and blocks until it is durable. Calling this once a minute and at shutdown is enough.
     ///
     /// # Errors
-    /// Those of [`NodeStore::write`].
+    /// Same as [`NodeStore::write`].
     pub fn save(&self, node: &NodeStore) -> Result<(), StoreError> {
         node.write(vec![self.put()])
     }
 
-    /// The floor as a change of the node's database, for [`NodeStore::write_then`].
+    /// Returns the write that stores the floor, for use with [`NodeStore::write_then`].
     #[must_use]
     pub fn put(&self) -> KeyWrite {
         KeyWrite { table: Table::TimeFloor, key: KEY.to_vec(), value: Some(self.encode()) }
     }
 
     fn encode(&self) -> Vec<u8> {
-        // Without a boot the anchor cannot be compared after a start.
+        // An anchor without a boot ID is useless after a restart, so it is not stored.
         let anchor = self.anchor.and_then(|anchor| anchor.boot_id.map(|id| [id, anchor.now.0, anchor.wall.0]));
         let [boot_id, now, wall] = anchor.unwrap_or_default();
         let mut row = vec![VERSION | if anchor.is_some() { 0x80 } else { 0 }];

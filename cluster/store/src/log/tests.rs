@@ -1,4 +1,4 @@
-//! The log against a model, over truncations, purges and reopening; and what it refuses.
+//! Compares the log with a model across truncations, purges and reopening, and tests invalid input.
 
 use std::collections::BTreeMap;
 

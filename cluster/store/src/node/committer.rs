@@ -1,6 +1,7 @@
-//! Commits to the node's own database, which outlives a full disk.
+//! Commits writes to the node database, and recovers from a full disk.
 //!
-//! Other failures close it for good: after a failed sync, Linux may report success for pages that it has dropped.
+//! Any other failure closes the database permanently, because after a failed sync Linux may report success for pages
+//! that it has dropped.
 
 use std::{
     collections::BTreeMap,
@@ -20,11 +21,12 @@ use crate::{
 
 pub(super) struct NodeCommitter {
     database: Mutex<Arc<Database>>,
-    /// The newest value of each key that a full disk has refused, so no more than the database itself would hold.
+    /// Writes that failed on a full disk. Only the newest value of each key is kept, so this cannot outgrow the
+    /// database.
     unwritten: Mutex<BTreeMap<(Table, Vec<u8>), KeyWrite>>,
     /// Why the last commit failed, if it did.
     failure: Mutex<Option<StoreError>>,
-    /// Those who wait for `unwritten`.
+    /// The callbacks that are waiting for `unwritten` to be committed.
     postponed: Arc<Mutex<Vec<Done>>>,
 }
 
@@ -44,7 +46,7 @@ impl NodeCommitter {
 
     pub(super) fn failure(&self) -> Option<StoreError> {
         let of_commit = lock(&self.failure).clone();
-        // A read or a stalled commit closes the database outside a commit.
+        // The database can also be closed outside a commit, by a failed read or by a timeout on a stalled commit.
         let is_final = |failure: &StoreError| !failure.is_full();
         let of_latch = self.latch().failure().cloned();
         of_commit.clone().filter(is_final).or(of_latch).or(of_commit)
@@ -85,7 +87,7 @@ impl NodeCommitter {
             }
             Ok(())
         });
-        // A reopened database is published only after the write, so that nobody reads a value that the write replaces.
+        // Publish a reopened database only after the write, so that no reader sees a value that the write replaces.
         *lock(&self.database) = database;
         written
     }

@@ -1,4 +1,4 @@
-//! Groups, order, bounds and failures of the queue, with a thread and a disk that can be blocked.
+//! Tests the queue's group commit, ordering, limits and failures, with a writer thread and a disk that can be blocked.
 
 use std::{
     sync::{
@@ -41,7 +41,7 @@ fn what_queues_during_a_sync_is_readable_at_once_and_becomes_one_commit() {
     drop(databases);
     let heard = lock(&heard);
     assert_eq!(*heard, (0..200).map(|index| (index, Ok(()))).collect::<Vec<_>>());
-    // At most the thread's first batch and all the rest, two syncs each, and those of closing three databases.
+    // There are at most two batches with two syncs each, plus the syncs for closing three databases.
     assert!(disk.syncs() - before <= 4 + 12, "{} syncs for 200 entries", disk.syncs() - before);
 }
 
@@ -50,7 +50,7 @@ fn a_full_queue_refuses_writes_of_the_node_and_delays_the_log() {
     let disk = MemoryDisk::default();
     let databases = Databases::open(&disk, WriteMode::Thread).unwrap();
     disk.shut(true);
-    // Twice the bound is more than the queue and the current commit hold together.
+    // Twice the limit is more than the queue and the current commit can hold together.
     let large = limits::STORE_VALUE_BYTES_MAX;
     let mut refused = 0;
     for key in 0..(2 * limits::STORE_QUEUE_BYTES / large + 4) as u8 {
@@ -122,7 +122,7 @@ fn callbacks_may_panic_call_back_and_drop_the_store() {
         .unwrap();
         drop(log);
         assert_eq!(receiver.iter().collect::<Vec<_>>(), [Ok(()), Ok(())], "{writing:?}");
-        // The thread that held the store last has closed it by the time its file opens properly.
+        // Once the file opens cleanly, the thread that held the last handle has closed the store.
         let copy = disk.copy();
         assert_eq!(Databases::open(&copy, WriteMode::Inline).unwrap().log.last().unwrap(), Some((2, vec![2])));
     }

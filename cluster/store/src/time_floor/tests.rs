@@ -1,17 +1,17 @@
-//! Tables: clocks in, the trusted time out.
+//! Table-driven tests that feed in clock readings and check the trusted time.
 
 use std::time::Duration;
 
 use super::*;
 use crate::{Databases, WriteMode, testing::MemoryDisk};
 
-/// One event of a table, in seconds.
+/// One step of a test. Times are in seconds.
 enum Event {
-    /// The clocks show (boot, moment, wall), and this time is trusted.
+    /// The boot ID, the boot clock, the wall clock, and the expected trusted time.
     Believe(u64, u64, u64, u64),
     Issued(u64),
     Confirm(u64, u64),
-    /// The process restarts from what is stored.
+    /// Restarts the process from the stored floor.
     Restart,
 }
 
@@ -56,7 +56,7 @@ fn a_jump_forward_is_not_trusted_until_it_is_confirmed() {
 
 #[test]
 fn small_steps_do_not_add_up() {
-    // Four minutes at a time: the second one is five minutes too far from the boot clock.
+    // The wall clock gains four minutes per step. After the second step, the total drift exceeds the five-minute limit.
     run(&[Believe(1, 0, 100_000, 100_000), Believe(1, 60, 100_300, 100_300), Believe(1, 120, 100_600, 100_300)]);
 }
 
@@ -68,11 +68,11 @@ fn time_never_goes_back() {
         Believe(1, 120, 50_000, 100_120),
         Restart,
         Believe(1, 130, 50_000, 100_130),
-        // A new boot with an empty clock battery: time starts at the floor and runs.
+        // After a reboot with a dead clock battery, the time starts at the floor and keeps running.
         Restart,
         Believe(2, 5, 0, 100_130),
         Believe(2, 65, 60, 100_190),
-        // Not even a control node can turn it back.
+        // Not even a control node can move the time backward.
         Confirm(70, 90_000),
         Believe(2, 71, 90_001, 100_190),
     ]);
@@ -87,7 +87,7 @@ fn what_was_issued_has_passed() {
         Believe(1, 10, 200_010, 200_010),
         Issued(300_000),
         Believe(1, 20, 200_020, 300_000),
-        // The wall clock is a day slow; time runs on all the same, and the clock is trusted once it is corrected.
+        // The wall clock is a day behind. The time keeps running, and the clock is trusted again once it is corrected.
         Believe(1, 30, 200_030, 300_010),
         Believe(1, 40, 300_100, 300_100),
         Restart,
@@ -100,7 +100,7 @@ fn the_boot_clock_outlives_the_process_but_not_the_boot() {
     run(&[
         Believe(1, 0, 100_000, 100_000),
         Restart,
-        // In the same boot a jump over a restart is one.
+        // Within one boot, a jump is also detected across a process restart.
         Believe(1, 60, 900_000, 100_060),
         Restart,
         // The host may have been off for nine days.
