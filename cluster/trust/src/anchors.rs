@@ -1,5 +1,5 @@
-//! The trust anchors of a node: the authorities of its cluster and what was revoked, and the check of every chain
-//! against them.
+//! A node's trust anchors (the cluster's root CAs and its revoked nodes), and certificate chain verification against
+//! them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -24,14 +24,15 @@ use crate::{
     verify_signature,
 };
 
-/// What a node trusts. There can be several authorities, so that one can be replaced while both are valid.
+/// The trust anchors of a node. There can be several authorities (root CAs), so that they can overlap during a
+/// rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anchors {
     pub cluster: Name,
-    /// The certificates of its authorities in DER; an unreadable or foreign one is skipped.
+    /// The DER certificates of the authorities. Any that is unreadable or belongs to another cluster is skipped.
     pub authorities: Vec<Vec<u8>>,
     /// Nodes whose certificates and snapshot keys are all revoked. Certificates that such a node has *issued* stay
-    /// valid, so that their holders keep working. If it certifies a node for another key, that key is refused.
+    /// valid, so that their holders keep working. If it certifies a node with a different key, that key is rejected.
     pub revoked_nodes: BTreeSet<NodeId>,
 }
 
@@ -45,16 +46,16 @@ pub struct SnapshotKey {
 }
 
 impl Anchors {
-    /// Trust in one authority and nothing revoked.
+    /// Creates anchors with a single authority and no revocations.
     pub fn of_authority(cluster: Name, authority: Vec<u8>) -> Self {
         Self { cluster, authorities: vec![authority], revoked_nodes: BTreeSet::new() }
     }
 
-    /// Checks a chain in DER, leaf first, as of `wall`: leaf, issuer, and possibly the authority, in that order.
+    /// Verifies a DER certificate chain at the time `wall`. The order is leaf, issuer and, optionally, authority.
     ///
     /// # Errors
-    /// The `Certificate…` and [`TrustError::ChainLength`] errors, one for each kind of defect. No claim of a refused
-    /// chain can be trusted, not even in the text of the error.
+    /// [`TrustError::ChainLength`] or the `Certificate…` error that matches the defect. Nothing in a rejected chain can
+    /// be trusted, including the parts that the error message quotes.
     pub fn verify_chain(&self, chain: &[&[u8]], wall: WallTime) -> Result<Verified<PeerIdentity>, TrustError> {
         read::check_bounds(chain)?;
         let leaf = read::leaf(chain[0])?;
@@ -74,12 +75,12 @@ impl Anchors {
         Ok(Verified::new_unchecked(identity))
     }
 
-    /// Checks an authority's signature ([`crate::Authority::certify_snapshot_key`]) over the snapshot key of a control
-    /// node.
+    /// Verifies an authority's signature ([`crate::Authority::certify_snapshot_key`]) over a control node's snapshot
+    /// key.
     ///
     /// # Errors
-    /// [`TrustError::CertificateRevoked`] for a revoked node, [`TrustError::SignatureInvalid`] when no authority
-    /// of this cluster signed it.
+    /// [`TrustError::CertificateRevoked`] for a revoked node, or [`TrustError::SignatureInvalid`] if no authority of
+    /// this cluster signed the key.
     pub fn verify_snapshot_key(
         &self,
         node: NodeId,
@@ -97,10 +98,10 @@ impl Anchors {
         Err(TrustError::SignatureInvalid)
     }
 
-    /// Checks that an authority has certified both keys of a control node.
+    /// Verifies that an authority has certified both keys of a control node.
     ///
     /// # Errors
-    /// Those of [`Anchors::verify_snapshot_key`], and those of a chain that its issuer has.
+    /// Any error of [`Anchors::verify_snapshot_key`], or a chain error for the issuer's certificate.
     pub fn verify_issuer(&self, node: NodeId, record: &IssuerRecord, wall: WallTime) -> Result<(), TrustError> {
         self.verify_snapshot_key(node, &PublicKey(record.snapshot_key), &record.snapshot_key_signature)?;
         let issuer = read::issuer(&record.certificate)?;
@@ -125,7 +126,8 @@ impl Anchors {
         TrustError::CertificateForeign { found, expected: self.cluster.clone() }
     }
 
-    /// The one certificate between leaf and authority. Authorities that the peer sends prove nothing and are left out.
+    /// Returns the only intermediate certificate. Authority certificates sent by the peer prove nothing and are
+    /// skipped.
     fn only_issuer<'a>(&self, rest: &[&'a [u8]]) -> Result<&'a [u8], TrustError> {
         match rest {
             [] => Err(TrustError::CertificateMalformed {
@@ -147,19 +149,19 @@ impl Anchors {
         }
     }
 
-    /// The authority, if it is well-formed and of this cluster.
+    /// Parses an authority's certificate. Returns `None` if it is malformed or belongs to another cluster.
     fn readable(&self, authority: &[u8]) -> Option<AuthorityCertificate> {
         read::authority(authority).ok().filter(|read| read.cluster == self.cluster)
     }
 
-    /// Finds the authority at the end of the leaf's path; webpki checks signatures and constraints.
+    /// Finds the authority at the root of the leaf's path. webpki checks the signatures and constraints.
     fn verify_path(&self, leaf: &[u8], issuer: &[u8], wall: WallTime) -> Result<AuthorityCertificate, TrustError> {
         let mut refusal = self.foreign(self.cluster.clone());
         for der in &self.authorities {
             let Some(authority) = self.readable(der) else { continue };
             match verify_path_to(der, leaf, issuer, wall) {
                 Ok(()) => return Ok(authority),
-                // The refusal of the authority at the path's end is more precise than that of another one.
+                // Prefer the error from the authority that the path leads to, because it is the most specific.
                 Err(error) => refusal = classify(&error).unwrap_or(refusal),
             }
         }
@@ -184,8 +186,8 @@ fn verify_path_to(authority: &[u8], leaf: &[u8], issuer: &[u8], wall: WallTime) 
     Ok(())
 }
 
-/// The meaning of webpki's refusal; `None` if the path just does not end at that authority. The reader has refused most
-/// of this before: webpki is a second check.
+/// Translates a webpki error. Returns `None` if the path simply does not lead to that authority. Our parser has already
+/// rejected most of these cases, so webpki is a second line of defense.
 const fn classify(error: &webpki::Error) -> Option<TrustError> {
     use webpki::Error;
     Some(match error {
@@ -202,12 +204,14 @@ const fn classify(error: &webpki::Error) -> Option<TrustError> {
     })
 }
 
-/// Checks the chain of a control node while nothing is trusted but the joiner's fingerprint. The chain holds the
-/// authority's certificate too, since TLS leaves it out. `cluster` is its name, if the joiner knows it.
+/// Verifies a control node's chain during a join, when the joining node trusts only a fingerprint. The chain must
+/// include the authority's certificate, which TLS normally omits. `cluster` is the expected cluster name, if known.
 ///
 /// # Errors
-/// [`TrustError::FingerprintMismatch`], [`TrustError::CertificateForeign`] for another cluster, those of
-/// [`Anchors::verify_chain`], and [`TrustError::RoleMissing`] when the peer is not a control node.
+/// - [`TrustError::FingerprintMismatch`] if no certificate matches the fingerprint
+/// - [`TrustError::CertificateForeign`] if the chain belongs to another cluster
+/// - [`TrustError::RoleMissing`] if the peer is not a control node
+/// - any error of [`Anchors::verify_chain`]
 pub fn verify_joined(
     fingerprint: &Fingerprint,
     cluster: Option<&Name>,

@@ -1,4 +1,4 @@
-//! The authority of a cluster: the offline root that certifies the issuing and snapshot keys of control nodes.
+//! The authority (the cluster's offline root CA), which certifies the issuing keys and snapshot keys of control nodes.
 
 mod seal;
 
@@ -17,8 +17,8 @@ use crate::{
     error::ChainPosition,
 };
 
-/// The root of a cluster's trust, unsealed in memory. It exists while `init` or `control promote` runs and is otherwise
-/// kept sealed and offline.
+/// The cluster's root CA, decrypted in memory. It exists only while `init` or `control promote` runs. At all other
+/// times it is kept sealed (encrypted) and offline.
 #[derive(Debug)]
 pub struct Authority {
     cluster: Name,
@@ -27,7 +27,7 @@ pub struct Authority {
     validity: ValidityPeriod,
 }
 
-/// The public halves of the keys that make a control node. The keys themselves never leave its host.
+/// The public keys of a control node. The private keys never leave its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlKeys {
     /// The control node.
@@ -39,10 +39,10 @@ pub struct ControlKeys {
 }
 
 impl Authority {
-    /// Creates the authority of a new cluster, or the successor of one.
+    /// Creates the authority for a new cluster, or a replacement for an existing authority.
     ///
     /// # Errors
-    /// [`TrustError::CertificateUnwritable`] when `wall` is out of the range of certificates.
+    /// [`TrustError::CertificateUnwritable`] if `wall` cannot be represented in a certificate.
     pub fn create(cluster: &Name, entropy: &dyn Entropy, wall: WallTime) -> Result<Self, TrustError> {
         let key = SigningKey::generate(entropy);
         let validity = ValidityPeriod::issued(wall, AUTHORITY_LIFETIME);
@@ -61,17 +61,17 @@ impl Authority {
         Ok(Self { cluster: read.cluster, key, certificate, validity: read.validity })
     }
 
-    /// The cluster it is the root of.
+    /// The name of the authority's cluster.
     pub const fn cluster(&self) -> &Name {
         &self.cluster
     }
 
-    /// Its certificate in DER: what goes into [`crate::Anchors`].
+    /// The authority's DER certificate, as used in [`crate::Anchors`].
     pub fn certificate(&self) -> &[u8] {
         &self.certificate
     }
 
-    /// The fingerprint of its certificate, which a joiner is given.
+    /// The fingerprint of the certificate, which is given to joining nodes.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.certificate)
     }
@@ -79,7 +79,7 @@ impl Authority {
     /// Certifies both keys of a control node.
     ///
     /// # Errors
-    /// Those of [`Authority::certify_issuer`].
+    /// Same as [`Authority::certify_issuer`].
     pub fn certify(
         &self,
         keys: &ControlKeys,
@@ -93,11 +93,11 @@ impl Authority {
         })
     }
 
-    /// Certifies the issuing key of a control node: DER of an intermediate that may certify nodes of this cluster and
-    /// nothing else, for [`ISSUER_LIFETIME`], but no longer than the authority itself.
+    /// Certifies the issuing key of a control node. Returns the DER certificate of an intermediate CA that can only
+    /// certify nodes of this cluster. It is valid for [`ISSUER_LIFETIME`], but no longer than the authority itself.
     ///
     /// # Errors
-    /// [`TrustError::CertificateExpired`] or [`TrustError::CertificateNotYetValid`] when the authority is not valid at
+    /// [`TrustError::CertificateExpired`] or [`TrustError::CertificateNotYetValid`] if the authority is not valid at
     /// `wall`.
     pub fn certify_issuer(
         &self,
@@ -117,15 +117,15 @@ impl Authority {
         Ok(certificate.der().to_vec())
     }
 
-    /// Certifies the snapshot key of a control node: a signature that [`crate::Anchors::verify_snapshot_key`] checks.
-    /// It is valid until it is revoked.
+    /// Certifies the snapshot key of a control node. Returns a signature for [`crate::Anchors::verify_snapshot_key`],
+    /// which is valid until it is revoked.
     pub fn certify_snapshot_key(&self, node: NodeId, public: &PublicKey) -> Vec<u8> {
         self.key.sign(&snapshot_key_statement(&self.cluster, node, public))
     }
 }
 
-/// The bytes that an authority signs for a snapshot key. Each part has a fixed length or a length prefix, so that no
-/// two statements have the same bytes; they begin with a letter, unlike any certificate or TLS handshake.
+/// Returns the bytes that an authority signs to certify a snapshot key. Each part has a fixed length or a length
+/// prefix, so the encoding is unambiguous. The bytes start with a letter, unlike any certificate or TLS handshake.
 pub(crate) fn snapshot_key_statement(cluster: &Name, node: NodeId, public: &PublicKey) -> Vec<u8> {
     let name = cluster.as_str().as_bytes();
     let mut statement = b"postroad snapshot key 1\0".to_vec();

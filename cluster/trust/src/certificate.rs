@@ -1,4 +1,4 @@
-//! The form of Postroad's certificates: their names, their validity, and how each kind is written.
+//! The profile of Postroad's certificates: their names, their validity periods, and how each kind is built.
 
 pub(crate) mod foreign;
 pub(crate) mod read;
@@ -18,10 +18,10 @@ use time::OffsetDateTime;
 
 use crate::{PublicKey, Serial, SigningKey, TrustError, error::ChainPosition};
 
-/// The domain of every name in a certificate. It is reserved for private use, so that no name can belong to others.
+/// The domain of every name in a certificate. It is reserved for private use, so no name can belong to anyone else.
 const DOMAIN: &str = "postroad.internal";
 
-/// One alternative name of a certificate.
+/// A subject alternative name in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CertificateName {
     Authority,
@@ -41,7 +41,8 @@ impl CertificateName {
         }
     }
 
-    /// The name and its cluster; `None` if it is not exactly what [`CertificateName::dns`] writes.
+    /// Parses a DNS name into a name and its cluster. Accepts only the exact form that [`CertificateName::dns`]
+    /// produces.
     pub(crate) fn parse(dns: &str) -> Option<(Self, Name)> {
         let (name, cluster) = Self::parse_loosely(dns)?;
         (name.dns(&cluster) == dns).then_some((name, cluster))
@@ -66,7 +67,7 @@ pub(crate) fn cluster_domain(cluster: &Name) -> String {
     format!("{cluster}.{DOMAIN}")
 }
 
-/// When a certificate is valid, in whole seconds: from `starts` until just before `expires`.
+/// The validity period of a certificate in whole seconds, from `starts` (inclusive) to `expires` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValidityPeriod {
     pub(crate) starts: WallTime,
@@ -74,14 +75,15 @@ pub(crate) struct ValidityPeriod {
 }
 
 impl ValidityPeriod {
-    /// The validity of a certificate issued at `wall`; it begins early for clocks that are behind.
+    /// Returns the validity period of a certificate issued at `wall`. It is backdated to allow for clocks that are
+    /// behind.
     pub(crate) const fn issued(wall: WallTime, lifetime: Duration) -> Self {
         let starts = wall.before(CERTIFICATE_EARLY);
         let expires = wall.after(lifetime);
         Self { starts: WallTime(starts.0 / 1_000 * 1_000), expires: WallTime(expires.0 / 1_000 * 1_000) }
     }
 
-    /// Checks that the certificate is valid at `wall`; `position` names it in errors.
+    /// Checks that the certificate is valid at `wall`. `position` identifies the certificate in errors.
     pub(crate) fn check(self, position: ChainPosition, wall: WallTime) -> Result<(), TrustError> {
         if wall < self.starts {
             return Err(TrustError::CertificateNotYetValid { position, starts: self.starts, wall });
@@ -92,13 +94,13 @@ impl ValidityPeriod {
         Ok(())
     }
 
-    /// The part of this period that lies in `outer`.
+    /// Returns the intersection of this period and `outer`.
     pub(crate) fn within(self, outer: Self) -> Self {
         Self { starts: self.starts.max(outer.starts), expires: self.expires.min(outer.expires) }
     }
 }
 
-/// What the three kinds of certificates share.
+/// The fields that all three kinds of certificates have in common.
 pub(crate) struct CertificateTemplate<'a> {
     pub(crate) cluster: &'a Name,
     pub(crate) validity: ValidityPeriod,
@@ -106,7 +108,7 @@ pub(crate) struct CertificateTemplate<'a> {
 }
 
 impl CertificateTemplate<'_> {
-    /// The root of a cluster: may certify issuers, whose own certificates end the path, for this cluster's names.
+    /// The root CA. It can certify one level of issuers, and is constrained to this cluster's names.
     pub(crate) fn authority(&self, public: &PublicKey) -> Result<CertificateParams, TrustError> {
         let subject = format!("Postroad authority {}", short(public));
         let mut params = self.params(&subject, &[CertificateName::Authority])?;
@@ -115,7 +117,7 @@ impl CertificateTemplate<'_> {
         Ok(params)
     }
 
-    /// A control node's issuing key: may certify nodes of this cluster.
+    /// The intermediate CA of a control node, which can certify nodes of this cluster.
     pub(crate) fn issuer(&self, node: NodeId, public: &PublicKey) -> Result<CertificateParams, TrustError> {
         let subject = format!("Postroad issuer {node} {}", short(public));
         let mut params = self.params(&subject, &[CertificateName::Issuer(node)])?;
@@ -123,7 +125,7 @@ impl CertificateTemplate<'_> {
         Ok(params)
     }
 
-    /// A node, for both ends of a TLS connection.
+    /// A node certificate, valid for both TLS client and TLS server authentication.
     pub(crate) fn leaf(&self, node: NodeId, roles: &BTreeSet<Role>) -> Result<CertificateParams, TrustError> {
         let mut names = vec![CertificateName::Node(node)];
         names.extend(roles.iter().copied().map(CertificateName::Role));
@@ -161,8 +163,8 @@ impl CertificateTemplate<'_> {
     }
 }
 
-/// A self-signed certificate for `localhost` and its key, both as DER, for demonstrations. Browsers accept one by its
-/// hash only if it has a P-256 key and lasts less than 14 days.
+/// Creates a self-signed certificate for `localhost` and its key, both in DER, for demonstrations. Browsers accept a
+/// certificate by its hash only if it has a P-256 key and is valid for less than 14 days.
 pub fn browser_certificate(wall: WallTime) -> Result<(Vec<u8>, Vec<u8>), TrustError> {
     let validity = ValidityPeriod::issued(wall, Duration::from_hours(13 * 24));
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| unwritable(&error))?;
@@ -173,7 +175,7 @@ pub fn browser_certificate(wall: WallTime) -> Result<(Vec<u8>, Vec<u8>), TrustEr
     Ok((certificate.der().to_vec(), key.serialize_der()))
 }
 
-/// The beginning of a key, which distinguishes the names of two authorities, or of two issuers of one node.
+/// Returns a short prefix of a key, which distinguishes the subjects of two authorities, or of two issuers on one node.
 fn short(public: &PublicKey) -> String {
     public.to_string()[..16].to_owned()
 }
@@ -188,7 +190,7 @@ pub(crate) fn unwritable(error: &rcgen::Error) -> TrustError {
     TrustError::CertificateUnwritable { reason: error.to_string() }
 }
 
-/// Our keys, for rcgen.
+/// Adapts our signing key to rcgen.
 pub(crate) struct Signer<'a>(pub(crate) &'a SigningKey, PublicKey);
 
 impl<'a> Signer<'a> {
@@ -213,7 +215,7 @@ impl rcgen::SigningKey for Signer<'_> {
     }
 }
 
-/// The key that a certificate is about, for rcgen.
+/// Adapts the subject's public key to rcgen.
 pub(crate) struct SubjectKey(pub(crate) PublicKey);
 
 impl PublicKeyData for SubjectKey {

@@ -1,4 +1,4 @@
-//! Every refusal of this crate: what was tried, what was found, what to do, and a stable code.
+//! The errors of this crate. Each has a stable code and a message that gives the cause and the next step.
 
 use core::fmt;
 use std::collections::BTreeSet;
@@ -35,12 +35,12 @@ impl fmt::Display for ChainPosition {
     }
 }
 
-/// Why something is not trusted, or could not be created.
+/// Why something failed verification or could not be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrustError {
     /// A peer sent no certificate, or more than [`CERTIFICATE_CHAIN_MAX`].
     ChainLength {
-        /// How many it sent.
+        /// The number of certificates that the peer sent.
         found: usize,
     },
     /// A certificate is larger than [`CERTIFICATE_BYTES_MAX`].
@@ -48,7 +48,7 @@ pub enum TrustError {
         /// Its size in bytes.
         bytes: usize,
     },
-    /// A certificate is not DER, or not of the form that Postroad issues.
+    /// A certificate is not valid DER, or does not have the form that Postroad issues.
     CertificateMalformed {
         position: ChainPosition,
         /// What is wrong with it.
@@ -63,72 +63,73 @@ pub enum TrustError {
     /// A certificate is not valid yet, usually because a clock is wrong.
     CertificateNotYetValid {
         position: ChainPosition,
-        /// When it begins.
+        /// When the certificate becomes valid.
         starts: WallTime,
         /// The time it was checked at.
         wall: WallTime,
     },
-    /// A certificate was issued for another cluster, or by an untrusted issuer, or was altered.
+    /// A certificate was issued for another cluster or by an untrusted issuer, or has been modified.
     CertificateForeign {
-        /// The cluster that it names.
+        /// The cluster in the certificate.
         found: Name,
         /// The cluster that was expected.
         expected: Name,
     },
-    /// The node was removed, and its certificates and keys revoked.
+    /// The node was removed, and its certificates and keys were revoked.
     CertificateRevoked(NodeId),
     /// There is more than one issuer between the leaf and the authority.
     CertificatePathTooLong,
-    /// A leaf claims to be an issuer, or an issuer was not allowed to issue.
+    /// A leaf certificate has the CA flag, or an issuer's certificate does not have it.
     CertificateIssuerFlag { position: ChainPosition },
-    /// A certificate is not for this use (its key usages).
+    /// A certificate's key usages do not allow this use.
     CertificateUsage { position: ChainPosition },
-    /// An issuer or authority is not limited to its own cluster's names, or issued something outside of them.
+    /// An issuer or authority is not constrained to its own cluster's names, or issued a certificate that violates the
+    /// constraint.
     CertificateNameConstraint { position: ChainPosition },
-    /// The peer's identity is valid, but it may not do this.
+    /// The peer's identity is valid, but it does not have the required role.
     RoleMissing {
         /// The peer.
         node: NodeId,
         needed: Role,
-        /// The roles that its certificate names.
+        /// The roles in the peer's certificate.
         found: BTreeSet<Role>,
     },
-    /// The chain has no authority with the fingerprint that the joiner was given.
+    /// No authority in the chain matches the fingerprint that the joining node was given.
     FingerprintMismatch {
-        /// The fingerprint it was given.
+        /// The expected fingerprint.
         expected: Fingerprint,
     },
-    /// A text is not a key, serial or fingerprint.
+    /// A string is not a valid key, serial number or fingerprint.
     HexMalformed {
-        /// What it should be.
+        /// The kind of value that was expected.
         noun: &'static str,
-        /// The number of hexadecimal digits that one has.
+        /// The expected number of hexadecimal digits.
         digits: usize,
     },
     /// A signature does not match its content and key.
     SignatureInvalid,
-    /// A signature is valid, but its key may not sign this.
+    /// The signing key is not trusted to sign this content.
     SignerUnknown {
         /// The node that claims to have signed.
         signer: NodeId,
     },
-    /// A signature is valid, but the content cannot be read: a newer release's, or a defect of ours.
+    /// The signature is valid, but the content cannot be decoded. It comes from a newer release, or there is a bug.
     ContentMalformed {
-        /// What it should be.
+        /// The kind of content that was expected.
         what: &'static str,
     },
-    /// The content of a snapshot is not the one that its header was signed for, or there is none.
+    /// The content of a snapshot is missing or does not match the hash in its signed header.
     ContentMismatch,
-    /// A text is not a join token; no server was asked.
+    /// A string is not a valid join token. This is detected locally, without contacting a server.
     TokenMalformed {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A joiner does not know the secret of the token that it names.
+    /// A joining node does not know the secret of the token that it presented.
     TokenProofInvalid,
-    /// The passphrase does not open the sealed authority.
+    /// The passphrase for the sealed authority is wrong.
     AuthorityPassphrase,
-    /// A sealed authority file was cut or altered.
+    /// A sealed authority file was truncated or modified.
     AuthorityFileDamaged {
         /// What is wrong with it.
         reason: &'static str,
@@ -147,7 +148,7 @@ pub enum TrustError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A certificate could not be written.
+    /// A certificate could not be generated.
     CertificateUnwritable {
         /// The library's error.
         reason: String,
@@ -291,7 +292,7 @@ impl fmt::Display for TrustError {
 
 impl std::error::Error for TrustError {}
 
-/// A wall time, for people.
+/// Formats a wall time as a human-readable UTC timestamp.
 struct Utc(WallTime);
 
 impl fmt::Display for Utc {

@@ -1,4 +1,4 @@
-//! Shared by the tests of this crate: seeded entropy, and a cluster with one authority and one issuer.
+//! Test fixtures for this crate: seeded entropy, and a cluster with one authority and one issuer.
 
 use std::sync::Mutex;
 
@@ -66,7 +66,7 @@ impl World {
         Anchors::of_authority(self.authority.cluster().clone(), self.authority.certificate().to_vec())
     }
 
-    /// A chain that the issuer of n1 signed for `node` with the role `control`, which its own code does not issue.
+    /// Forges a chain in which n1's issuer gives `node` the `control` role. The real issuing code never does this.
     pub(crate) fn forge_control(&self, node: u64) -> Vec<Vec<u8>> {
         let validity = ValidityPeriod::issued(WALL, CERTIFICATE_LIFETIME);
         let draft =
@@ -79,7 +79,7 @@ impl World {
         vec![leaf.der().to_vec(), self.issuer.certificate().to_vec()]
     }
 
-    /// A chain for a new key of `node`.
+    /// Issues a chain for `node` with a new key.
     pub(crate) fn issue(&self, node: u64, roles: &[Role]) -> Vec<Vec<u8>> {
         let subject =
             Subject { node: NodeId(node), roles: roles.iter().copied().collect(), lifetime: CERTIFICATE_LIFETIME };

@@ -1,4 +1,5 @@
-//! Signs and checks grants: what a node may do on a link, signed with a control node's snapshot key.
+//! Signs and verifies grants. A grant states what a node may do on a link, and is signed with a control node's snapshot
+//! key.
 
 use postroad_cluster::{
     id::NodeId,
@@ -17,11 +18,11 @@ pub fn sign_grant(key: &SigningKey, signer: NodeId, grant: &Grant) -> SignedGran
     SignedGrant { grant: content, signer, key: key.0, signature, key_signature: Vec::new() }
 }
 
-/// Checks who signed a grant; `trusted` returns whether this key of this node counts. What the grant allows, and until
-/// when, is checked by [`postroad_cluster::relays::grant::check`].
+/// Verifies the signature on a grant. `trusted` decides whether to accept a given node and key. The grant's permissions
+/// and expiry are checked separately by [`postroad_cluster::relays::grant::check`].
 ///
 /// # Errors
-/// [`TrustError::SignerUnknown`] (the next snapshot may know it), else [`TrustError::SignatureInvalid`] or
+/// [`TrustError::SignerUnknown`] (the next snapshot may include the signer), [`TrustError::SignatureInvalid`] or
 /// [`TrustError::ContentMalformed`].
 pub fn verify_grant(
     signed: &SignedGrant,
@@ -65,7 +66,7 @@ mod tests {
         let other = codec::encode(&Grant { holder: NodeId(9), ..grant.clone() });
         assert_eq!(code(&SignedGrant { grant: other, ..signed.clone() }), "SIGNATURE_INVALID");
         assert_eq!(code(&SignedGrant { signer: NodeId(2), ..signed.clone() }), "SIGNER_UNKNOWN");
-        // Valid signatures of the same key over something else than a grant, and for another purpose.
+        // Valid signatures by the same key, over content that is not a grant or for a different purpose.
         let convert = |signed: Signed| SignedGrant {
             grant: signed.content,
             signer: signed.signer,

@@ -1,4 +1,4 @@
-//! A node's identity by its certificate: its number, its cluster, its roles, and for how long.
+//! The identity in a node's certificate: its ID, cluster, roles and validity period.
 
 use std::collections::BTreeSet;
 
@@ -18,18 +18,18 @@ pub struct PeerIdentity {
     /// The cluster it belongs to.
     pub cluster: Name,
     pub node: NodeId,
-    /// Its roles. `control` is among them only if the node's own issuing key certified it: the authority certifies that
-    /// key for one node, so that no control node can pose as another.
+    /// The node's roles. `control` is included only if the node's own issuing key signed the certificate. The authority
+    /// binds that key to one node, so no control node can impersonate another.
     pub roles: BTreeSet<Role>,
-    /// The key that its certificate is about.
+    /// The public key in the node's certificate.
     pub public: PublicKey,
-    /// The serial of its certificate.
+    /// The serial number of the node's certificate.
     pub serial: Serial,
     /// The key that issued its certificate.
     pub issuer: PublicKey,
-    /// When the first certificate of the chain expires, in whole seconds.
+    /// The earliest expiry time in the chain, in whole seconds.
     pub expires: WallTime,
-    /// When the last certificate of the chain becomes valid, in whole seconds.
+    /// The latest start time in the chain, in whole seconds.
     pub starts: WallTime,
 }
 
@@ -59,17 +59,17 @@ impl PeerIdentity {
     }
 }
 
-/// The roles of `node` that a certificate by the issuing key of `issuer` can give: a control node certifies its own role.
+/// Returns the `roles` that `issuer` may give to `node`. A control node can give the `control` role only to itself.
 #[must_use]
 pub fn certifiable_roles(roles: &BTreeSet<Role>, node: NodeId, issuer: NodeId) -> BTreeSet<Role> {
     roles.iter().copied().filter(|role| *role != Role::Control || node == issuer).collect()
 }
 
-/// Reads a chain, leaf first, *without checking anything it claims*: for display, for messages, and for a node's own
-/// certificate. `starts` and `expires` regard leaf and issuer only.
+/// Parses a chain, leaf first, *without verifying it*. Use this only for display, for messages and for a node's own
+/// certificate. `starts` and `expires` cover only the leaf and the issuer.
 ///
 /// # Errors
-/// [`TrustError::ChainLength`] and the errors of a certificate that does not have our form.
+/// [`TrustError::ChainLength`], or a parse error if a certificate does not have the form that Postroad issues.
 pub fn read_identity(chain: &[&[u8]]) -> Result<PeerIdentity, TrustError> {
     read::check_bounds(chain)?;
     let leaf = read::leaf(chain[0])?;
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<PeerIdentity>(&text).unwrap(), identity);
     }
 
-    // A stolen control node can certify nodes, and itself, but no other control node.
+    // A compromised control node can certify itself and ordinary nodes, but not other control nodes.
     #[test]
     fn only_its_own_issuing_key_makes_a_control_node() {
         let world = World::new(1);

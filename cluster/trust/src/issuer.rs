@@ -1,4 +1,4 @@
-//! The issuing key of a control node, which certifies nodes, relays, control nodes and operators.
+//! The issuer (a control node's intermediate CA), which certifies nodes, relays, control nodes and operators.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,9 +17,10 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub node: NodeId,
-    /// Its roles: at least one. `control` is certified by the node's own issuing key alone, and left out by others.
+    /// The roles, of which there must be at least one. `control` is dropped unless the node's own issuing key signs.
     pub roles: BTreeSet<Role>,
-    /// How long the certificate is valid from now, in whole seconds and at least one; it never outlives the issuer's.
+    /// How long the certificate is valid from now, in whole seconds and at least 1 s. It never outlives the issuer's
+    /// certificate.
     pub lifetime: Duration,
 }
 
@@ -34,11 +35,11 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// An issuer from the issuing key of `cluster` and its certificate by [`crate::Authority::certify_issuer`].
+    /// Creates an issuer for `cluster` from an issuing key and its certificate from
+    /// [`crate::Authority::certify_issuer`].
     ///
     /// # Errors
-    /// [`TrustError::IssuerKeyMismatch`], [`TrustError::CertificateForeign`], and the errors of reading the
-    /// certificate.
+    /// [`TrustError::IssuerKeyMismatch`], [`TrustError::CertificateForeign`], or an error from parsing the certificate.
     pub fn new(cluster: Name, key: SigningKey, certificate: Vec<u8>) -> Result<Self, TrustError> {
         let read = read::issuer(&certificate)?;
         if read.cluster != cluster {
@@ -50,17 +51,17 @@ impl Issuer {
         Ok(Self { cluster, key, certificate, node: read.node, validity: read.validity })
     }
 
-    /// The cluster it issues for.
+    /// The name of the issuer's cluster.
     pub const fn cluster(&self) -> &Name {
         &self.cluster
     }
 
-    /// The control node whose key it is.
+    /// The control node that owns the key.
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The public half of its key.
+    /// The issuer's public key.
     pub const fn public(&self) -> PublicKey {
         self.key.public()
     }
@@ -70,16 +71,17 @@ impl Issuer {
         &self.certificate
     }
 
-    /// When its certificate expires; the control node must be promoted again before.
+    /// When the issuer's certificate expires. The control node must be promoted again before then.
     pub const fn expires(&self) -> WallTime {
         self.validity.expires
     }
 
-    /// Certifies that `public` is the key of `subject`: the chain in DER, leaf first, then the issuer's own.
+    /// Issues a certificate that binds `public` to `subject`. Returns the DER chain: the leaf, then the issuer's
+    /// certificate.
     ///
     /// # Errors
-    /// [`TrustError::SubjectInvalid`], and [`TrustError::CertificateExpired`] or
-    /// [`TrustError::CertificateNotYetValid`] when the issuer's own certificate is not valid at `wall`.
+    /// [`TrustError::SubjectInvalid`] for an invalid subject. [`TrustError::CertificateExpired`] or
+    /// [`TrustError::CertificateNotYetValid`] if the issuer's own certificate is not valid at `wall`.
     pub fn issue(
         &self,
         subject: &Subject,

@@ -1,4 +1,4 @@
-//! Ed25519 keys, fingerprints, and the hash and signature check that everything else here uses.
+//! Ed25519 keys, fingerprints, and the hash and signature primitives that the rest of this crate uses.
 
 use core::{fmt, str::FromStr};
 
@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use crate::TrustError;
 
-/// Bytes that are shown as hexadecimal digits: text in readable formats, plain in the others.
+/// Defines a byte array type that is hexadecimal in human-readable formats and raw bytes in binary formats.
 macro_rules! hex_bytes {
     ($(#[$doc:meta])* $name:ident, $length:literal, $noun:literal) => {
         $(#[$doc])*
@@ -35,7 +35,7 @@ macro_rules! hex_bytes {
         impl FromStr for $name {
             type Err = TrustError;
 
-            /// Reads the hexadecimal digits, in either case.
+            /// Parses uppercase or lowercase hexadecimal digits.
             fn from_str(text: &str) -> Result<Self, TrustError> {
                 let bad = TrustError::HexMalformed { noun: $noun, digits: 2 * $length };
                 if text.len() != 2 * $length {
@@ -70,9 +70,9 @@ macro_rules! hex_bytes {
 
 pub(crate) use hex_bytes;
 
-hex_bytes!(/// The public half of an Ed25519 key.
+hex_bytes!(/// An Ed25519 public key.
     PublicKey, 32, "public key");
-hex_bytes!(/// The SHA-256 of an authority's certificate: a joiner compares it before it trusts anything.
+hex_bytes!(/// The SHA-256 of an authority's certificate. A joining node checks it before trusting anything.
     Fingerprint, 32, "fingerprint");
 
 impl Fingerprint {
@@ -82,7 +82,7 @@ impl Fingerprint {
     }
 }
 
-/// The SHA-256 of the parts, one after the other.
+/// Returns the SHA-256 of the concatenated parts.
 pub fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut context = digest::Context::new(&digest::SHA256);
     for part in parts {
@@ -93,7 +93,7 @@ pub fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     hash
 }
 
-/// The HMAC-SHA256 of the parts, one after the other, in hexadecimal digits: proof for whoever has the secret too.
+/// Returns the HMAC-SHA256 of the concatenated parts in hexadecimal. Anyone who has the secret can verify it.
 pub fn hmac_sha256(secret: &[u8], parts: &[&[u8]]) -> String {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
     for part in parts {
@@ -102,7 +102,7 @@ pub fn hmac_sha256(secret: &[u8], parts: &[&[u8]]) -> String {
     HEXLOWER.encode(context.sign().as_ref())
 }
 
-/// A SHA-256 over content in pieces that is too long to hold at once.
+/// An incremental SHA-256 hasher for content that is too large to hold in memory.
 #[derive(Clone)]
 pub struct Sha256(digest::Context);
 
@@ -113,7 +113,7 @@ impl fmt::Debug for Sha256 {
 }
 
 impl Sha256 {
-    /// The hash of no pieces yet.
+    /// Creates an empty hasher.
     #[must_use]
     pub fn new() -> Self {
         Self(digest::Context::new(&digest::SHA256))
@@ -124,7 +124,7 @@ impl Sha256 {
         self.0.update(piece);
     }
 
-    /// The hash of all pieces, one after the other.
+    /// Returns the hash of all pieces.
     #[must_use]
     pub fn finish(self) -> [u8; 32] {
         let mut hash = [0; 32];
@@ -139,19 +139,19 @@ impl Default for Sha256 {
     }
 }
 
-/// Checks an Ed25519 signature over `message`.
+/// Verifies an Ed25519 signature over `message`.
 ///
 /// # Errors
-/// [`TrustError::SignatureInvalid`], also for a signature of another length or an invalid key.
+/// [`TrustError::SignatureInvalid`], including when the signature has the wrong length or the key is invalid.
 pub fn verify_signature(key: &PublicKey, message: &[u8], signature: &[u8]) -> Result<(), TrustError> {
     UnparsedPublicKey::new(&ED25519, &key.0).verify(message, signature).map_err(|_| TrustError::SignatureInvalid)
 }
 
-/// What precedes the seed of an Ed25519 key in PKCS#8 version 1 (RFC 8410, section 7).
+/// The bytes that precede the seed of an Ed25519 key in PKCS#8 version 1 (RFC 8410, section 7).
 const PKCS8_V1_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// An Ed25519 key that signs. The seed is wiped when it is dropped, and `Debug` shows the public key alone.
+/// An Ed25519 private key. The seed is zeroized on drop, and `Debug` shows only the public key.
 #[derive(Clone)]
 pub struct SigningKey {
     seed: Zeroizing<[u8; 32]>,
@@ -166,7 +166,7 @@ impl SigningKey {
         Self::from_zeroizing(seed)
     }
 
-    /// The key of a stored seed.
+    /// Recreates a key from its stored seed.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self::from_zeroizing(Zeroizing::new(seed))
     }
@@ -177,17 +177,17 @@ impl SigningKey {
         Self { seed, public }
     }
 
-    /// The secret itself, only for the store of its own node.
+    /// Returns the secret seed. Use it only to save the key in the node's own store.
     pub fn seed(&self) -> Zeroizing<[u8; 32]> {
         self.seed.clone()
     }
 
-    /// The public half.
+    /// The public key.
     pub const fn public(&self) -> PublicKey {
         self.public
     }
 
-    /// Signs `message`: 64 bytes, the same for the same message.
+    /// Signs `message` and returns a deterministic 64-byte signature.
     ///
     /// For structured content use [`crate::Signed`], which keeps a signature for one purpose from being valid for
     /// another.
@@ -204,7 +204,7 @@ impl SigningKey {
     }
 }
 
-/// The key pair is created for each use: ring does not wipe its own copy, so none is kept.
+/// Derives the key pair for a single use. It is not cached, because ring does not zeroize its copy of the key.
 fn pair(seed: &[u8; 32]) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(seed).expect("32 bytes are an Ed25519 seed, whatever they are")
 }

@@ -1,19 +1,20 @@
-//! Keys, certificates, signatures and tokens: how a node proves who it is, and checks what others send.
+//! Keys, certificates, signatures and tokens, with which a node proves its identity and verifies what others send.
 //!
-//! Only this crate may create a `Verified<T>`, so a behavior that gets one knows that the value was checked. Start with
-//! [`authority`], [`issuer`] and [`anchors`], which follow a certificate from the cluster's root to its check.
+//! Only this crate may create a `Verified<T>`, so a behavior that receives one knows that the value was verified. Start
+//! with [`authority`], [`issuer`] and [`anchors`], which follow a certificate from the cluster's root CA to its
+//! verification.
 //!
 //! - [`key`]: Ed25519 keys and fingerprints
-//! - [`authority`]: the offline root key of a cluster, and its encrypted file
-//! - [`issuer`]: a control node's own issuing key, which certifies nodes
-//! - [`identity`]: what a certificate says of its node
-//! - [`anchors`]: the authorities that a node trusts, and the check of a chain of certificates against them
-//! - [`token`]: the one-time secret with which a new host joins
-//! - [`renewal`]: how a node proves its key once its certificate has expired
-//! - [`signed`]: signed content of any kind
-//! - [`grant`], [`revocation`], [`snapshot`]: what control nodes sign for other nodes
-//! - [`secret`]: the encryption of the secrets of workloads
-//! - [`error`]: every error of this crate, with its code and its message
+//! - [`authority`]: the cluster's offline root CA and its encrypted file
+//! - [`issuer`]: a control node's intermediate CA, which certifies nodes
+//! - [`identity`]: the identity in a node's certificate
+//! - [`anchors`]: the authorities that a node trusts, and certificate chain verification
+//! - [`token`]: the one-time secret that a new host uses to join
+//! - [`renewal`]: how a node proves possession of its key after its certificate has expired
+//! - [`signed`]: a generic envelope for signed content
+//! - [`grant`], [`revocation`], [`snapshot`]: the objects that control nodes sign for other nodes
+//! - [`secret`]: the encryption of workload secrets
+//! - [`error`]: the errors of this crate, with their codes and messages
 
 pub mod anchors;
 pub mod authority;

@@ -1,4 +1,4 @@
-//! How a node whose certificate has expired proves the key that it joined with.
+//! Lets a node whose certificate has expired prove that it still has the key that it joined with.
 
 use postroad_cluster::id::NodeId;
 
@@ -6,13 +6,13 @@ use crate::{PublicKey, Signed, SigningKey, TrustError};
 
 const CONTEXT: &str = "certificate renewal";
 
-/// The signature of `node` over the exporter of one TLS connection: it proves nothing on another one.
+/// Signs the TLS exporter value of a connection as `node`. The signature is valid only on that connection.
 #[must_use]
 pub fn prove_key(key: &SigningKey, node: NodeId, exporter: &[u8; 32]) -> Vec<u8> {
     Signed::sign(key, node, CONTEXT, exporter.to_vec()).signature
 }
 
-/// Checks such a signature by the key that the cluster knows of the node.
+/// Verifies a signature from [`prove_key`] against the node's known public key.
 ///
 /// # Errors
 /// [`TrustError::SignatureInvalid`].

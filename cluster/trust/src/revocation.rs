@@ -1,5 +1,7 @@
-//! Signs and checks revocations of routes. They carry the authority's signature over the signer's key, so that a node
-//! can accept them from a relay or another node without a snapshot that knows the signer.
+//! Signs and verifies route revocations.
+//!
+//! Revocations include the authority's signature over the signer's key. A node can therefore accept them from a relay
+//! or another node, even if its snapshot does not list the signer.
 
 use postroad_cluster::{
     id::NodeId,
@@ -12,7 +14,7 @@ use crate::{Anchors, PublicKey, Signed, SigningKey, TrustError};
 
 const CONTEXT: &str = "revocations";
 
-/// Signs `list` as the control node `signer`, whose snapshot key an authority certified by `key_signature`.
+/// Signs `list` as the control node `signer`. `key_signature` is the authority's signature over the snapshot key.
 pub fn sign_revocations(
     key: &SigningKey,
     signer: NodeId,
@@ -23,11 +25,12 @@ pub fn sign_revocations(
     SignedRevocations { list: signed.content, signer, key: signed.key.0, key_signature, signature: signed.signature }
 }
 
-/// Checks who signed revocations. Whether they are newer is decided by their version.
+/// Verifies the signature on revocations. The caller must compare versions to decide whether they are newer.
 ///
 /// # Errors
-/// Those of [`Anchors::verify_snapshot_key`], [`TrustError::SignatureInvalid`], [`TrustError::CertificateForeign`] for
-/// another cluster's, and [`TrustError::ContentMalformed`].
+/// - any error of [`Anchors::verify_snapshot_key`]
+/// - [`TrustError::SignatureInvalid`] or [`TrustError::ContentMalformed`]
+/// - [`TrustError::CertificateForeign`] if the list belongs to another cluster
 pub fn verify_revocations(signed: &SignedRevocations, anchors: &Anchors) -> Result<Verified<Revocations>, TrustError> {
     let key = PublicKey(signed.key);
     anchors.verify_snapshot_key(signed.signer, &key, &signed.key_signature)?;
@@ -52,7 +55,7 @@ mod tests {
     use super::*;
     use crate::fixture::{Seeded, WALL, World};
 
-    // Signed, so that a relay can forward them but not forge any.
+    // Revocations are signed so that a relay can forward them but cannot forge them.
     #[test]
     fn revocations_are_accepted_only_unaltered_and_from_a_certified_key() {
         let (world, key) = (World::new(1), SigningKey::generate(&Seeded::new(5)));

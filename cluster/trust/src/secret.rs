@@ -1,8 +1,8 @@
-//! The encryption of secrets: ChaCha20-Poly1305 with a random key for each value, and a random nonce in front of the
+//! Encrypts workload secrets with ChaCha20-Poly1305. Each value has its own random key, and a random nonce precedes the
 //! ciphertext.
 //!
-//! The associated data binds a ciphertext to its cluster and its key's number. A node stores keys
-//! encrypted in the same way, under a key that HKDF-SHA256 derives from the node's own private key.
+//! The associated data binds a ciphertext to its cluster and key ID. A node encrypts the keys that it stores in the
+//! same way, with a key that HKDF-SHA256 derives from the node's own private key.
 
 use core::fmt;
 
@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use crate::SigningKey;
 
-/// The value of a secret in the clear. It is wiped when it is dropped, `Debug` hides it, and it cannot be serialized.
+/// The plaintext value of a secret. It is zeroized on drop, hidden from `Debug`, and cannot be serialized.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretValue(Zeroizing<Vec<u8>>);
 
@@ -30,13 +30,13 @@ impl SecretValue {
         Self(Zeroizing::new(bytes))
     }
 
-    /// The value itself, only for the replica that uses it.
+    /// Returns the plaintext. Pass it only to the replica that uses the secret.
     #[must_use]
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
 
-    /// The value without what an editor or `echo` puts around a text: a byte order mark, and line ends after it.
+    /// Returns the value without the byte order mark and trailing newlines that an editor or `echo` may add.
     #[must_use]
     pub fn trimmed(&self) -> &[u8] {
         let mut text = self.0.strip_prefix("\u{feff}".as_bytes()).unwrap_or(self.0.as_slice());
@@ -46,13 +46,13 @@ impl SecretValue {
         text
     }
 
-    /// The value as a command sends it to its node.
+    /// Encodes the value as Base64, which is how a command sends it to its node.
     #[must_use]
     pub fn to_base64(&self) -> String {
         BASE64.encode(&self.0)
     }
 
-    /// Reads what [`SecretValue::to_base64`] has written.
+    /// Decodes the output of [`SecretValue::to_base64`].
     #[must_use]
     pub fn from_base64(text: &str) -> Option<Self> {
         BASE64.decode(text.as_bytes()).ok().map(Self::new)
@@ -71,7 +71,7 @@ impl fmt::Debug for SecretValue {
     }
 }
 
-/// The key of one version of a secret. It is wiped when it is dropped, and `Debug` shows its number alone.
+/// The key for one version of a secret. It is zeroized on drop, and `Debug` shows only its ID.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretKey {
     id: SecretKeyId,
@@ -85,7 +85,7 @@ impl fmt::Debug for SecretKey {
 }
 
 impl SecretKey {
-    /// Creates a random key with a random number.
+    /// Creates a random key with a random ID.
     pub fn generate(entropy: &dyn Entropy) -> Self {
         let mut id = [0; 8];
         let mut bytes = Zeroizing::new([0; 32]);
@@ -94,7 +94,7 @@ impl SecretKey {
         Self { id: SecretKeyId(u64::from_le_bytes(id)), bytes }
     }
 
-    /// A key as another node has sent it.
+    /// Wraps a key that was received from another node.
     #[must_use]
     pub fn received(id: SecretKeyId, bytes: SecretKeyBytes) -> Self {
         Self { id, bytes: Zeroizing::new(bytes.0) }
@@ -105,30 +105,30 @@ impl SecretKey {
         self.id
     }
 
-    /// The key itself, only for a node that may have it.
+    /// Returns the key material. Send it only to a node that is allowed to have it.
     #[must_use]
     pub fn expose(&self) -> SecretKeyBytes {
         SecretKeyBytes(*self.bytes)
     }
 
-    /// Encrypts the one value that this key is for.
+    /// Encrypts the single value that this key protects.
     pub fn seal(&self, cluster: &Name, value: &SecretValue, entropy: &dyn Entropy) -> Sealed {
         let ciphertext = encrypt(&self.cipher(), &self.context(cluster), value.expose(), entropy);
         Sealed { key: self.id, ciphertext: Ciphertext(ciphertext) }
     }
 
-    /// Decrypts a value; nothing if it was altered, or is of another key or cluster.
+    /// Decrypts a value. Returns `None` if it was modified, or belongs to another key or cluster.
     #[must_use]
     pub fn open(&self, cluster: &Name, sealed: &Sealed) -> Option<SecretValue> {
         decrypt(&self.cipher(), &self.context(cluster), &sealed.ciphertext.0).map(SecretValue)
     }
 
-    /// The key as the node with the private key `node` stores it.
+    /// Encrypts this key for storage on the node whose private key is `node`.
     pub fn wrap(&self, node: &SigningKey, entropy: &dyn Entropy) -> Vec<u8> {
         encrypt(&storage_cipher(node), &self.id.to_string(), self.bytes.as_slice(), entropy)
     }
 
-    /// Reads a stored key; nothing if it was altered, or is of another number or node.
+    /// Decrypts a stored key. Returns `None` if it was modified, or belongs to another key ID or node.
     #[must_use]
     pub fn from_wrapped(id: SecretKeyId, node: &SigningKey, wrapped: &[u8]) -> Option<Self> {
         let bytes = decrypt(&storage_cipher(node), &id.to_string(), wrapped)?;
@@ -154,7 +154,7 @@ fn storage_cipher(node: &SigningKey) -> LessSafeKey {
 fn encrypt(cipher: &LessSafeKey, context: &str, plain: &[u8], entropy: &dyn Entropy) -> Vec<u8> {
     let mut nonce = [0; NONCE_LEN];
     entropy.fill(&mut nonce);
-    // The plain bytes are overwritten in place before the buffer grows by the tag.
+    // The plaintext is encrypted in place before the tag is appended, so a reallocation leaves no plaintext behind.
     let mut sealed = [nonce.as_slice(), plain].concat();
     let tag = cipher
         .seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), &mut sealed[NONCE_LEN..])

@@ -1,4 +1,4 @@
-//! The serial number of a certificate, by which it can be revoked.
+//! Certificate serial numbers, which identify a certificate for revocation.
 
 use core::fmt;
 use std::str::FromStr;
@@ -9,11 +9,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{TrustError, key::hex_bytes};
 
-hex_bytes!(/// The serial number of a certificate, drawn by its issuer.
+hex_bytes!(/// The serial number of a certificate, chosen at random by its issuer.
     Serial, 16, "serial number");
 
 impl Serial {
-    /// Creates a random serial. Its first byte is 0x40 to 0x7f, so that DER writes each with the same length.
+    /// Creates a random serial number. Its first byte is 0x40 to 0x7f, so that its DER encoding has a fixed length.
     pub(crate) fn draw(entropy: &dyn Entropy) -> Self {
         let mut bytes = [0; 16];
         entropy.fill(&mut bytes);

@@ -1,4 +1,4 @@
-//! Signed content of any kind: who signed it, for which purpose, and the check that makes it trusted.
+//! A generic envelope for signed content, which binds the content to its signer and purpose.
 
 use core::fmt;
 
@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PublicKey, SigningKey, TrustError, key::sha256, verify_signature};
 
-/// Content with a node's signature. The purpose (*context*) is signed with it but not carried: the reader knows which
-/// one it expects, and a signature for one purpose is invalid for another.
+/// Content with a node's signature. The purpose (*context*) is covered by the signature but is not transmitted. The
+/// verifier supplies the purpose that it expects, so a signature for one purpose is invalid for any other.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signed {
     /// What was signed.
@@ -22,16 +22,16 @@ pub struct Signed {
 }
 
 impl Signed {
-    /// Signs `content` as `signer` for the purpose `context`, a constant of the program that no other purpose shares.
+    /// Signs `content` as `signer`. `context` is a constant that must be unique to the purpose.
     pub fn sign(key: &SigningKey, signer: NodeId, context: &'static str, content: Vec<u8>) -> Self {
         let signature = key.sign(&statement(context, signer, &content));
         Self { content, signer, key: key.public(), signature }
     }
 
-    /// Checks the signature for the purpose `context`; `trusted` returns whether this key of this node may sign it.
+    /// Verifies the signature for the purpose `context`. `trusted` decides whether the given node and key may sign it.
     ///
     /// # Errors
-    /// [`TrustError::SignerUnknown`] before any cryptography, else [`TrustError::SignatureInvalid`].
+    /// [`TrustError::SignerUnknown`], which is checked before any cryptography, or [`TrustError::SignatureInvalid`].
     pub fn verify(
         &self,
         context: &'static str,
@@ -45,15 +45,15 @@ impl Signed {
     }
 }
 
-/// The content can be keys and policies, so only its size is shown.
+/// Shows only the size of the content, because it may include keys and policies.
 impl fmt::Debug for Signed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Signed({} bytes by {} with {})", self.content.len(), self.signer, self.key)
     }
 }
 
-/// The signed bytes. The hash saves copying a snapshot of megabytes, and every part has a fixed length or a length
-/// prefix.
+/// Returns the bytes to sign. The content is hashed to avoid copying snapshots of several megabytes. Every part has a
+/// fixed length or a length prefix.
 fn statement(context: &str, signer: NodeId, content: &[u8]) -> Vec<u8> {
     let mut statement = b"postroad signed content 1\0".to_vec();
     statement.extend_from_slice(&(context.len() as u64).to_be_bytes());

@@ -1,5 +1,5 @@
-//! Signs and checks snapshots: the header by a control node's snapshot key, that key by an authority, the content by
-//! its hash in the header.
+//! Signs and verifies snapshots. The authority signs a control node's snapshot key, that key signs the header, and the
+//! header contains the hash of the content.
 
 use postroad_cluster::{
     id::NodeId,
@@ -17,8 +17,8 @@ pub fn content_hash(content: &[u8]) -> [u8; 32] {
     sha256(&[content])
 }
 
-/// Signs `header` as the control node `signer`, whose snapshot key an authority certified by `key_signature`. `content`
-/// is the encoded content, or nothing when the recipient has the same.
+/// Signs `header` as the control node `signer`. `key_signature` is the authority's signature over the snapshot key.
+/// `content` is the encoded content, or `None` if the recipient already has it.
 pub fn sign_snapshot(
     key: &SigningKey,
     signer: NodeId,
@@ -37,14 +37,16 @@ pub fn sign_snapshot(
     }
 }
 
-/// Checks who signed a snapshot and that its content is the signed one. `held` is the encoded content that the
-/// recipient has, for a snapshot that comes without. Whether it is newer, and for this node, is checked by
-/// [`postroad_cluster::snapshot::check_version`].
+/// Verifies a snapshot's signature and content hash. `held` is the encoded content that the recipient already has,
+/// which is used if the snapshot has none. [`postroad_cluster::snapshot::check_version`] separately checks that the
+/// snapshot is newer and is meant for this node.
 ///
 /// # Errors
-/// Those of [`Anchors::verify_snapshot_key`], [`TrustError::SignatureInvalid`], [`TrustError::CertificateForeign`] for
-/// another cluster's, [`TrustError::ContentMismatch`] when the content is not the one of the header or is missing (then
-/// request it complete), and [`TrustError::ContentMalformed`].
+/// - any error of [`Anchors::verify_snapshot_key`]
+/// - [`TrustError::SignatureInvalid`] or [`TrustError::ContentMalformed`]
+/// - [`TrustError::CertificateForeign`] if the snapshot belongs to another cluster
+/// - [`TrustError::ContentMismatch`] if the content is missing or does not match the header, in which case the caller
+///   should request the full snapshot
 pub fn verify_snapshot(
     signed: &SignedSnapshot,
     anchors: &Anchors,
@@ -131,7 +133,7 @@ mod tests {
         assert_eq!(code(&renewed, Some(b"older")), "CONTENT_MISMATCH");
         let altered = SignedSnapshot { content: Some(b"other".to_vec()), ..signed.clone() };
         assert_eq!(code(&altered, Some(&content)), "CONTENT_MISMATCH");
-        // Only another signature renews a lease.
+        // Extending the lease requires a new signature.
         let longer = codec::encode(&SnapshotHeader { lease: Duration::from_hours(99), ..good.clone() });
         assert_eq!(code(&SignedSnapshot { header: longer, ..signed.clone() }, None), "SIGNATURE_INVALID");
         assert_eq!(code(&SignedSnapshot { signer: NodeId(2), ..signed.clone() }, None), "SIGNATURE_INVALID");

@@ -1,7 +1,9 @@
-//! The one-time secret of a joiner: never sent, only proven, bound to one TLS connection and one public key.
+//! One-time join tokens. A joining node never sends the secret. It sends a proof that is bound to one TLS connection
+//! and one public key.
 //!
-//! The log keeps `SHA-256("postroad join key" || secret)`, the [`TokenVerifier`]. The secret cannot be derived from it,
-//! but whoever can check proofs with it can also make them, so it is treated as a secret of the control nodes.
+//! The log stores `SHA-256("postroad join key" || secret)`, the [`TokenVerifier`]. The secret cannot be derived from
+//! the verifier. However, anyone who has the verifier can also create proofs, so the control nodes treat it as a
+//! secret.
 
 use core::fmt;
 
@@ -30,10 +32,10 @@ impl JoinSecret {
         Self(secret)
     }
 
-    /// Reads what [`JoinSecret::to_text`] wrote, in either case and with blanks around it.
+    /// Parses the output of [`JoinSecret::to_text`], ignoring case and surrounding whitespace.
     ///
     /// # Errors
-    /// [`TrustError::TokenMalformed`]; a checksum tells a typo from an unknown token.
+    /// [`TrustError::TokenMalformed`]. A checksum distinguishes a typo from an unknown token.
     pub fn parse(text: &str) -> Result<Self, TrustError> {
         let malformed = |reason| TrustError::TokenMalformed { reason };
         let text = Zeroizing::new(text.trim().to_ascii_lowercase());
@@ -51,7 +53,8 @@ impl JoinSecret {
         if secret.checksum() == checksum { Ok(secret) } else { Err(typo) }
     }
 
-    /// The token as text, secret and all, for the one command that shows it: `prt1-` and 58 letters and digits.
+    /// Formats the token as `prt1-` followed by 58 letters and digits. The text contains the secret, and only one
+    /// command shows it.
     pub fn to_text(&self) -> String {
         let mut bytes = Zeroizing::new([0; SECRET_BYTES + CHECKSUM_BYTES]);
         bytes[..SECRET_BYTES].copy_from_slice(self.0.as_slice());
@@ -64,7 +67,7 @@ impl JoinSecret {
         [hash[0], hash[1], hash[2], hash[3]]
     }
 
-    /// What the log stores of it.
+    /// Returns the verifier, which is what the log stores.
     pub fn verifier(&self) -> TokenVerifier {
         TokenVerifier(Zeroizing::new(sha256(&[b"postroad join key", self.0.as_slice()])))
     }
@@ -74,13 +77,13 @@ impl JoinSecret {
         self.verifier().to_bytes()
     }
 
-    /// The token's public number.
+    /// The token's public ID.
     pub fn id(&self) -> TokenId {
         self.verifier().id()
     }
 
-    /// Proves the secret on one TLS connection (by its `exporter`) for one key: invalid on another connection or for
-    /// another key.
+    /// Proves knowledge of the secret. The proof is valid only for the key `public` on the TLS connection with this
+    /// `exporter` value.
     pub fn proof(&self, exporter: &[u8; 32], public: &PublicKey) -> [u8; 32] {
         let mut proof = [0; 32];
         proof.copy_from_slice(hmac::sign(&self.verifier().key(), &statement(exporter, public)).as_ref());
@@ -94,7 +97,8 @@ impl fmt::Debug for JoinSecret {
     }
 }
 
-/// What the control nodes know of a token: enough to check a proof, and to make one, so it is a secret too.
+/// What the control nodes store for a token. It is enough to check a proof but also to create one, so it must be kept
+/// secret.
 #[derive(Clone)]
 pub struct TokenVerifier(Zeroizing<[u8; 32]>);
 
@@ -109,7 +113,7 @@ impl TokenVerifier {
         *self.0
     }
 
-    /// The token's public number: the first bytes of a hash over the verifier, which reveal nothing of it.
+    /// The token's public ID. It is a prefix of a hash of the verifier and reveals nothing about the verifier.
     pub fn id(&self) -> TokenId {
         let hash = sha256(&[b"postroad join id", self.0.as_slice()]);
         let mut first = [0; 8];
@@ -117,7 +121,7 @@ impl TokenVerifier {
         TokenId(u64::from_be_bytes(first))
     }
 
-    /// Checks a joiner's proof in constant time.
+    /// Verifies a joining node's proof in constant time.
     ///
     /// # Errors
     /// [`TrustError::TokenProofInvalid`].
@@ -136,7 +140,7 @@ impl fmt::Debug for TokenVerifier {
     }
 }
 
-/// The bytes that a joiner's proof covers; every part has a fixed length.
+/// Returns the bytes that a proof covers. Every part has a fixed length.
 fn statement(exporter: &[u8; 32], public: &PublicKey) -> Vec<u8> {
     [b"postroad join proof 1\0".as_slice(), exporter, &public.0].concat()
 }

@@ -1,4 +1,4 @@
-//! Every defect that a chain can have, each with its own code, and mutations of valid ones.
+//! Tests that each possible defect in a chain is rejected with its own code, and that mutated chains are rejected.
 
 use proptest::prelude::*;
 use rcgen::{
@@ -27,7 +27,7 @@ fn key(seed: u64) -> SigningKey {
     SigningKey::generate(&Seeded::new(seed))
 }
 
-/// Anything that a holder of `issuer_key` could sign, allowed or not.
+/// Signs an arbitrary certificate with `issuer_key`, whether or not the issuer is allowed to.
 fn sign(params: &CertificateParams, about: &impl PublicKeyData, issuer: &[u8], issuer_key: &SigningKey) -> Vec<u8> {
     let issuer = CertificateDer::from(issuer);
     let issuer = rcgen::Issuer::from_ca_cert_der(&issuer, Signer::new(issuer_key)).unwrap();
@@ -38,7 +38,7 @@ fn draft(cluster: &Name) -> CertificateTemplate<'_> {
     CertificateTemplate { cluster, validity: ValidityPeriod::issued(WALL, HOUR), serial: Serial([0x41; 16]) }
 }
 
-/// A chain whose leaf the issuer signed after `change`.
+/// Returns a chain whose leaf was modified by `change` before the issuer signed it.
 fn forged_leaf(world: &World, change: impl FnOnce(&mut CertificateParams)) -> Vec<Vec<u8>> {
     let mut params = draft(world.authority.cluster()).leaf(NodeId(7), &[Role::Node].into()).unwrap();
     change(&mut params);
@@ -46,7 +46,7 @@ fn forged_leaf(world: &World, change: impl FnOnce(&mut CertificateParams)) -> Ve
     vec![leaf, world.issuer.certificate().to_vec()]
 }
 
-/// A chain whose issuer the authority `root` signed after `change`. `root_key` is the key of `root`.
+/// Returns a chain whose issuer was modified by `change` before the authority `root` signed it with `root_key`.
 fn forged_issuer(root: &[u8], root_key: &SigningKey, change: impl FnOnce(&mut CertificateParams)) -> Vec<Vec<u8>> {
     let cluster: Name = "prod".parse().unwrap();
     let mut params = draft(&cluster).issuer(NodeId(1), &key(71).public()).unwrap();
@@ -114,7 +114,7 @@ fn a_chain_is_valid_from_its_start_until_just_before_its_end() {
 fn a_leaf_does_not_outlive_its_issuer_or_authority() {
     let (anchors, root, root_key) = open_authority(|_| {});
     let long = |params: &mut CertificateParams| params.not_after += Duration::from_hours(1_000);
-    // The issuer claims a thousand hours more than its authority has.
+    // The issuer claims to be valid for a thousand hours longer than its authority.
     let chain = forged_issuer(&root, &root_key, long);
     let end = WALL.after(HOUR);
     assert_eq!(anchors.verify_chain(&refs(&chain), WALL).unwrap().get().expires, end);
@@ -138,16 +138,16 @@ fn foreign_chains_are_refused() {
     let anchors = world.anchors();
     let stranger = World::named("test", 2).issue(7, &[Role::Relay]);
     assert_eq!(code(&anchors, &stranger), "CERTIFICATE_FOREIGN");
-    // The same name, another authority: with its certificate and without.
+    // A different authority with the same cluster name, with and without its certificate in the chain.
     let twin = World::new(3);
     let mut chain = twin.issue(7, &[Role::Relay]);
     assert_eq!(code(&anchors, &chain), "CERTIFICATE_FOREIGN");
     chain.push(twin.authority.certificate().to_vec());
     assert_eq!(code(&anchors, &chain), "CERTIFICATE_FOREIGN");
-    // Leaf of one issuer, certificate of another.
+    // A leaf from one issuer with the certificate of another issuer.
     let mixed = [twin.issue(7, &[Role::Node]).remove(0), world.issuer.certificate().to_vec()];
     assert_eq!(code(&anchors, &mixed), "CERTIFICATE_FOREIGN");
-    // A valid issuer of this cluster cannot issue for another one.
+    // A valid issuer of this cluster cannot issue certificates for another cluster.
     let other: Name = "test".parse().unwrap();
     let params = draft(&other).leaf(NodeId(7), &[Role::Node].into()).unwrap();
     let leaf = sign(&params, &SubjectKey(key(70).public()), world.issuer.certificate(), &world.issuer_key);
@@ -184,7 +184,7 @@ fn a_node_can_be_revoked() {
     };
     let revoked = "CERTIFICATE_REVOKED";
     assert_eq!(codes(7), [revoked, revoked, "OK"]);
-    // What a removed control node has issued stays valid.
+    // Certificates that a removed control node has issued stay valid.
     assert_eq!(codes(1), ["OK"; 3]);
 }
 
@@ -199,7 +199,7 @@ fn an_issuer_cannot_make_issuers() {
     let whole = [leaf.clone(), sub_issuer.clone(), world.issuer.certificate().to_vec()];
     assert_eq!(code(&world.anchors(), &whole), "CERTIFICATE_PATH_TOO_LONG");
     assert_eq!(code(&world.anchors(), &[leaf, sub_issuer]), "CERTIFICATE_FOREIGN");
-    // An issuer that the authority allowed more than a path of length 0 is refused.
+    // An issuer with a path length constraint above 0 is rejected.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     let (anchors, root, root_key) = open_authority(|_| {});
     for is_ca in [BasicConstraints::Constrained(1), BasicConstraints::Unconstrained] {
@@ -329,7 +329,7 @@ fn an_issuer_must_have_exactly_our_form() {
     assert_eq!(forge(&|params| confine(params, "test.postroad.internal")), "CERTIFICATE_NAME_CONSTRAINT");
     assert_eq!(forge(&|params| params.key_usages = vec![KeyUsagePurpose::CrlSign]), "CERTIFICATE_USAGE");
     assert_eq!(forge(&|params| params.subject_alt_names.clear()), "CERTIFICATE_MALFORMED");
-    // An authority that is not confined to its cluster does not count.
+    // An authority without a name constraint for its cluster is ignored.
     let (anchors, root, root_key) = open_authority(|params| params.name_constraints = None);
     assert_eq!(code(&anchors, &forged_issuer(&root, &root_key, |_| {})), "CERTIFICATE_FOREIGN");
 }
@@ -360,7 +360,7 @@ fn a_joiner_trusts_its_fingerprint_alone() {
     let join = |chain: &[Vec<u8>], fingerprint: &Fingerprint, cluster: Option<&Name>| {
         verify_joined(fingerprint, cluster, &refs(chain), WALL).map_err(|error| error.code().as_str())
     };
-    // TLS leaves the authority out; without it the fingerprint proves nothing.
+    // TLS omits the authority's certificate, and without it the fingerprint cannot be checked.
     assert_eq!(join(&chain, &fingerprint, None).unwrap_err(), "FINGERPRINT_MISMATCH");
     chain.push(world.authority.certificate().to_vec());
     let (identity, anchors) = join(&chain, &fingerprint, Some(&prod)).unwrap();
@@ -369,14 +369,14 @@ fn a_joiner_trusts_its_fingerprint_alone() {
     assert_eq!(join(&chain, &fingerprint, Some(&"test".parse().unwrap())).unwrap_err(), "CERTIFICATE_FOREIGN");
     let twin = World::new(2);
     assert_eq!(join(&chain, &twin.authority.fingerprint(), None).unwrap_err(), "FINGERPRINT_MISMATCH");
-    // The fingerprint of another certificate of the chain is not an authority's.
+    // The fingerprint of any other certificate in the chain is not accepted as an authority's fingerprint.
     assert_eq!(join(&chain, &Fingerprint::of(&chain[0]), None).unwrap_err(), "CERTIFICATE_ISSUER_FLAG");
     assert_eq!(join(&chain, &Fingerprint::of(&chain[1]), None).unwrap_err(), "CERTIFICATE_PATH_TOO_LONG");
-    // The right authority beside another cluster's chain.
+    // The correct authority appended to another cluster's chain.
     let mut mixed = twin.issue(1, &[Role::Control]);
     mixed.push(world.authority.certificate().to_vec());
     assert_eq!(join(&mixed, &fingerprint, None).unwrap_err(), "CERTIFICATE_FOREIGN");
-    // A relay cannot pose as a control node.
+    // A relay cannot impersonate a control node.
     let mut relay = world.issue(7, &[Role::Relay]);
     relay.push(world.authority.certificate().to_vec());
     assert_eq!(join(&relay, &fingerprint, None).unwrap_err(), "ROLE_MISSING");
@@ -412,7 +412,7 @@ fn only_an_authority_makes_issuers() {
     assert_eq!(code(&anchors, 2, &record), "OK");
     assert_eq!(code(&anchors, 3, &record), "SIGNATURE_INVALID");
     assert_eq!(code(&World::new(2).anchors(), 2, &record), "SIGNATURE_INVALID");
-    // The snapshot key of one with the issuing certificate of another: of another node, and of another authority.
+    // A valid snapshot key combined with the issuer certificate of another node, or from another authority.
     let other = world.authority.certify(&ControlKeys { node: NodeId(3), ..keys }, WALL, &Seeded::new(8)).unwrap();
     let mixed = IssuerRecord { certificate: other.certificate, ..record.clone() };
     assert_eq!(code(&anchors, 2, &mixed), "CERTIFICATE_MALFORMED");
@@ -428,7 +428,7 @@ fn anchors_survive_json() {
     assert_eq!(serde_json::from_str::<Anchors>(&text).unwrap(), anchors);
 }
 
-/// A chain with its authority, made once: proptest needs it thousands of times.
+/// A chain and its authority. They are created only once because proptest needs them thousands of times.
 fn shared_chain() -> &'static (Anchors, Vec<Vec<u8>>) {
     static CHAIN: std::sync::LazyLock<(Anchors, Vec<Vec<u8>>)> = std::sync::LazyLock::new(|| {
         let world = World::new(1);

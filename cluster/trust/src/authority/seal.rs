@@ -1,8 +1,9 @@
-//! The sealed file of an authority: text that can be printed and mailed, opened by a passphrase alone.
+//! The sealed authority file: a passphrase-encrypted text file that can be printed or mailed.
 //!
-//! The key is PBKDF2-HMAC-SHA256 of the passphrase, the content the seed and the certificate under ChaCha20-Poly1305
-//! with the header as associated data. A checksum over everything tells a damaged file from a wrong passphrase before
-//! the slow derivation; an attacker can correct the checksum, but not the tag.
+//! The key is derived from the passphrase with PBKDF2-HMAC-SHA256. The private key seed and the certificate are
+//! encrypted with ChaCha20-Poly1305, with the header as associated data. A checksum over the whole file distinguishes a
+//! corrupt file from a wrong passphrase before the slow key derivation runs. An attacker can fix up the checksum, but
+//! not the authentication tag.
 
 use core::num::NonZeroU32;
 use std::{collections::BTreeMap, fmt::Write as _};
@@ -27,9 +28,10 @@ const CIPHER: &str = "chacha20-poly1305";
 const SEED_BYTES: usize = 32;
 
 impl Authority {
-    /// Seals the authority: the content of a text file that [`Authority::unseal`] opens. `rounds` slows guessing;
-    /// [`AUTHORITY_SEAL_ROUNDS`](postroad_cluster::limits::AUTHORITY_SEAL_ROUNDS) outside of tests. The caller checks
-    /// whether a passphrase is strong enough.
+    /// Encrypts the authority and returns the content of a text file that [`Authority::unseal`] can open.
+    ///
+    /// `rounds` slows down guessing, and is [`AUTHORITY_SEAL_ROUNDS`](postroad_cluster::limits::AUTHORITY_SEAL_ROUNDS)
+    /// outside of tests. The caller is responsible for checking the strength of the passphrase.
     pub fn seal(&self, passphrase: &str, rounds: NonZeroU32, entropy: &dyn Entropy) -> Vec<u8> {
         let mut header = Header {
             cluster: self.cluster.to_string(),
@@ -40,7 +42,7 @@ impl Authority {
         };
         entropy.fill(&mut header.salt);
         entropy.fill(&mut header.nonce);
-        // Room for the tag, so that no plain copy is left behind by growing.
+        // Reserve space for the tag, so that a reallocation does not leave a plaintext copy behind.
         let size = SEED_BYTES + self.certificate.len();
         let mut content = Zeroizing::new(Vec::with_capacity(size + CHACHA20_POLY1305.tag_len()));
         content.extend_from_slice(self.key.seed().as_slice());
@@ -52,12 +54,13 @@ impl Authority {
         render(&header, &content).into_bytes()
     }
 
-    /// Opens a sealed authority.
+    /// Decrypts a sealed authority.
     ///
     /// # Errors
-    /// [`TrustError::AuthorityFileForeign`] for any other file, [`TrustError::AuthorityFileVersion`] for a newer
-    /// release's, [`TrustError::AuthorityFileDamaged`] for one that was cut or altered, and
-    /// [`TrustError::AuthorityPassphrase`].
+    /// - [`TrustError::AuthorityFileForeign`] if the file is not a sealed authority
+    /// - [`TrustError::AuthorityFileVersion`] if a newer release wrote the file
+    /// - [`TrustError::AuthorityFileDamaged`] if the file was truncated or modified
+    /// - [`TrustError::AuthorityPassphrase`] if the passphrase is wrong
     pub fn unseal(file: &[u8], passphrase: &str) -> Result<Self, TrustError> {
         let (header, mut content) = parse(file)?;
         let opened = header
@@ -81,7 +84,7 @@ const fn damaged(reason: &'static str) -> TrustError {
     TrustError::AuthorityFileDamaged { reason }
 }
 
-/// What can be read without the passphrase.
+/// The unencrypted header, which can be read without the passphrase.
 struct Header {
     cluster: String,
     fingerprint: String,
@@ -110,7 +113,7 @@ impl Header {
         LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key.as_slice()).expect("the key has the cipher's length"))
     }
 
-    /// Used once: the salt, and with it the key, is random for every file.
+    /// The nonce is never reused with a key, because every file has a random salt and therefore its own key.
     fn nonce(&self) -> Nonce {
         Nonce::assume_unique_for_key(self.nonce)
     }

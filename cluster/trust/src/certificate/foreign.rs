@@ -1,5 +1,7 @@
-//! Certificates of database servers, judged as their own clients do. The manuals of PostgreSQL, MariaDB and MySQL make
-//! certificates that webpki refuses: those of X.509 version 1, and a self-signed authority's as the server's own.
+//! Verifies the certificates of database servers in the same way as their own clients do.
+//!
+//! The PostgreSQL, MariaDB and MySQL manuals describe how to create certificates that webpki rejects: X.509 version 1
+//! certificates, and self-signed CA certificates used as server certificates.
 
 use core::net::Ipv4Addr;
 
@@ -9,22 +11,22 @@ use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPu
 use webpki::RawPublicKeyEntity;
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
-/// Intermediate certificates that are read: real chains have one or two, and each costs signature checks.
+/// The maximum number of intermediates to consider. Real chains have one or two, and each costs signature checks.
 const INTERMEDIATES_MAX: usize = 8;
 
 type Algorithms<'a> = &'a [&'a dyn SignatureVerificationAlgorithm];
 
-/// Whether the key of `certificate` has signed `message`, by one of the algorithms.
+/// Whether the key in `certificate` signed `message` with one of the `algorithms`.
 #[must_use]
 pub fn is_signed_with(certificate: &[u8], algorithms: Algorithms<'_>, message: &[u8], signature: &[u8]) -> bool {
     parse(certificate).is_some_and(|signer| has_signed(&signer, algorithms, message, signature))
 }
 
-/// Checks that a server's certificate comes from one of the `authorities`, or is self-signed and one of them. Its names are
-/// not checked, as with libpq's `verify-ca`.
+/// Checks that a server's certificate chains to one of the `authorities`, or is itself a self-signed certificate among
+/// them. Host names are not checked, as with libpq's `verify-ca`.
 ///
 /// # Errors
-/// Why it is refused, for people.
+/// Returns a human-readable reason if the certificate is rejected.
 pub fn verify_foreign_chain(
     server: &[u8],
     intermediates: &[CertificateDer<'_>],
@@ -38,7 +40,7 @@ pub fn verify_foreign_chain(
     let mut below = 0;
     loop {
         check_use(&current, now)?;
-        // A self-signed certificate has issued itself.
+        // A self-signed certificate is its own issuer.
         if authorities.iter().any(|authority| has_issued(authority, &current, algorithms)) {
             return Ok(());
         }
@@ -50,7 +52,8 @@ pub fn verify_foreign_chain(
     }
 }
 
-/// The host names and IPv4 addresses for which clients accept a web server's certificate, in lower case, and when.
+/// Returns the host names (in lowercase) and IPv4 addresses that a web server's certificate covers, and its validity
+/// period.
 #[must_use]
 pub fn server_names(certificate: &[u8]) -> Option<(Vec<String>, Validity)> {
     let certificate = parse(certificate)?;
@@ -83,7 +86,7 @@ fn has_issued(issuer: &X509Certificate<'_>, issued: &X509Certificate<'_>, algori
         && has_signed(issuer, algorithms, issued.tbs_certificate.as_ref(), &issued.signature_value.data)
 }
 
-/// Whether it is an authority's, which may have so many intermediate ones below it.
+/// Whether this is a CA certificate whose path length constraint allows `below` intermediates under it.
 fn may_issue(certificate: &X509Certificate<'_>, below: u32) -> bool {
     let Ok(Some(constraints)) = certificate.basic_constraints() else { return false };
     constraints.value.ca

@@ -1,4 +1,4 @@
-//! Reads certificates of peers, which may hold anything: only the exact forms that Postroad writes are accepted.
+//! Parses untrusted peer certificates. Only the exact forms that Postroad issues are accepted.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ pub(crate) struct AuthorityCertificate {
     pub(crate) validity: ValidityPeriod,
 }
 
-/// Refuses a chain by its size, before any of it is read.
+/// Checks the length of a chain and the size of each certificate before anything is parsed.
 pub(crate) fn check_bounds(chain: &[&[u8]]) -> Result<(), TrustError> {
     if !(1..=CERTIFICATE_CHAIN_MAX).contains(&chain.len()) {
         return Err(TrustError::ChainLength { found: chain.len() });
@@ -61,7 +61,7 @@ fn check_size(der: &[u8]) -> Result<(), TrustError> {
     Ok(())
 }
 
-/// When any certificate ends, such as a web server's; none if it cannot be read.
+/// Returns the expiry time of any X.509 certificate, such as a web server's, or `None` if it cannot be parsed.
 #[must_use]
 pub fn certificate_ends(der: &[u8]) -> Option<WallTime> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -141,7 +141,7 @@ fn open(der: &[u8], position: ChainPosition) -> Result<X509Certificate<'_>, Trus
     }
 }
 
-/// One certificate that is being read, and its name in errors.
+/// A certificate that is being parsed, and its position in the chain for error messages.
 struct Reader<'a> {
     tbs: &'a TbsCertificate<'a>,
     position: ChainPosition,
@@ -152,7 +152,7 @@ impl Reader<'_> {
         TrustError::CertificateMalformed { position: self.position, reason }
     }
 
-    /// The value of an extension that must be there once.
+    /// Returns the value of an extension that must be present exactly once.
     fn extension<'x, T>(&self, read: Result<Option<BasicExtension<&'x T>>, X509Error>) -> Result<&'x T, TrustError> {
         match read {
             Ok(Some(extension)) => Ok(extension.value),
@@ -214,7 +214,7 @@ impl Reader<'_> {
         if confined { Ok(()) } else { Err(TrustError::CertificateNameConstraint { position: self.position }) }
     }
 
-    /// All names, and the one cluster that they are in.
+    /// Returns all subject alternative names and their cluster, which must be the same for all of them.
     fn names(&self) -> Result<(Vec<CertificateName>, Name), TrustError> {
         let found = &self.extension(self.tbs.subject_alternative_name())?.general_names;
         let mut names = Vec::with_capacity(found.len());
