@@ -1,35 +1,36 @@
-//! IPv4 addresses in IPv6 form and back: a node's socket shows quinn only IPv6 addresses, whatever it is bound to. And
-//! addresses that stand for something else than a host.
+//! Address helpers: conversions between IPv4 and IPv4-mapped IPv6, and synthetic addresses that do not identify a host.
+//!
+//! A node's socket presents only IPv6 addresses to quinn, regardless of what it is bound to.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
-/// A range of addresses that is never routed: its first 64 bits.
+/// The 64-bit prefix of a range of synthetic addresses that is never routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NumberRange(u64);
 
 /// The addresses of circuits.
 pub(crate) const CIRCUITS: NumberRange = NumberRange(0x0100 << 48);
 
-/// The addresses of nodes whose packets come over TCP.
+/// The addresses of nodes whose packets arrive over TCP.
 pub(crate) const TCP_PEERS: NumberRange = NumberRange(0x0100 << 48 | 1);
 
-/// Their port; any but 0 would do.
+/// The port of a synthetic address. Any nonzero value would work.
 const NUMBER_PORT: u16 = 9443;
 
-/// The address that stands for a number.
+/// Returns the synthetic address that encodes `number`.
 pub(crate) fn numbered(range: NumberRange, number: u64) -> SocketAddr {
     let ip = Ipv6Addr::from(u128::from(range.0) << 64 | u128::from(number));
     SocketAddr::new(ip.into(), NUMBER_PORT)
 }
 
-/// The number that an address stands for; nothing for any other address.
+/// Returns the number encoded in a synthetic address, or `None` if the address is outside `range`.
 pub(crate) fn number_of(range: NumberRange, address: SocketAddr) -> Option<u64> {
     let SocketAddr::V6(v6) = address else { return None };
     let bits = u128::from(*v6.ip());
     (bits >> 64 == u128::from(range.0)).then_some(bits as u64)
 }
 
-/// The address in the form of IPv6, IPv4 mapped.
+/// Converts an IPv4 address to its IPv4-mapped IPv6 form.
 pub(crate) const fn mapped(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V4(v4) => SocketAddr::V6(SocketAddrV6::new(v4.ip().to_ipv6_mapped(), v4.port(), 0, 0)),
@@ -37,12 +38,12 @@ pub(crate) const fn mapped(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The address in its own form, for comparisons: IPv4 unmapped.
+/// Converts an IPv4-mapped address back to IPv4, for comparisons.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-/// The address in the form that a socket of this family sends to.
+/// Converts the address to the form that a socket of the given family can send to.
 pub(crate) fn for_family(address: SocketAddr, ipv6: bool) -> SocketAddr {
     if ipv6 {
         return mapped(address);

@@ -1,17 +1,17 @@
-//! Congestion control of a circuit, and the feedback by which the circuit's socket knows what is in flight.
+//! Congestion control for circuits, and the feedback that tells a circuit's socket whether data is in flight.
 //!
-//! The controller is Cubic, and starts over at each *move* of the circuit to another relay. It treats a long queue as
-//! congestion, but not the losses of a dead relay or a lossy path.
+//! The controller is Cubic, and restarts each time the circuit *moves* to another relay. It treats a long queueing
+//! delay as congestion, but ignores losses caused by a dead relay or a lossy path.
 //!
-//! quinn sends no acknowledgement while it has data for which the window has no room. After a move the data in flight,
-//! which the resend buffer sends again, exceeds the new window: with data in both directions each end would wait for
-//! the other's acknowledgement, until quinn's own probes. So until the window has room again, each packet from the peer
-//! allows one packet beyond it, which carries the acknowledgement.
+//! quinn sends no acknowledgments while it has data that does not fit in the congestion window. After a move, the data
+//! in flight (which the resend buffer retransmits) exceeds the new window. With traffic in both directions, each end
+//! would wait for the other's acknowledgment until quinn's probe timer fires. To avoid this, each packet from the peer
+//! allows one packet beyond the window, which carries the acknowledgment. This lasts until the window has space again.
 //!
-//! quinn shows neither which packets must be acknowledged nor when the last of them was. The controller sees every send
-//! and every batch of acknowledgements with the bytes then in flight, and quinn asks it for its window exactly before
-//! it builds a packet that must be acknowledged, never for an acknowledgement alone. Statistics ask for the window too,
-//! so the socket trusts the feedback only if frames that must be acknowledged were counted as well.
+//! quinn does not expose which packets are ack-eliciting or when the last of them was acknowledged, so the controller
+//! infers it. The controller sees every send and every batch of acknowledgments, with the bytes in flight. quinn
+//! queries the window just before it builds an ack-eliciting packet, and never for a pure acknowledgment. Reading
+//! statistics also queries the window, so the socket trusts the feedback only if ack-eliciting frames were counted too.
 
 mod queue_delay;
 mod random_loss;
@@ -37,10 +37,10 @@ use quinn_proto::RttEstimator;
 
 use self::{queue_delay::QueueDelay, random_loss::RandomLoss};
 
-/// No packet yet.
+/// The sentinel for "no packet yet".
 const NONE: u64 = u64::MAX;
 
-/// What the controller of a circuit and its socket share.
+/// The state shared by a circuit's congestion controller and its socket.
 #[derive(Debug)]
 pub struct CongestionFeedback {
     asked: AtomicBool,
@@ -52,10 +52,10 @@ pub struct CongestionFeedback {
     largest_acknowledged: AtomicU64,
     last_sent: AtomicU64,
     moves: AtomicU64,
-    /// How often packets arrived from the peer, and how often at quinn's last request for the window.
+    /// How many times packets have arrived from the peer, and that count when quinn last queried the window.
     received: AtomicU64,
     received_when_asked: AtomicU64,
-    /// Small packets that were acknowledged, and those of them that have waited in a queue.
+    /// The number of small packets that were acknowledged, and how many of them were delayed in a queue.
     messages: AtomicU64,
     messages_delayed: AtomicU64,
 }
@@ -81,12 +81,12 @@ impl Default for CongestionFeedback {
 }
 
 impl CongestionFeedback {
-    /// Whether something that must be acknowledged seems to be under way.
+    /// Whether an ack-eliciting packet appears to be in flight.
     pub fn in_flight(&self) -> bool {
         self.in_flight.load(Ordering::Acquire)
     }
 
-    /// How often everything under way was acknowledged.
+    /// How many times all packets in flight have been acknowledged.
     pub fn idle_count(&self) -> u64 {
         self.idle_count.load(Ordering::Acquire)
     }
@@ -96,22 +96,22 @@ impl CongestionFeedback {
         self.acknowledged.load(Ordering::Acquire)
     }
 
-    /// The newest packet that was acknowledged.
+    /// The highest acknowledged packet number.
     pub fn largest_acknowledged(&self) -> Option<u64> {
         Some(self.largest_acknowledged.load(Ordering::Acquire)).filter(|number| *number != NONE)
     }
 
-    /// The packet that was built last.
+    /// The number of the most recently built packet.
     pub fn last_sent(&self) -> u64 {
         self.last_sent.load(Ordering::Acquire)
     }
 
-    /// The circuit has moved: the estimate starts over.
+    /// Records that the circuit moved to another relay, which resets the controller.
     pub fn moved(&self) {
         self.moves.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Packets have arrived from the peer.
+    /// Records that packets arrived from the peer.
     pub fn record_received(&self) {
         self.received.fetch_add(1, Ordering::AcqRel);
     }
@@ -151,7 +151,7 @@ impl CongestionFeedback {
         }
     }
 
-    /// Data declared lost after the last acknowledgements is not in flight either.
+    /// Data that is declared lost after the last acknowledgments is no longer in flight either.
     fn on_lost(&self, bytes: u64) {
         let left = self.left_bytes.load(Ordering::Acquire).saturating_sub(bytes);
         self.left_bytes.store(left, Ordering::Release);
@@ -169,7 +169,7 @@ pub struct CircuitControllerFactory {
 }
 
 impl CircuitControllerFactory {
-    /// A factory whose controllers report to `feedback`.
+    /// Creates a factory whose controllers report to `feedback`.
     #[must_use]
     pub fn new(feedback: Arc<CongestionFeedback>) -> Self {
         let mut config = CubicConfig::default();
@@ -203,16 +203,16 @@ struct CircuitController {
     config: Arc<CubicConfig>,
     feedback: Arc<CongestionFeedback>,
     seen_moves: u64,
-    /// When the last move was noticed: at the latest when the first packet after it was built.
+    /// When the controller noticed the last move, which is no later than when the first packet after it was built.
     moved: Option<Instant>,
     queue_delay: QueueDelay,
     random_loss: RandomLoss,
     mtu: u16,
-    /// Bytes in flight, and what was sent since the last acknowledgements though it need not be acknowledged.
+    /// The bytes in flight, plus any non-ack-eliciting bytes sent since the last acknowledgments.
     in_flight: u64,
-    /// How many of the peer's packets were answered by a send.
+    /// The receive count as of the last send. Packets received after that are still unanswered.
     answered: u64,
-    /// How many sends may still exceed the window since the last move; none once it has had room.
+    /// How many more sends may exceed the window after the last move. It drops to 0 once the window has space.
     beyond: u32,
 }
 
@@ -242,15 +242,15 @@ impl CircuitController {
         }
     }
 
-    /// Whether one packet may exceed the window, because a packet of the peer has not been answered yet. That is
-    /// allowed only just after a move, also one that the controller has not noticed because it has sent nothing since.
+    /// Whether one packet may exceed the window to acknowledge a packet from the peer. This is allowed only just after
+    /// a move, including a move that the controller has not noticed yet because it has sent nothing since.
     fn goes_beyond(&self) -> bool {
         let moved = self.feedback.moves.load(Ordering::Acquire) != self.seen_moves;
         (moved || self.beyond > 0) && self.feedback.received_when_asked.load(Ordering::Acquire) != self.answered
     }
 }
 
-/// The round trip of a circuit's present path without any delay in queues.
+/// Returns the round-trip time of a circuit's current path without queueing delay.
 pub(crate) fn base_round_trip(circuit: &quinn::Connection) -> Option<Duration> {
     let controller = circuit.congestion_state().into_any().downcast::<CircuitController>().ok()?;
     Some(controller.queue_delay.base())
@@ -294,7 +294,7 @@ impl Controller for CircuitController {
         self.notice_move(now);
         self.feedback.on_lost(lost_bytes);
         self.in_flight = self.in_flight.saturating_sub(lost_bytes);
-        // Without lost bytes, a router has marked a packet.
+        // An event without lost bytes means that a router marked a packet (ECN).
         let may_be_random = !is_persistent_congestion && lost_bytes > 0;
         let is_excused = self.is_from_before_move(sent) || (may_be_random && self.random_loss.excuses(lost_bytes));
         if !is_excused {
@@ -310,10 +310,11 @@ impl Controller for CircuitController {
     fn window(&self) -> u64 {
         self.feedback.asked.store(true, Ordering::Release);
         self.feedback.received_when_asked.store(self.feedback.received.load(Ordering::Acquire), Ordering::Release);
-        // The peer would acknowledge a smaller window only by its timer. quinn keeps room for one more packet.
+        // With a smaller window, the peer would acknowledge only when its timer fires. quinn also reserves space for
+        // one more packet.
         let least = u64::from(CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX + 2) * u64::from(self.mtu);
         let window = self.cubic.window().max(least);
-        // quinn checks for room for the packet and for what it has begun.
+        // quinn requires space for both the new packet and the data that it has already started to build.
         if self.goes_beyond() { window.max(self.in_flight + 2 * u64::from(self.mtu) + 1) } else { window }
     }
 
@@ -340,7 +341,7 @@ mod tests {
 
     fn controller() -> (Arc<CongestionFeedback>, Box<dyn Controller>, Instant) {
         let feedback = Arc::new(CongestionFeedback::default());
-        // Any instant is fine: the controller only compares those that it is given.
+        // Any instant works, because the controller only compares the instants that it is given.
         let start = tokio::time::Instant::now().into_std();
         let factory = Arc::new(CircuitControllerFactory::new(Arc::clone(&feedback)));
         (feedback, factory.build(start, 1_436), start)
@@ -369,7 +370,7 @@ mod tests {
         controller.on_end_acks(now, 500, false, Some(2));
         controller.on_congestion_event(now, now, false, 500);
         assert!(!feedback.in_flight());
-        // Unless something new was sent since.
+        // Data is still in flight if something new was sent in the meantime.
         let _ = controller.window();
         controller.on_sent(now, 1_200, 3);
         controller.on_congestion_event(now, now, false, 500);
@@ -403,7 +404,8 @@ mod tests {
         assert!(controller.window() < first, "sent after the move");
     }
 
-    // With data in both directions acknowledgements are sent only with data, for which a new window has no room.
+    // With traffic in both directions, acknowledgments are sent only with data, and a fresh window has no space for
+    // that data.
     #[test]
     fn after_a_move_each_received_packet_allows_one_until_the_window_has_room() {
         let (feedback, mut controller, now) = controller();

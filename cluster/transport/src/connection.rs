@@ -1,10 +1,11 @@
-//! One QUIC connection to a verified peer: its identity, its end, and the keys that both ends share.
+//! A QUIC connection to an authenticated peer, with access to the peer's identity, the close reason and exported keys.
 //!
-//! - [`call`]: typed requests to the peer
-//! - [`serve`]: answers to its requests
-//! - [`closed`]: why a connection has ended
-//! - `certificates`: certificates that expire or are revoked while the connection is open
-//! - `frame`: messages on streams; `tunnel`: a stream of bytes beside them
+//! - [`call`]: sends typed requests to the peer
+//! - [`serve`]: handles the peer's requests
+//! - [`closed`]: why a connection was closed
+//! - `certificates`: handles certificates that expire or are revoked while the connection is open
+//! - `frame`: message framing on streams
+//! - `tunnel`: raw byte streams alongside the requests
 
 pub mod call;
 pub(crate) mod certificates;
@@ -37,8 +38,8 @@ pub use closed::{CloseCode, CloseReason, ClosedBy};
 
 use crate::tls::Protocol;
 
-/// An open connection to a peer whose protocol, certificate and role were checked. Clones are the same connection; it
-/// is closed when the last one is dropped.
+/// An open connection to a peer whose protocol, certificate and role have been verified. Clones share the connection,
+/// which is closed when the last clone is dropped.
 #[derive(Clone)]
 pub struct Connection(Arc<Inner>);
 
@@ -48,7 +49,7 @@ struct Inner {
     calls: Arc<Semaphore>,
 }
 
-/// The part of a connection that its certificate monitor shares; it does not keep the connection open.
+/// The part of a connection that is shared with its certificate monitor. Holding it does not keep the connection open.
 pub(crate) struct ConnectionCore {
     pub(crate) quinn: quinn::Connection,
     protocol: Protocol,
@@ -69,20 +70,20 @@ struct Counters {
     proofs: AtomicU64,
 }
 
-/// What a connection has counted since it opened.
+/// The counters of a connection since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionCounts {
     /// Requests sent.
     pub calls: u64,
-    /// Of these, how many got no answer.
+    /// Sent requests that got no response.
     pub calls_failed: u64,
-    /// The peer's requests that were answered.
+    /// Requests from the peer that were served.
     pub served: u64,
     /// The peer's requests that could not be decoded.
     pub malformed: u64,
-    /// The peer's requests whose caller no longer waited.
+    /// Requests that the peer canceled or stopped waiting for.
     pub abandoned: u64,
-    /// Renewed certificates that the peer proved.
+    /// Renewed certificates for which the peer proved possession of the key.
     pub proofs: u64,
 }
 
@@ -91,7 +92,7 @@ impl Connection {
         Self(Arc::new(Inner { core, clock, calls: Arc::new(Semaphore::new(CALLS_PER_PEER_MAX)) }))
     }
 
-    /// The peer's identity by its newest proven certificate. The node never changes, its roles may.
+    /// The peer's identity according to its latest verified certificate. The node ID never changes, but the roles may.
     pub fn peer(&self) -> Arc<Verified<PeerIdentity>> {
         self.link().peer()
     }
@@ -101,12 +102,12 @@ impl Connection {
         self.peer().get().node
     }
 
-    /// Sets the peer's name for errors; the first one counts.
+    /// Sets the peer's name for error messages. Only the first call has an effect.
     pub fn set_peer_name(&self, name: Name) {
         let _ = self.link().name.set(name);
     }
 
-    /// The peer as people know it: `n3 (fra)`.
+    /// A human-readable label for the peer, such as `n3 (fra)`.
     pub fn peer_label(&self) -> String {
         self.link().peer_label()
     }
@@ -115,38 +116,39 @@ impl Connection {
         self.link().protocol
     }
 
-    /// The highest format level that both ends read.
+    /// The highest format level that both ends support.
     pub fn level(&self) -> Level {
         self.link().level
     }
 
-    /// The peer's address; it changes when the peer moves.
+    /// The peer's current address, which changes if the connection migrates.
     pub fn remote_address(&self) -> SocketAddr {
         self.quinn().remote_address()
     }
 
-    /// Completes when the connection has ended.
+    /// Waits until the connection is closed.
     pub async fn closed(&self) -> CloseReason {
         let error = self.quinn().closed().await;
         self.link().closed_for(&error)
     }
 
-    /// Why it has ended, if it has.
+    /// Returns the close reason, or `None` if the connection is still open.
     pub fn close_reason(&self) -> Option<CloseReason> {
         self.quinn().close_reason().map(|error| self.link().closed_for(&error))
     }
 
-    /// Ends the connection; the peer reads code and reason, unless the network loses them. The first close counts.
+    /// Closes the connection. The peer receives the code and reason unless the packet is lost. Only the first close has
+    /// an effect.
     pub fn close(&self, code: CloseCode, reason: &str) {
         self.link().close(code.as_str(), code, reason);
     }
 
-    /// 32 bytes that only both ends of this connection can compute, different for each label.
+    /// Exports 32 bytes of keying material that only the two ends can compute. Each label gives a different value.
     pub fn exporter(&self, label: &str) -> [u8; 32] {
         self.link().exporter(label, &[])
     }
 
-    /// What was counted so far.
+    /// Returns the current counters.
     pub fn counts(&self) -> ConnectionCounts {
         let counters = &self.link().counters;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -160,8 +162,8 @@ impl Connection {
         }
     }
 
-    /// The connection below, for circuits: their streams are flows and not messages. Its one-way streams are in use:
-    /// they carry the proofs of renewed certificates.
+    /// The underlying quinn connection. Circuits use it because their streams carry flows instead of messages. The
+    /// unidirectional streams are reserved for certificate renewal proofs.
     pub fn quinn(&self) -> &quinn::Connection {
         &self.link().quinn
     }
@@ -218,9 +220,9 @@ impl ConnectionCore {
         self.name.get().map_or_else(|| node.to_string(), |name| format!("{node} ({name})"))
     }
 
-    /// Ends the connection with `word`, the stable text of the code or of the error behind it.
+    /// Closes the connection. `word` is the stable string of the close code or of the underlying error.
     pub(crate) fn close(&self, word: &str, code: CloseCode, reason: &str) {
-        // quinn would replace the peer's close by this one, and callers would not learn why the peer has closed.
+        // Closing again would make quinn overwrite the peer's close reason, and callers would never see it.
         if self.quinn.close_reason().is_some() {
             return;
         }
@@ -240,7 +242,7 @@ impl ConnectionCore {
     }
 }
 
-/// 32 bytes of a connection's exporter.
+/// Exports 32 bytes of TLS keying material from a connection.
 pub(crate) fn exporter(quinn: &quinn::Connection, label: &str, context: &[u8]) -> [u8; 32] {
     let mut output = [0; 32];
     quinn

@@ -1,9 +1,10 @@
-//! Backpressure on circuits: carries out what [`postroad_cluster::relays::credit`] decides.
+//! Credit-based flow control on circuits. This module carries out the decisions of
+//! [`postroad_cluster::relays::credit`].
 //!
-//! - `budget`: what the flows of a node hold, in all and for each peer
-//! - `circuit`: what the flows of one circuit share
+//! - `budget`: the memory that a node's flows use, in total and per peer
+//! - `circuit`: the credit state shared by the flows of one circuit
 //! - `flow`: the credit of one flow, in both directions
-//! - `notices`: sends and receives the notices of a circuit
+//! - `notices`: sends and receives a circuit's credit messages (notices)
 
 mod budget;
 mod circuit;

@@ -1,4 +1,5 @@
-//! Datagrams that wait for the one reader of a socket. What there is no room for is lost, as in any network.
+//! A bounded queue of datagrams for the single reader of a socket. Datagrams are dropped when it is full, as in any
+//! network.
 
 use std::{
     collections::VecDeque,
@@ -10,13 +11,13 @@ use std::{
 use postroad_cluster::limits::{SWITCH_QUEUE_BUFFERS, SWITCH_QUEUE_BYTES};
 use quinn::udp::RecvMeta;
 
-/// Buffers kept for the next packets.
+/// The maximum number of buffers to keep for reuse.
 const SPARE_BUFFERS_MAX: usize = 64;
 
 #[derive(Debug)]
 struct Waiting {
     data: Vec<u8>,
-    /// How much of it was delivered.
+    /// How many bytes of `data` have been delivered.
     done: usize,
     meta: RecvMeta,
 }
@@ -39,13 +40,14 @@ impl DatagramQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many packets there were room for, and how many not.
+    /// Returns the numbers of accepted and dropped packets.
     pub(crate) fn counters(&self) -> (u64, u64) {
         let state = self.lock();
         (state.packets, state.dropped)
     }
 
-    /// Adds equal packets, of which only the last may be shorter. [`DatagramQueue::wake`] tells the reader.
+    /// Adds a batch of equally sized packets, of which only the last may be shorter. Call [`DatagramQueue::wake`] to
+    /// notify the reader.
     pub(crate) fn put(&self, data: &[u8], meta: &RecvMeta) {
         let mut state = self.lock();
         let packets = data.len().div_ceil(meta.stride.max(1)) as u64;
@@ -60,7 +62,7 @@ impl DatagramQueue {
         state.waiting.push_back(Waiting { data: copy, done: 0, meta: *meta });
     }
 
-    /// Wakes the reader if something waits for it.
+    /// Wakes the reader if any datagrams are queued.
     pub(crate) fn wake(&self) {
         let waker = {
             let mut state = self.lock();
@@ -71,7 +73,7 @@ impl DatagramQueue {
         }
     }
 
-    /// Fills the buffers with what waits, and returns how many.
+    /// Fills `buffers` with queued datagrams and returns the number of buffers filled.
     pub(crate) fn poll_receive(
         &self,
         context: &mut Context<'_>,
@@ -95,7 +97,7 @@ impl DatagramQueue {
 }
 
 impl State {
-    /// Moves whole packets into `buffer`. Returns whether there was something to move.
+    /// Moves complete packets into `buffer`. Returns false if the queue is empty.
     fn deliver(&mut self, buffer: &mut [u8], meta: &mut RecvMeta) -> bool {
         let Some(waiting) = self.waiting.front_mut() else { return false };
         let rest = &waiting.data[waiting.done..];

@@ -1,10 +1,12 @@
-//! Delivers a direction that has ended cleanly, after the opposite direction has failed. Flows and splices share it.
+//! Finishes delivering a direction that ended cleanly after the opposite direction has failed. Flows and splices both
+//! use it.
 //!
-//! These properties of Linux's TCP shape it:
-//! - A connection that fails after its peer's end of file still yields all its bytes, and then that end. This is how
-//!   every closed peer ends: it forgets the connection after `tcp_fin_timeout`, and resets the next keepalive.
-//! - A connection reports its error once. After a write has taken the error, a read returns 0 in its place.
-//! - A socket that is closed drops what it has not sent, as soon as it has unread input.
+//! The design follows from these properties of TCP on Linux:
+//!
+//! - A connection that fails after the peer's EOF still returns all its bytes, followed by the EOF. Every closed peer
+//!   ends this way: it forgets the connection after `tcp_fin_timeout` and answers the next keepalive with a reset.
+//! - A connection reports its error only once. After a write has consumed the error, a read returns 0 instead.
+//! - A closed socket discards its unsent data as soon as it has unread input.
 
 use std::{
     io,
@@ -18,13 +20,13 @@ use postroad_core::time::{Clock, MonotonicTime, Timer};
 
 use crate::network::{TcpRead, TcpWrite};
 
-/// Whether reads can still tell an end of file from a reset, after a write has failed with this error. Linux reports a
-/// broken pipe exactly if the reset has followed the peer's end of file.
+/// Whether reads can still distinguish EOF from a reset after a write has failed with this error. Linux reports a
+/// broken pipe if and only if the reset came after the peer's EOF.
 pub(crate) fn is_readable_after(write_error: io::ErrorKind) -> bool {
     write_error == io::ErrorKind::BrokenPipe
 }
 
-/// Appends the next bytes of a connection, and returns how many they are; 0 at its end of file.
+/// Appends the next bytes from a connection to `bytes` and returns their count, or 0 at EOF.
 pub(crate) fn poll_append(
     context: &mut Context<'_>,
     read: &mut dyn TcpRead,
@@ -43,17 +45,19 @@ pub(crate) fn poll_append(
     }
 }
 
-/// Keeps a reader's connection open until a close can no longer cost it a byte. Nobody is left to take what the reader
-/// sends, so that is discarded: a reader that also writes must neither block nor be reset before it has everything.
+/// Keeps a reader's connection open until closing it cannot lose data (a lingering close).
+///
+/// Anything that the reader sends is discarded, because nobody is left to receive it. A reader that also writes must
+/// not block or be reset before it has received everything.
 pub(crate) struct Delivery {
     clock: Arc<dyn Clock>,
-    /// How long the reader may take nothing.
+    /// How long the reader may go without making progress.
     patience: Duration,
     unwritten: Option<usize>,
     progress_at: MonotonicTime,
     discarded: usize,
     has_input_ended: bool,
-    /// No event says that bytes were acknowledged, so the connection is asked at growing intervals.
+    /// There is no event for acknowledged bytes, so the connection is polled at increasing intervals.
     pause: Duration,
     timer: Option<Timer>,
 }
@@ -72,8 +76,10 @@ impl Delivery {
         }
     }
 
-    /// Ready when the connection may be dropped; after an error it has to be reset. The caller writes, and says how many
-    /// bytes it has left: `None` once it has also written the end of file.
+    /// Returns `Ready` when the connection can be dropped. After an error, the caller must reset it.
+    ///
+    /// The caller does the writing and passes the number of bytes that it has left, or `None` once it has also sent
+    /// EOF.
     pub(crate) fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -93,7 +99,7 @@ impl Delivery {
         loop {
             let now = self.clock.now();
             let is_overdue = now.duration_since(self.progress_at) >= self.patience;
-            // A clean close, because some systems discard what their application has not read when a reset arrives.
+            // Close cleanly, because some systems discard unread data when a reset arrives.
             if unwritten.is_none() && (is_overdue || write.unanswered().is_none()) {
                 return write.poll_finish(context);
             }
@@ -114,8 +120,8 @@ impl Delivery {
             bytes.clear();
             self.has_input_ended = count == 0;
             self.discarded += count;
-            // A reader that echoes all remaining bytes stays below this limit. One that only writes must learn that
-            // nobody listens.
+            // A reader that echoes all remaining bytes stays below this limit. A peer that only writes must find out
+            // that nobody is reading.
             if self.discarded > FLOW_PENDING_BYTES_MAX {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }

@@ -1,10 +1,11 @@
-//! The QUIC endpoint of one UDP socket: connections dialled and accepted, each checked for protocol, certificate and
-//! role before it is handed out.
+//! The QUIC endpoint of one UDP socket. It dials and accepts connections, and verifies each peer's protocol,
+//! certificate and role before it returns the connection.
 //!
-//! - `accept`: the listening half; `first_packet`: which packets may begin a handshake there
-//! - `connect`: the dialling half
-//! - [`transport`]: timeouts and windows of each kind of connection
-//! - `reset`: connection ids and stateless resets that outlive a restart
+//! - `accept`: the server side
+//! - `first_packet`: filters the packets that may start a handshake
+//! - `connect`: the client side
+//! - [`transport`]: the timeouts and windows for each kind of connection
+//! - `reset`: connection IDs and stateless resets that survive a restart
 
 mod accept;
 mod connect;
@@ -38,7 +39,7 @@ use crate::{
     tls::{Protocol, SharedIdentity, SharedTrust},
 };
 
-/// The parts of an endpoint.
+/// The options for creating an endpoint.
 pub struct EndpointOptions {
     /// The clock port.
     pub clock: Arc<dyn Clock>,
@@ -51,14 +52,14 @@ pub struct EndpointOptions {
     /// The protocols that are accepted. On a listening socket they depend on the node's roles. A node's outbound socket
     /// accepts only circuits.
     pub protocols: Vec<Protocol>,
-    /// The timeouts and windows of accepted connections: [`transport::listener`], or those of circuits. Where the two
-    /// ends differ in their idle timeout, the shorter one counts.
+    /// The timeouts and windows of accepted connections: [`transport::listener`], or the settings for circuits. If the
+    /// two ends have different idle timeouts, the shorter one applies.
     pub transport: Arc<TransportConfig>,
-    /// Chooses the timeouts and windows for each accepted connection by the peer's address, in place of `transport`.
-    /// Each circuit has its own. A peer for which it returns `None` is refused.
+    /// Overrides `transport` for each accepted connection, based on the peer's address. Each circuit has its own
+    /// settings. If this returns `None`, the peer is rejected.
     pub transport_of: Option<TransportSelector>,
-    /// A secret that outlives restarts: the connection ids and the stateless resets are derived from it, so that the
-    /// peers of a restarted process learn at once that their connections are gone.
+    /// A secret that persists across restarts. Connection IDs and stateless reset tokens are derived from it, so that
+    /// the peers of a restarted process learn immediately that their connections are gone.
     pub secret: [u8; 32],
 }
 
@@ -71,26 +72,26 @@ impl fmt::Debug for EndpointOptions {
 /// Returns the timeouts and windows for a connection from an address.
 pub type TransportSelector = Arc<dyn Fn(SocketAddr) -> Option<Arc<TransportConfig>> + Send + Sync>;
 
-/// What an endpoint has counted since it began.
+/// The counters of an endpoint since it was created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndpointCounts {
     /// Connections accepted.
     pub accepted: u64,
-    /// Connections refused, or handshakes that failed, by code.
+    /// Rejected connections and failed handshakes, by code.
     pub refused: BTreeMap<String, u64>,
-    /// Handshakes that had to prove their address first (QUIC Retry).
+    /// Handshakes that had to validate their address first (QUIC Retry).
     pub retried: u64,
-    /// Handshakes that were ignored for lack of room.
+    /// Handshakes that were ignored because too many were in progress.
     pub ignored: u64,
 }
 
-/// The QUIC endpoint of one socket. It ends, with every connection, when this is dropped.
+/// The QUIC endpoint of one socket. Dropping it closes the endpoint and all its connections.
 pub struct Endpoint {
     shared: Arc<Shared>,
     accepted: tokio::sync::Mutex<mpsc::Receiver<InboundPeer>>,
 }
 
-/// What the tasks of an endpoint share.
+/// The state shared by an endpoint's tasks.
 struct Shared {
     quinn: quinn::Endpoint,
     clock: Arc<dyn Clock>,
@@ -98,7 +99,7 @@ struct Shared {
     identity: SharedIdentity,
     trust: SharedTrust,
     server: ServerConfig,
-    /// The highest format level that this node reads.
+    /// The highest format level that this node supports.
     reads: Level,
     transport_of: Option<TransportSelector>,
     half_open: AtomicUsize,
@@ -106,10 +107,10 @@ struct Shared {
 }
 
 impl Endpoint {
-    /// Starts QUIC on `socket`, within a tokio runtime, where all of its connections are driven.
+    /// Starts QUIC on `socket`. This must be called within a tokio runtime, which then drives all the connections.
     ///
     /// # Errors
-    /// If the socket does not know its address.
+    /// Fails if the socket's local address cannot be determined.
     pub fn new(socket: Arc<dyn AsyncUdpSocket>, options: EndpointOptions) -> io::Result<Self> {
         Self::reading(Level::NEWEST, socket, options)
     }
@@ -139,8 +140,8 @@ impl Endpoint {
         Ok(Self { shared, accepted: tokio::sync::Mutex::new(accepted) })
     }
 
-    /// The next accepted connection: a checked peer, or a joiner without a certificate. `None` when the endpoint was
-    /// closed.
+    /// Returns the next accepted connection, from either a verified peer or a joining node without a certificate.
+    /// Returns `None` once the endpoint is closed.
     pub async fn accept(&self) -> Option<InboundPeer> {
         self.accepted.lock().await.recv().await
     }
@@ -148,7 +149,7 @@ impl Endpoint {
     /// The address that the socket is bound to.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// Any error from the socket.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.shared.quinn.local_addr()
     }
@@ -159,12 +160,12 @@ impl Endpoint {
         self.shared.quinn.close(VarInt::from_u32(code as u32), text.as_bytes());
     }
 
-    /// Completes when every connection has ended and its peer was notified. The caller bounds the wait.
+    /// Waits until every connection is closed and its peer has been notified. The caller must enforce a timeout.
     pub async fn wait_idle(&self) {
         self.shared.quinn.wait_idle().await;
     }
 
-    /// What was counted so far.
+    /// Returns the current counters.
     pub fn counts(&self) -> EndpointCounts {
         self.shared.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -188,7 +189,7 @@ impl Shared {
     }
 
     fn count_refusal(&self, code: &str) {
-        /// Codes come from peers too, so their number is bounded.
+        /// Peers can supply arbitrary codes, so the number of distinct codes is limited.
         const CODES_MAX: usize = 64;
         self.count(|counts| {
             let known = counts.refused.len() < CODES_MAX || counts.refused.contains_key(code);
@@ -197,7 +198,7 @@ impl Shared {
     }
 }
 
-/// The configuration that every endpoint shares, a joiner's too.
+/// Returns the configuration that all endpoints use, including the endpoint of a joining node.
 pub(crate) fn endpoint_config(entropy: &dyn Entropy, secret: &[u8; 32]) -> EndpointConfig {
     let mut config = EndpointConfig::new(reset::reset_key(secret));
     let mut seed = [0; 32];
@@ -205,13 +206,13 @@ pub(crate) fn endpoint_config(entropy: &dyn Entropy, secret: &[u8; 32]) -> Endpo
     // QUIC's fixed bit must stay set. It distinguishes QUIC from the relayed packets of circuits, which use the same
     // port.
     config.rng_seed(Some(seed)).grease_quic_bit(false);
-    // Nodes of earlier releases send larger packets unless the handshake names this limit. quinn refuses only values
-    // outside QUIC's range, which begins at 1,200 bytes.
+    // Nodes of earlier releases send larger packets unless the handshake announces this limit. quinn rejects only
+    // values outside QUIC's range, which starts at 1,200 bytes.
     config.max_udp_payload_size(CIRCUIT_PACKET_BYTES as u16).expect("QUIC allows 1,200 bytes");
     config
 }
 
-/// The certificates that the other end showed, DER, leaf first; none if it showed none.
+/// Returns the peer's DER certificates, leaf first. The list is empty if the peer presented none.
 pub(crate) fn peer_chain(quinn: &quinn::Connection) -> Vec<Vec<u8>> {
     quinn
         .peer_identity()
@@ -220,7 +221,7 @@ pub(crate) fn peer_chain(quinn: &quinn::Connection) -> Vec<Vec<u8>> {
         .unwrap_or_default()
 }
 
-/// The protocol that the two ends agreed on, and the highest format level that both read.
+/// Returns the negotiated protocol and the highest format level that both ends support.
 pub(crate) fn negotiated_protocol(quinn: &quinn::Connection) -> Option<(Protocol, Level)> {
     let data = quinn.handshake_data()?.downcast::<quinn::crypto::rustls::HandshakeData>().ok()?;
     Protocol::from_alpn(&data.protocol?)

@@ -1,17 +1,24 @@
-//! One flow: copies between an application's TCP connection and a stream of a circuit, half-closes and resets included.
+//! Copies data between an application's TCP connection and a circuit stream, including half-closes and resets.
 //!
-//! No buffer is held while a flow is idle. An error is never forwarded as an end of file: a direction that breaks before
-//! its end resets both sides, and so does dropping the flow's future.
+//! Each such connection is a *flow*. An idle flow holds no buffer. An error is never forwarded as EOF: if a direction
+//! fails before its end, both sides are reset. Dropping the flow's future also resets both sides.
 //!
-//! A direction that has ended cleanly is delivered, even if its sender is gone by then. The sender's node stops the
-//! opposite direction and sends the rest. The reader's node takes that rest at once if it has room, so it soon knows whether an end of
-//! file or a reset follows, however slow the reader is.
+//! A direction that has ended cleanly is always delivered, even if its sender is gone by then. The sender's node stops
+//! the opposite direction and sends the remaining bytes. The reader's node buffers them immediately if it has memory,
+//! so it soon knows whether EOF or a reset follows, however slow the reader is.
 //!
-//! - `counters`: what a flow has carried; `early`: its first bytes; `end`: how it ends; `last_words`: when a reset does
-//! - `route`: which way its bytes take; `downstream`: how the other end joins them; `messages`: counts small ones
-//! - `source`, `sink`: the application's two directions, with their credit; `backlog`: what it has not taken
-//! - `turn`: how flows share a circuit that has more to send than its path takes
-//! - `tether`: how a handover takes a flow off its stream; `local_end`: the application's side meanwhile
+//! - `counters`: the bytes that a flow has carried
+//! - `early`: the data that is sent while the flow opens
+//! - `end`: how a flow ended
+//! - `last_words`: delays a reset until the preceding data can have arrived
+//! - `route`: chooses between the stream, the trunk and a lane for outgoing data
+//! - `downstream`: merges the incoming data back into order
+//! - `messages`: counts small messages
+//! - `source`, `sink`: reading from and writing to the application, with credit
+//! - `backlog`: the data that the application has not read yet
+//! - `turn`: fair scheduling of the flows on a saturated circuit
+//! - `tether`: how a handover detaches a flow from its stream
+//! - `local_end`: the application's side of a detached flow
 
 mod backlog;
 mod counters;
@@ -64,19 +71,19 @@ pub type Sender = SendStream;
 /// The receiving half of a circuit's stream.
 pub type Receiver = RecvStream;
 
-/// How a flow has left its stream.
+/// How a flow left its stream.
 #[derive(Debug)]
 pub enum Pumped {
     Ended(FlowEnd),
-    /// A handover has ended the stream. Both ends have all that the other has sent, and the flow continues on a new
-    /// one.
+    /// A handover ended the stream. Each end has received everything that the other sent, and the flow continues on a
+    /// new stream.
     Detached(Box<LocalEnd>),
-    /// The other end has finished. What is pending, and the end of file, have yet to reach the application.
+    /// The other end has finished. The pending bytes and the EOF still have to be delivered to the application.
     Delivering(Box<LocalEnd>),
 }
 
-/// Both sides of a flow. Dropped before `done` it resets them, since quinn would finish a dropped stream as if
-/// everything had been sent.
+/// Both sides of a flow. If this is dropped before `done` is set, it resets both sides, because quinn would finish a
+/// dropped stream as if everything had been sent.
 struct Sides<'a> {
     sink: &'a mut Sink,
     send: &'a mut SendStream,
@@ -106,7 +113,7 @@ impl Drop for Sides<'_> {
     }
 }
 
-/// Copies until both directions have ended or failed. What comes in bulk travels on `lanes`, if there are any.
+/// Copies data until both directions have ended or failed. Bulk data uses `lanes`, if available.
 pub async fn pump(
     tcp: TcpStream,
     send: SendStream,
@@ -117,7 +124,7 @@ pub async fn pump(
     pump_after(tcp, send, recv, Bytes::new(), counters, lanes).await
 }
 
-/// The same, after the first bytes of the application, which were read from it already.
+/// Like [`pump`], but starts by sending `first`, which was already read from the application.
 pub async fn pump_after(
     tcp: TcpStream,
     send: SendStream,
@@ -133,7 +140,8 @@ pub async fn pump_after(
     }
 }
 
-/// The same, until the flow ends or `tether` takes it off its stream. One task must poll this from first to last.
+/// Like [`pump_after`], but also returns when `tether` detaches the flow from its stream. A single task must poll the
+/// future from start to finish.
 pub fn pump_tethered<'a>(
     end: LocalEnd,
     (mut send, mut recv): (SendStream, RecvStream),
@@ -145,7 +153,7 @@ pub fn pump_tethered<'a>(
     // Split outside the future, which would otherwise reserve memory for both `end` and its halves.
     let last_words = LastWords::new(counters.clock(), counters.sent_bytes() > 0 || !first.is_empty());
     let (mut source, mut sink) = end.split(tether, last_words, counters);
-    // As a trait object, it is compiled in this crate, which is fully optimized, and not in its caller's.
+    // As a trait object, the future is compiled in this fully optimized crate instead of in the caller's crate.
     let pumping: Pin<Box<dyn Future<Output = Pumped> + Send + 'a>> = Box::pin(async move {
         let mut sides =
             Sides { sink: &mut sink, send: &mut send, recv: &mut recv, counters, code: RESET_BY_NODE, done: false };
@@ -176,7 +184,7 @@ pub fn pump_tethered<'a>(
         let failure = match result {
             Ok((None, None)) => None,
             Ok((Some(end), None)) => Some(end),
-            // The application has had its end of file, but may not have all that came before it.
+            // The application has been sent EOF, but may not have received all the data before it yet.
             Err(end @ (FlowEnd::PeerReset(_) | FlowEnd::CircuitLost(_))) if sides.sink.is_shut => Some(end),
             Ok((_, Some(end))) | Err(end) => {
                 sides.code = end.code();
@@ -187,7 +195,7 @@ pub fn pump_tethered<'a>(
         if let Some(end) = &failure {
             sides.code = end.code();
             if goes_on {
-                // A handover has ended the stream, so more was to come.
+                // A handover ended the stream, so the data is incomplete.
                 return Pumped::Ended(end.clone());
             }
             sides.reset_stream();
@@ -205,8 +213,8 @@ pub fn pump_tethered<'a>(
     pumping
 }
 
-/// Handles a failure of the direction to the peer. `Ok` lets the opposite direction go on, because the peer has only
-/// stopped reading. `Err` ends the flow at once.
+/// Handles a failure in the direction toward the peer. `Ok` lets the opposite direction continue, because the peer has
+/// only stopped reading. `Err` ends the flow immediately.
 fn upstream_failed(end: FlowEnd, send: &mut SendStream, tether: &Tether) -> Result<FlowEnd, FlowEnd> {
     if matches!(end, FlowEnd::TcpReset(_)) || tether.is_marked() {
         return Err(end);
@@ -217,8 +225,8 @@ fn upstream_failed(end: FlowEnd, send: &mut SendStream, tether: &Tether) -> Resu
     Ok(end)
 }
 
-/// Handles a failure of the direction to the application. `Ok` lets the opposite direction go on, because the
-/// application has only stopped reading. `Err` ends the flow at once.
+/// Handles a failure in the direction toward the application. `Ok` lets the opposite direction continue, because the
+/// application has only stopped reading. `Err` ends the flow immediately.
 fn downstream_failed(end: FlowEnd, recv: &mut RecvStream, sink: &Sink, tether: &Tether) -> Result<FlowEnd, FlowEnd> {
     if !matches!(end, FlowEnd::TcpReset(_)) || !sink.is_readable() || !tether.end_unless_in_handover() {
         return Err(end);
@@ -228,12 +236,12 @@ fn downstream_failed(end: FlowEnd, recv: &mut RecvStream, sink: &Sink, tether: &
     Ok(end)
 }
 
-/// The other end takes no more of the stream.
+/// Returns how the flow ended when the peer stopped reading the stream.
 fn stopped_by(code: Option<VarInt>) -> FlowEnd {
     code.map_or(FlowEnd::Finished, |code| FlowEnd::PeerReset(code.into_inner()))
 }
 
-/// From the TCP connection into the circuit, and in bulk into lanes.
+/// Copies from the TCP connection to the circuit, and switches to lanes for bulk data.
 async fn upstream(
     read: &mut Source,
     send: &mut SendStream,
@@ -249,7 +257,7 @@ async fn upstream(
             read.carrier = Carrier::Lane;
             let end = sending.carry(read, |bytes| counters.note_sent(bytes)).await?;
             read.carrier = Carrier::Circuit;
-            // The flow goes on while the rest of the lane arrives, so that a planned end leaves no gap.
+            // Continue the flow while the lane's remaining data arrives, so that a planned lane end causes no pause.
             let next = on_stream(read, send, flow, lanes, end.needs_successor().then(|| source.open()));
             let ((), Some(next)) = tokio::try_join!(async { Ok(sending.finish().await?) }, next)? else {
                 return Ok(());
@@ -260,7 +268,7 @@ async fn upstream(
     .await
 }
 
-/// Sends on the flow's own stream and its circuit's trunk: to its end, or until it has a lane.
+/// Sends on the flow's own stream and its circuit's trunk until the flow ends or gets a lane.
 async fn on_stream(
     read: &mut Source,
     send: &mut SendStream,
@@ -305,7 +313,7 @@ async fn on_stream(
                 opening = lanes.map(LaneSource::open);
             }
             if is_on_stream && count >= FLOW_READ_BYTES {
-                // It fills a send by itself; a second read would leave a remainder.
+                // This chunk fills a whole send. Yield now, because a second read would leave a partial remainder.
                 yield_now().await;
             }
             messages::note(count);
@@ -313,7 +321,7 @@ async fn on_stream(
     }
 }
 
-/// Says that nothing more comes, and waits until the other end has everything.
+/// Sends EOF and waits until the other end has received everything.
 async fn finish(
     send: &mut SendStream,
     route: &mut Route<'_>,

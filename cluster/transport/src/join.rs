@@ -1,8 +1,10 @@
-//! Joining: a host with a token and a fingerprint, but no certificate, becomes a node; and a node whose certificate has
-//! expired gets another one by its key. The joiner proves its secret only to a control node whose authority has that
-//! fingerprint, and never sends it.
+//! The join protocol, through which a new host with a token and a fingerprint gets its first certificate.
 //!
-//! - `seeds`: the joiner's attempts, seed by seed
+//! A node whose certificate has expired uses the same protocol with its key to get a new certificate. The joining host
+//! never sends its secret. It sends a proof, and only to a control node whose authority (root CA) matches the
+//! fingerprint.
+//!
+//! - `seeds`: the client side, which tries each seed address
 //! - `answer`: the control node's side
 //! - [`failure`]: why a join failed
 
@@ -21,21 +23,21 @@ pub use answer::{JoinOutcome, JoinService, JoinSubject, handle_join};
 pub use failure::{JoinError, SeedFailure};
 pub use seeds::{JoinClaim, JoinOptions, join, join_reading};
 
-/// The label of the exporter that a proof is bound to.
+/// The label of the TLS exporter value that a proof is bound to.
 const PROOF_LABEL: &str = "EXPORTER-postroad-join";
 
-/// A join that was granted and whose certificate was checked.
+/// The result of a successful join, with a verified certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// The seed that answered.
+    /// The seed address that responded.
     pub through: SocketAddr,
     pub cluster: Name,
-    /// The new node's number.
+    /// The new node's ID.
     pub node: NodeId,
     pub roles: BTreeSet<Role>,
-    /// Its certificate and the issuer's, DER, leaf first.
+    /// The node's certificate and the issuer's certificate in DER, leaf first.
     pub chain: Vec<Vec<u8>>,
-    /// The trusted authorities' certificates, DER.
+    /// The DER certificates of the trusted authorities.
     pub authorities: Vec<Vec<u8>>,
     /// The control nodes' addresses.
     pub controls: BTreeMap<NodeId, String>,

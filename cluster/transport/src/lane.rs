@@ -1,8 +1,9 @@
-//! Lanes on sockets: the bytes of what [`postroad_cluster::relays::lane`] decides.
+//! The socket I/O for lanes, which carry a flow's bulk data over TCP through a relay. The protocol decisions are made
+//! in [`postroad_cluster::relays::lane`].
 //!
-//! - [`record`]: records and acknowledgements, sealed
-//! - `ring`: records that the sender keeps until they have arrived
-//! - `parts`: what both ends are made of
+//! - [`record`]: encrypted records and authenticated acknowledgments
+//! - `ring`: the sender's buffer of unacknowledged records
+//! - `parts`: the building blocks of both ends
 //! - `sending`, `receiving`: the two ends
 //! - `trunk`: a lane that the flows of a circuit share
 
@@ -28,31 +29,31 @@ pub use self::{
     receiving::{LaneSlot, ReservedSlot},
 };
 
-/// The task that opens a lane, and yields `None` if it gets none. It runs while the flow waits for its stream.
+/// The task that opens a lane, which returns `None` if it fails. It keeps running while the flow waits on its stream.
 pub type OpeningLane = JoinHandle<Option<Box<Lane>>>;
 
-/// Where a flow gets lanes from.
+/// Provides lanes to a flow.
 pub trait LaneSource: Send + Sync {
     /// How many bytes the flow must send within a second to get a lane.
     fn after_bytes(&self) -> u64;
-    /// Opens one for what this end sends.
+    /// Opens a lane for outgoing data.
     fn open(&self) -> OpeningLane;
-    /// The slot in which lanes arrive that the other end opens.
+    /// The slot that receives the lanes that the other end opens.
     fn slot(&self) -> &LaneSlot;
 
-    /// The trunk for a large read of so many bytes, if the flow's circuit has one.
+    /// Returns the trunk to use for a large read of the given size, if the flow's circuit has one.
     #[doc(hidden)]
     fn trunk(&self, _bytes: usize) -> Option<Arc<trunk::Outbox>> {
         None
     }
 
-    /// Whether the flow can use a trunk, or soon can.
+    /// Whether the flow can use a trunk now or will be able to soon.
     #[doc(hidden)]
     fn has_trunk(&self) -> bool {
         false
     }
 
-    /// Whether the flow's circuit has a trunk or has earned one.
+    /// Whether the flow's circuit has a trunk or qualifies for one.
     #[doc(hidden)]
     fn shares(&self) -> bool {
         false

@@ -1,20 +1,20 @@
-//! The connections between nodes: QUIC by quinn and TLS by rustls, on top of the network port. This crate moves packets
-//! and bytes. Which relay or circuit takes them is decided in `postroad_cluster::relays`.
+//! The connections between nodes, using quinn for QUIC and rustls for TLS on top of the network port. This crate moves
+//! packets and bytes. `postroad_cluster::relays` decides which relay or circuit carries them.
 //!
 //! Start with [`endpoint`], which dials and accepts connections, and with [`flow`], which carries an application's
 //! connection. `ARCHITECTURE.md` explains sessions, circuits, flows and lanes. A *channel* is the path of one circuit
-//! through one relay. A circuit *moves* when it changes to another channel, which raises its path's *generation*.
+//! through one relay. A circuit *moves* when it switches to another channel, which increments its path's *generation*.
 //!
-//! | module | job |
+//! | module | purpose |
 //! |---|---|
 //! | [`network`] | the network port: UDP and TCP sockets |
 //! | [`endpoint`], [`connection`], [`tls`] | QUIC connections to peers whose certificates are verified |
-//! | [`join`] | gets a new host its first certificate |
+//! | [`join`] | obtains a new host's first certificate |
 //! | [`node_socket`] | a node's outbound socket, which sends the packets of each circuit through its current relay |
 //! | [`switch`] | a relay's socket, which forwards those packets by their token |
 //! | [`packet`] | the header in front of each such packet |
-//! | [`congestion`], [`resend_buffer`] | a circuit's rate, and the packets that it sends again after a silence |
-//! | [`tcp_fallback`] | carries the same packets over TCP where UDP is blocked |
+//! | [`congestion`], [`resend_buffer`] | a circuit's congestion control, and retransmission after an outage |
+//! | [`tcp_fallback`] | carries the same packets over TCP when UDP is blocked |
 //! | [`flow`] | copies between an application's TCP connection and a stream of a circuit |
 //! | [`lane`] | carries a flow's bulk data over TCP |
 //! | [`splice`] | copies between two TCP connections |

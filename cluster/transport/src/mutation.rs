@@ -1,5 +1,5 @@
-//! Deliberate faults, with which tests prove that their checks find them. A switch is per thread, since one thread is
-//! one simulated world.
+//! Injected faults, which tests use to prove that their checks work. The switches are thread-local because each
+//! simulation run has its own thread.
 
 use std::cell::Cell;
 
@@ -14,7 +14,7 @@ thread_local! {
     static END_LOST: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Sends new packets before those that were lost in a silence and wait to be sent again.
+/// Sends new packets before the packets that are waiting to be resent after an outage.
 pub fn resend_after_new_packets(on: bool) {
     RING_LAST.set(on);
 }
@@ -23,7 +23,7 @@ pub(crate) fn resends_after_new_packets() -> bool {
     planted::read(&RING_LAST)
 }
 
-/// Seals neighbouring records of a lane with the same nonce.
+/// Encrypts neighboring records of a lane with the same nonce.
 pub fn reuse_nonces(on: bool) {
     NONCE_TWICE.set(on);
 }
@@ -32,7 +32,7 @@ pub(crate) fn reuses_nonces() -> bool {
     planted::read(&NONCE_TWICE)
 }
 
-/// Takes the end of a lane's connection for the end of its flow.
+/// Treats the end of a lane's TCP connection as the end of its flow.
 pub fn trust_lane_ends(on: bool) {
     UNSEALED_END.set(on);
 }
@@ -41,7 +41,7 @@ pub(crate) fn trusts_lane_ends() -> bool {
     planted::read(&UNSEALED_END)
 }
 
-/// Acknowledges a record when it begins to arrive, before the application has it.
+/// Acknowledges a record as soon as it starts to arrive, before the application has received it.
 pub fn acknowledge_early(on: bool) {
     EARLY_ACK.set(on);
 }
@@ -50,7 +50,7 @@ pub(crate) fn acknowledges_early() -> bool {
     planted::read(&EARLY_ACK)
 }
 
-/// Forgets what the application of a detached flow has not taken yet.
+/// Discards the data that the application of a detached flow has not read yet.
 pub fn drop_pending_bytes(on: bool) {
     PENDING_DROPPED.set(on);
 }
@@ -59,7 +59,7 @@ pub(crate) fn drops_pending_bytes() -> bool {
     planted::read(&PENDING_DROPPED)
 }
 
-/// Records an end of file that was held back for a handover as if the application had had it.
+/// Marks an EOF that was held back for a handover as already delivered.
 pub fn lose_ends_of_file(on: bool) {
     END_LOST.set(on);
 }

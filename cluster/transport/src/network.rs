@@ -1,4 +1,4 @@
-//! The network port: UDP sockets for packets, TCP sockets at the two ends of a flow.
+//! The network port: the traits for UDP sockets, which carry packets, and for the TCP sockets at both ends of a flow.
 
 use std::{
     convert::Infallible,
@@ -20,43 +20,46 @@ pub mod race;
 pub use pipe::{Pipe, PipeEnds, PipePool};
 use quinn::udp::{RecvMeta, Transmit};
 
-/// A future of the port.
+/// A boxed future returned by the port.
 pub type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
 
-/// Gets the first bytes of a packet that has met a closed port, as ICMP quotes them: they may be few, or forged.
+/// The callback for an ICMP port unreachable error. It receives the quoted start of the packet, which may be short or
+/// forged.
 pub type OnRefused = Box<dyn FnMut(&[u8]) + Send>;
 
-/// A UDP socket that sends with GSO and receives with GRO where the host can.
+/// A UDP socket that uses GSO and GRO if the host supports them.
 pub trait UdpSocket: Send + Sync + fmt::Debug + 'static {
-    /// Sends one transmit, which may hold several segments of `segment_size`. `WouldBlock` when the socket is full.
+    /// Sends one transmit, which may hold several segments of `segment_size`. Returns `WouldBlock` if the socket is
+    /// full.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()>;
-    /// Ready when the socket may be written again.
+    /// Returns `Ready` when the socket is writable again.
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
-    /// Receives into `buffers`; each may hold several segments of `meta.stride`.
+    /// Receives into `buffers`. Each buffer may hold several segments of `meta.stride` bytes.
     fn poll_receive(
         &self,
         context: &mut Context<'_>,
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>>;
-    /// Reports the packets that meet a closed port, for as long as this is awaited.
+    /// Reports packets that were sent to a closed port, for as long as the future is polled.
     fn watch_refused(&self, _refused: OnRefused) -> Pending<Infallible> {
         Box::pin(std::future::pending())
     }
     /// The address that the socket is bound to.
     fn local_address(&self) -> io::Result<SocketAddr>;
-    /// How many segments one send may hold; 1 without GSO.
+    /// The maximum number of segments per send, which is 1 without GSO.
     fn send_segments_max(&self) -> usize;
 }
 
 /// The reading half of a TCP connection.
 pub trait TcpRead: Send + 'static {
-    /// Ready when bytes, the end or an error can be read. No buffer need be held while waiting.
+    /// Returns `Ready` when data, EOF or an error can be read. The caller does not need to hold a buffer while it
+    /// waits.
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
-    /// Reads what is there; 0 is the end of the stream. `WouldBlock` when there is nothing.
+    /// Reads the available data without blocking. Returns 0 at EOF, or `WouldBlock` if there is no data.
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
-    /// The same into the room that `buffer` has after its bytes; there must be some. A port may leave that room
-    /// uninitialized before.
+    /// Like [`TcpRead::try_read`], but appends to `buffer`, which must have spare capacity. An implementation does not
+    /// need to initialize that capacity first.
     fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         let held = buffer.len();
         let room = buffer.capacity();
@@ -65,51 +68,52 @@ pub trait TcpRead: Send + 'static {
         buffer.truncate(held + read.as_ref().map_or(0, |count| *count));
         read
     }
-    /// Moves up to `bytes_max` bytes that can be read into an empty pipe of the same network, without copying them;
-    /// otherwise like [`TcpRead::try_read`]. `Unsupported` where the network has no pipes.
+    /// Like [`TcpRead::try_read`], but moves up to `bytes_max` bytes into an empty pipe of the same network without
+    /// copying them. Returns `Unsupported` if the network has no pipes.
     fn try_fill(&mut self, _pipe: &mut Pipe, _bytes_max: usize) -> io::Result<usize> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
 
-/// The writing half of a TCP connection. Dropping both halves without a completed [`TcpWrite::shutdown`], or after
-/// [`TcpWrite::reset`], must not look like a clean end of file where bytes were still to come.
+/// The writing half of a TCP connection. If both halves are dropped before [`TcpWrite::poll_shutdown`] has completed,
+/// or after [`TcpWrite::reset`], the peer must not mistake truncated data for a clean EOF.
 pub trait TcpWrite: Send + 'static {
-    /// Writes from several slices; returns how many bytes were written.
+    /// Performs a vectored write and returns the number of bytes written.
     fn poll_write(&mut self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>>;
-    /// Sends the end of file after what was written (half-close).
+    /// Sends EOF after the written data (a half-close).
     fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
-    /// The same where the peer's end of file was read and the connection is dropped next: a port that sends it with the
-    /// close saves a call.
+    /// Like [`TcpWrite::poll_shutdown`], for when the peer's EOF has been read and the connection is about to be
+    /// dropped. An implementation can save a system call by letting the close send EOF.
     fn poll_finish(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_shutdown(context)
     }
-    /// The connection has existed for some seconds: the port may now set up what only long ones need, such as
-    /// keepalives.
+    /// Called once the connection is a few seconds old, so that the port can enable what only long-lived connections
+    /// need, such as keepalives.
     fn lasts(&mut self) {}
-    /// Takes no further bytes while so many are unsent (`TCP_NOTSENT_LOWAT`).
+    /// Blocks further writes while `bytes` are unsent (`TCP_NOTSENT_LOWAT`).
     #[doc(hidden)]
     fn limit_unsent(&mut self, _bytes: u32) {}
-    /// Makes the close of this connection a reset (`SO_LINGER` 0).
+    /// Makes closing this connection send a reset (`SO_LINGER` 0).
     fn reset(&mut self);
-    /// Ready when the peer has reset the connection or it failed otherwise; pending on a clean half-close. It lets
+    /// Returns `Ready` when the connection has been reset or has failed, but not after a clean half-close. This lets
     /// the writing side notice a reset while it has nothing to write.
     fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<()>;
-    /// Writes the pipe's content without copying it; otherwise like [`TcpWrite::poll_write`].
+    /// Like [`TcpWrite::poll_write`], but writes the content of a pipe without copying it.
     fn poll_drain(&mut self, _context: &mut Context<'_>, _pipe: &mut Pipe) -> Poll<io::Result<usize>> {
         Poll::Ready(Err(io::ErrorKind::Unsupported.into()))
     }
-    /// For how long the peer's host has not acknowledged bytes. `None` where it has acknowledged all; zero while it
-    /// answers, also if its application reads nothing: a full buffer is not a dead peer.
+    /// Returns how long the peer's host has left data unacknowledged, or `None` if everything is acknowledged. The
+    /// result is zero while the host responds, even if its application reads nothing, because a full buffer does not
+    /// mean a dead peer.
     fn unanswered(&self) -> Option<Duration> {
         None
     }
-    /// The address of this host at which the connection ends.
+    /// The local IP address of the connection.
     fn local_ip(&self) -> Option<IpAddr> {
         None
     }
-    /// The connection's socket, so that it can be passed to another process. The connection lasts while any process
-    /// has the socket open.
+    /// The connection's socket, so that it can be passed to another process. The connection stays open while any
+    /// process has the socket open.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }
@@ -133,7 +137,7 @@ impl fmt::Debug for TcpStream {
 
 /// A listening TCP socket.
 pub trait TcpListener: Send + Sync + fmt::Debug + 'static {
-    /// The next connection.
+    /// Accepts the next connection.
     fn accept(&self) -> Pending<TcpStream>;
     /// The address that the socket is bound to.
     fn local_address(&self) -> io::Result<SocketAddr>;
@@ -145,26 +149,26 @@ pub trait Network: Send + Sync + fmt::Debug + 'static {
     fn udp_bind(&self, address: SocketAddr) -> io::Result<Arc<dyn UdpSocket>>;
     /// Listens on a TCP address.
     fn tcp_listen(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>>;
-    /// Connects to a TCP address. The caller bounds the wait.
+    /// Connects to a TCP address. The caller must enforce a timeout.
     fn tcp_connect(&self, address: SocketAddr) -> Pending<TcpStream>;
-    /// The same from a local address of the caller's choice, for connections that may be many and short: what only long
-    /// ones need is left to [`TcpWrite::lasts`].
+    /// Like [`Network::tcp_connect`], with an optional source address. It is meant for many short connections, so setup
+    /// for long-lived connections is deferred to [`TcpWrite::lasts`].
     fn tcp_connect_from(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream>;
-    /// Connects to another node, with segments that fit every path in both directions.
+    /// Connects to another node, with a segment size that fits every path in both directions.
     #[doc(hidden)]
     fn tcp_connect_to_node(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream> {
         self.tcp_connect_from(source, address)
     }
-    /// Listens for other nodes. It limits the segments too, because nodes of earlier releases do not.
+    /// Listens for other nodes. This also limits the segment size, because nodes of earlier releases do not.
     #[doc(hidden)]
     fn tcp_listen_for_nodes(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>> {
         self.tcp_listen(address)
     }
-    /// A pipe that halves of this network fill and drain; `None` where bytes have to be copied, or while the pool is
-    /// empty.
+    /// Borrows a pipe for zero-copy transfers between this network's connections. Returns `None` if the network has no
+    /// pipes or the pool is exhausted.
     fn pipe(&self) -> Option<Pipe> {
         None
     }
-    /// The addresses of `host:port`, which may be a name or an address.
+    /// Resolves `host:port`, where the host may be a name or an IP address.
     fn resolve(&self, host_port: &str) -> Pending<Vec<SocketAddr>>;
 }

@@ -1,7 +1,7 @@
-//! The one outbound socket of a node: plain QUIC for sessions and control connections, and circuits, whose packets are
-//! forwarded by relays that may change while quinn sees one constant address in `100::/64`.
+//! A node's single outbound socket, which carries both plain QUIC (sessions and control connections) and circuits. A
+//! circuit's relay can change at any time, while quinn sees a constant peer address in `100::/64`.
 //!
-//! Towards quinn it returns nothing but `Ok` and `WouldBlock`, since any other error ends quinn's driver silently.
+//! The socket returns only `Ok` or `WouldBlock` to quinn, because any other error silently stops quinn's driver.
 
 pub(crate) mod batching;
 mod circuit;
@@ -72,7 +72,7 @@ use crate::{
 struct Incoming {
     circuit: Arc<SocketCircuit>,
     relay: NodeId,
-    /// Where its packets come from, in canonical form.
+    /// The expected source address of the channel's packets, in canonical form.
     source: SocketAddr,
     /// The token of the other direction.
     token_out: ChannelToken,
@@ -89,7 +89,7 @@ struct Table {
 }
 
 impl Table {
-    /// Removes the channel of a circuit through one relay, or all of them; false if there was none.
+    /// Removes a circuit's channel through `relay` (or all, for `None`). Returns false if there was no channel.
     fn remove_channels(&mut self, circuit: &Arc<SocketCircuit>, relay: Option<NodeId>) -> bool {
         let before = self.by_token.len();
         let is_meant = |incoming: &Incoming| {
@@ -107,7 +107,7 @@ pub struct NodeSocket {
     common: Arc<Common>,
     table: RwLock<Table>,
     receiver: Mutex<Receiver>,
-    /// They end with the socket.
+    /// Background tasks, which are aborted when the socket is dropped.
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -118,7 +118,7 @@ impl fmt::Debug for NodeSocket {
 }
 
 impl NodeSocket {
-    /// A node's socket that reaches relays and control nodes over TCP where UDP is blocked; else like [`NodeSocket::new`].
+    /// Like [`NodeSocket::new`], but falls back to TCP for relays and control nodes when UDP is blocked.
     pub fn with_tcp(
         udp: Arc<dyn UdpSocket>,
         network: Arc<dyn Network>,
@@ -133,8 +133,8 @@ impl NodeSocket {
         (this, events)
     }
 
-    /// A node's socket on `socket`, and the events of its circuits; those that are not received in time are counted and
-    /// dropped. Starts the failover's tasks on the current runtime; they end with the socket.
+    /// Wraps `socket` and also returns a receiver for circuit events, which are counted and dropped if they are not
+    /// read in time. The failover tasks run on the current runtime until the socket is dropped.
     pub fn new(socket: Arc<dyn UdpSocket>, clock: Arc<dyn Clock>) -> (Arc<Self>, mpsc::Receiver<CircuitEvent>) {
         Self::on(socket, None, clock)
     }
@@ -192,7 +192,7 @@ impl NodeSocket {
         self.read().by_key.get(&key).cloned().ok_or(CircuitError::Unknown)
     }
 
-    /// Adds a circuit and returns its constant address, which quinn connects to and sees as the peer's.
+    /// Adds a circuit and returns its constant address. quinn connects to this address and treats it as the peer's.
     pub fn circuit_add(&self, spec: CircuitSpec) -> Result<SocketAddr, CircuitError> {
         let mut table = self.write();
         if table.by_key.contains_key(&spec.key) {
@@ -209,8 +209,8 @@ impl NodeSocket {
         Ok(circuit.address())
     }
 
-    /// Removes a circuit and its channels; false if there is none. Close its connection first: its last packets are
-    /// still sent for as long as [`postroad_cluster::limits::CIRCUIT_LINGER`].
+    /// Removes a circuit and its channels. Returns false if there is no such circuit. Close its connection first,
+    /// because the last packets are still sent for up to [`postroad_cluster::limits::CIRCUIT_LINGER`].
     pub fn circuit_remove(&self, key: CircuitKey) -> bool {
         let mut table = self.write();
         let Some(circuit) = table.by_key.remove(&key) else { return false };
@@ -221,14 +221,14 @@ impl NodeSocket {
         true
     }
 
-    /// The circuit of an address that quinn reports as a remote one.
+    /// Returns the circuit behind a remote address that quinn reports.
     pub fn circuit_of(&self, address: SocketAddr) -> Option<CircuitKey> {
         let index = number_of(CIRCUITS, address)?;
         self.read().by_index.get(&index).filter(|circuit| !circuit.is_leaving()).map(|circuit| circuit.key())
     }
 
-    /// The transport configuration for the connection of a circuit: its packet size, windows, limits and controller. A
-    /// dialling node passes it in its client configuration, a listening one by [`quinn::Incoming::accept_with`].
+    /// Returns a circuit's transport configuration: packet size, windows, limits and congestion controller. The dialing
+    /// node puts it in its client configuration, and the listener passes it to [`quinn::Incoming::accept_with`].
     pub fn transport_config(&self, key: CircuitKey, flow_wait: Duration) -> Result<Arc<TransportConfig>, CircuitError> {
         let circuit = self.cell(key)?;
         let factory = Arc::new(CircuitControllerFactory::new(circuit.feedback()));
@@ -237,7 +237,7 @@ impl NodeSocket {
         Ok(Arc::new(config))
     }
 
-    /// A channel of a circuit is open at the relay and at both ends; opening it again replaces its tokens.
+    /// Adds a channel to a circuit once it is open at the relay and at both ends. Adding it again replaces its tokens.
     pub fn channel_add(&self, key: CircuitKey, spec: ChannelSpec) -> Result<(), CircuitError> {
         let mut table = self.write();
         let circuit = table.by_key.get(&key).cloned().ok_or(CircuitError::Unknown)?;
@@ -265,7 +265,7 @@ impl NodeSocket {
         Ok(())
     }
 
-    /// A channel of a circuit is closed; false if there was none.
+    /// Removes a closed channel from a circuit. Returns false if there is no such channel.
     pub fn channel_remove(&self, key: CircuitKey, relay: NodeId) -> bool {
         let mut table = self.write();
         let Some(circuit) = table.by_key.get(&key).cloned() else { return false };
@@ -277,7 +277,7 @@ impl NodeSocket {
         removed
     }
 
-    /// The session to `relay` has ended: every circuit that used it moves at once.
+    /// Reports that the session to `relay` has ended. Every circuit that used the relay moves immediately.
     pub fn session_lost(&self, relay: NodeId) {
         self.tell_circuits(&Event::SessionLost { relay });
     }
@@ -289,21 +289,21 @@ impl NodeSocket {
         }
     }
 
-    /// The channel of one circuit through `relay` is dead until it is added again.
+    /// Marks one circuit's channel through `relay` as dead until it is added again.
     pub fn channel_session_lost(&self, key: CircuitKey, relay: NodeId) -> Result<(), CircuitError> {
         self.cell(key)?.event(Event::SessionLost { relay });
         Ok(())
     }
 
-    /// Whether `relay` is only a last resort, since it drains. If it carries the circuit, that moves.
+    /// Sets whether `relay` is draining, which makes it a last resort and moves the circuit off it.
     pub fn channel_set_draining(&self, key: CircuitKey, relay: NodeId, avoided: bool) -> Result<(), CircuitError> {
         self.cell(key)?.event(Event::DrainChanged { relay, avoided });
         Ok(())
     }
 
-    /// The circuit's connection is established and its peer was checked. From now on moves are authenticated by
-    /// `secret`, 32 bytes of the connection's TLS exporter. `stats` is held until the circuit is removed or the
-    /// connection is closed.
+    /// Reports that the circuit's connection is established and its peer is verified. From now on, moves are
+    /// authenticated with `secret`, which is 32 bytes from the connection's TLS exporter. `counters` is held until the
+    /// circuit is removed or the connection is closed.
     pub fn circuit_connected(
         &self,
         key: CircuitKey,
@@ -314,20 +314,20 @@ impl NodeSocket {
         Ok(())
     }
 
-    /// Moves a circuit to a relay that has proven itself.
+    /// Moves a circuit to a relay that has been confirmed by a probe.
     pub fn move_to(&self, key: CircuitKey, relay: NodeId, reason: MoveReason) -> Result<(), CircuitError> {
         self.cell(key)?.move_to(relay, reason)
     }
 
-    /// Drops everything to and from an address for this duration, as if its host had died: for link tests. A later call
-    /// replaces an earlier one.
+    /// Drops all packets to and from `address` for `duration`, as if its host had died. This is used by link tests. A
+    /// later call replaces an earlier one.
     pub fn block_address(&self, address: SocketAddr, duration: Duration) {
         let until = self.common.clock.now().saturating_add(duration);
         *self.common.deaf_to.lock().unwrap_or_else(PoisonError::into_inner) = Some((canonical(address), until));
         self.common.deaf.store(true, Ordering::Relaxed);
     }
 
-    /// Makes a circuit leave a relay that refuses connections.
+    /// Moves a circuit away from a relay that is refusing connections.
     pub fn relay_down(&self, key: CircuitKey, relay: NodeId) -> Result<(), CircuitError> {
         self.cell(key)?.event(Event::RelayDown { relay });
         Ok(())
@@ -339,12 +339,12 @@ impl NodeSocket {
         Ok(())
     }
 
-    /// The channels over which a circuit's packets get through now.
+    /// Returns the channels that can currently carry a circuit's packets.
     pub fn usable_channels(&self, key: CircuitKey) -> Vec<UsableChannel> {
         self.cell(key).map(|circuit| circuit.usable_channels()).unwrap_or_default()
     }
 
-    /// How the small packets of all circuits to a peer have fared.
+    /// Returns the delay statistics for small packets, summed over all circuits to `peer`.
     #[doc(hidden)]
     pub fn messages(&self, peer: NodeId) -> Messages {
         let table = self.read();
@@ -356,12 +356,13 @@ impl NodeSocket {
         })
     }
 
-    /// The round trip of the session with a relay has changed: circuits compare their relays again, also those at rest.
+    /// Reports a change in a relay session's round-trip time. All circuits, even idle ones, reevaluate their relays.
     pub fn round_trip_changed(&self) {
         self.tell_circuits(&Event::RoundTripChanged);
     }
 
-    /// A ping of the session with a relay has had no answer for a second: circuits probe the relay, and TCP is tried at once.
+    /// Reports that a ping on the session with `relay` has gone unanswered for a second. Circuits probe the relay, and
+    /// TCP is tried immediately.
     pub fn ping_overdue(&self, relay: NodeId, address: SocketAddr) {
         self.tell_circuits(&Event::RelayInDoubt { relay });
         if let Some(fallback) = &self.common.fallback {
@@ -369,13 +370,13 @@ impl NodeSocket {
         }
     }
 
-    /// For how long packets to an address have travelled over TCP, if they do.
+    /// Returns how long packets to `address` have been using TCP, or `None` if they use UDP.
     pub fn over_tcp(&self, address: SocketAddr) -> Option<Duration> {
         let since = self.common.fallback.as_ref()?.blocked_since(address)?;
         Some(self.common.clock.now().duration_since(since))
     }
 
-    /// Completes once any circuit probes or moves after this call. Until then, what they know of their relays stays the same.
+    /// Completes when any circuit probes or moves after this call. Until then, their view of the relays is unchanged.
     pub fn paths_changed(&self) -> Notified<'_> {
         self.common.paths_changed.notified()
     }
@@ -385,17 +386,17 @@ impl NodeSocket {
         Ok(self.cell(key)?.status())
     }
 
-    /// A copy of the circuit's behavior for "what if" questions, with the time of that copy.
+    /// Returns a copy of the circuit's behavior for "what if" queries, and the time at which it was copied.
     pub fn circuit_decision(&self, key: CircuitKey) -> Result<(Circuit, MonotonicTime), CircuitError> {
         Ok(self.cell(key)?.copy())
     }
 
-    /// Every circuit, in order.
+    /// Returns the keys of all circuits, sorted.
     pub fn circuits(&self) -> Vec<CircuitKey> {
         self.read().by_key.keys().copied().collect()
     }
 
-    /// The socket's own losses, over all circuits.
+    /// Returns the socket's own drop and error counters, across all circuits.
     pub fn counters(&self) -> SocketCounters {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         SocketCounters {
@@ -408,15 +409,17 @@ impl NodeSocket {
     }
 }
 
-/// The part of the transport configuration that all circuits share. Discovery of the packet size is off: a circuit
-/// changes its path without QUIC's knowledge. The connection's window exceeds the windows of its streams, so that one
-/// slow reader stops no other flow. How many streams there may be grows with those that are admitted.
+/// Returns the part of the transport configuration that all circuits share.
+///
+/// - MTU discovery is off, because a circuit changes its path without QUIC knowing.
+/// - The connection window exceeds the stream windows, so one slow reader cannot block other flows.
+/// - The stream limit grows as flows are admitted.
 fn circuit_transport(packet_bytes: u32, flow_wait: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
     let size = u16::try_from(packet_bytes).unwrap_or(CIRCUIT_PACKET_BYTES as u16);
     let idle = (flow_wait + CIRCUIT_IDLE_EXTRA).min(Duration::from_hours(7 * 24));
     let mut acks = AckFrequencyConfig::default();
-    // A packet out of order is still acknowledged at once, so that losses are found as early as by default.
+    // Still acknowledge out-of-order packets immediately, so that losses are detected as early as with the defaults.
     acks.ack_eliciting_threshold(CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX.into()).reordering_threshold(VarInt::from_u32(1));
     config
         .ack_frequency_config(Some(acks))
@@ -434,7 +437,7 @@ fn circuit_transport(packet_bytes: u32, flow_wait: Duration) -> TransportConfig 
     config
 }
 
-/// Runs the ticks of circuits that are due, until the socket is gone.
+/// Runs the circuits' ticks as they become due, until the socket is dropped.
 async fn tick(common: Arc<Common>, socket: Weak<NodeSocket>) {
     loop {
         common.schedule.wait(&*common.clock).await;
@@ -485,7 +488,7 @@ impl AsyncUdpSocket for NodeSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        // One number for all packet sizes and more than quinn ever uses: the send splits at 65,507 bytes.
+        // This is more than quinn ever uses, and works for every packet size because sends are split at 65,507 bytes.
         10
     }
 

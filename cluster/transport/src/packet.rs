@@ -1,8 +1,8 @@
-//! The 16-byte header before every packet of a circuit, and the key that authenticates a circuit's moves.
+//! The 16-byte header that precedes every packet of a circuit, and the key that authenticates a circuit's moves.
 //!
 //! ```text
 //! byte  0      type: 1 data, 2 probe, 3 echo, 4 challenge; the two highest bits are clear, unlike in our QUIC packets
-//!       1      flags: 1 this path began after a silence; 2 is ignored, and not free: earlier releases set it
+//!       1      flags: 1 the path started after an outage; 2 is ignored but reserved, because earlier releases set it
 //!       2..4   generation of the path, its low 16 bits, little endian
 //!       4..8   MAC of the path; zero while the circuit has no key
 //!       8..16  token of the channel, little endian; the relay rewrites it
@@ -16,10 +16,10 @@ use ring::hmac;
 /// The length of the header.
 pub const HEADER_BYTES: usize = 16;
 
-/// The flag of a path that began after a silence: both ends send again what may have been lost in it.
+/// Marks a path that started after an outage. Both ends resend whatever may have been lost.
 pub const FLAG_RESEND: u8 = 1;
 
-/// Bytes before the padding of a probe or echo: its sequence and a tag.
+/// The size of a probe or echo body without padding: a sequence number and a tag.
 pub const PROBE_BODY_BYTES: usize = 16;
 
 /// The type of a channel's packet.
@@ -29,18 +29,18 @@ pub enum PacketType {
     Data,
     /// A probe, to be answered by an echo over the same relay.
     Probe,
-    /// A probe's answer.
+    /// The reply to a probe.
     Echo,
-    /// A relay's challenge to the new address of a session's node, which repeats it in its session. It belongs to no
-    /// channel: the challenge is in the place of the token.
+    /// A relay's challenge to a node's new address, which the node echoes in its session. It belongs to no channel, and
+    /// the challenge takes the place of the token.
     Challenge,
 }
 
-/// The header of a channel's packet. `Debug` leaves out the token, which is a secret.
+/// The header of a channel's packet. `Debug` omits the token, which is a secret.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     pub packet_type: PacketType,
-    /// See [`FLAG_RESEND`]; unknown ones are ignored.
+    /// See [`FLAG_RESEND`]. Unknown flags are ignored.
     pub flags: u8,
     /// The low bits of the path's generation.
     pub generation: u16,
@@ -78,7 +78,7 @@ impl Header {
         bytes
     }
 
-    /// The header at the beginning of `packet`; none if it is too short or of an unknown type.
+    /// Parses the header at the start of `packet`. Returns `None` if the packet is too short or has an unknown type.
     #[must_use]
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let bytes: &[u8; HEADER_BYTES] = packet.first_chunk()?;
@@ -95,34 +95,35 @@ impl Header {
     }
 }
 
-/// Whether a packet belongs to a channel and not to QUIC: QUIC's long headers begin with a one, its short ones with
-/// the fixed bit, and only Version Negotiation leaves that bit open.
+/// Whether a packet belongs to a channel instead of being plain QUIC. QUIC's long headers start with a 1 bit, and its
+/// short headers have the fixed bit set. Only Version Negotiation leaves the fixed bit unspecified.
 #[must_use]
 pub const fn is_channel_packet(first_byte: u8) -> bool {
     first_byte & 0xC0 == 0
 }
 
-/// Whether a relay forwards packets that begin so: only relays themselves send challenges.
+/// Whether a relay forwards packets with this first byte. Challenges are not forwarded, because only relays may send
+/// them.
 #[must_use]
 pub const fn is_forwarded(first_byte: u8) -> bool {
     is_channel_packet(first_byte) && first_byte != 4
 }
 
-/// Whether a packet that begins so has QUIC's long header: it belongs to a handshake.
+/// Whether a packet with this first byte has a QUIC long header, and therefore belongs to a handshake.
 #[must_use]
 pub const fn begins_connection(first_byte: u8) -> bool {
     first_byte & 0x80 != 0
 }
 
-/// A QUIC packet of no version: whoever listens answers with the versions that it speaks, and keeps nothing.
+/// A QUIC packet with a reserved version. Any QUIC server responds with Version Negotiation and keeps no state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VersionProbe(pub(crate) u64);
 
 impl VersionProbe {
-    /// The length of the least packet that is answered.
+    /// The smallest packet size that gets a response.
     const BYTES: usize = 1_200;
 
-    /// A long header, a version that is reserved for this, and two connection ids of 8 bytes: first the receiver's.
+    /// Builds the packet: a long header, a reserved version, and the 8-byte destination and source connection IDs.
     pub(crate) fn packet(self) -> [u8; Self::BYTES] {
         let mut packet = [0; Self::BYTES];
         packet[..6].copy_from_slice(&[0xC0, 0x1A, 0x2A, 0x3A, 0x4A, 8]);
@@ -132,14 +133,15 @@ impl VersionProbe {
         packet
     }
 
-    /// Whether a packet is the answer: one with version 0 for the sender's connection id.
+    /// Whether `packet` is the response to this probe, which has version 0 and is addressed to the probe's source
+    /// connection ID.
     pub(crate) fn is_answered_by(self, packet: &[u8]) -> bool {
         let [first, 0, 0, 0, 0, 8, id @ ..] = packet else { return false };
         first & 0x80 != 0 && id.starts_with(&self.0.to_be_bytes())
     }
 }
 
-/// The token in a packet's header; none if it is too short.
+/// Returns the token in a packet's header, or `None` if the packet is too short.
 #[must_use]
 pub fn token(packet: &[u8]) -> Option<u64> {
     let bytes: &[u8; 8] = packet.get(8..HEADER_BYTES)?.first_chunk()?;
@@ -160,7 +162,8 @@ pub const fn expand_generation(present: Generation, low: u16) -> Generation {
     Generation(present.0.saturating_add_signed(difference as i64))
 }
 
-/// The key of a circuit's moves and probes, from the TLS exporter that only its two ends know.
+/// The key that authenticates a circuit's moves and probes. It comes from the TLS exporter, so only the two ends know
+/// it.
 pub struct PathKey {
     key: hmac::Key,
     circuit: CircuitId,
@@ -179,26 +182,26 @@ impl PathKey {
         Self { key: hmac::Key::new(hmac::HMAC_SHA256, secret), circuit }
     }
 
-    /// The MAC of a path that the node `from` sends by. The relay is part of it, so that one relay cannot reuse the MAC
-    /// of another.
+    /// Returns the MAC for a path that the node `from` sends on. It covers the relay, so one relay cannot replay
+    /// another relay's MAC.
     #[must_use]
     pub fn path_mac(&self, from: NodeId, relay: NodeId, generation: Generation, flags: u8) -> [u8; 4] {
         self.sign(b'p', from, relay, generation.0, flags)
     }
 
-    /// Whether `mac` is that of such a path.
+    /// Verifies a MAC from [`PathKey::path_mac`].
     #[must_use]
     pub fn verify_path(&self, from: NodeId, relay: NodeId, generation: Generation, flags: u8, mac: [u8; 4]) -> bool {
         same(&self.path_mac(from, relay, generation, flags), &mac)
     }
 
-    /// The tag of the echo that the node `from` sends, so that a relay cannot answer probes itself.
+    /// Returns the tag for an echo from the node `from`. It prevents a relay from answering probes itself.
     #[must_use]
     pub fn echo_tag(&self, from: NodeId, relay: NodeId, sequence: u64) -> [u8; 8] {
         self.sign(b'e', from, relay, sequence, 0)
     }
 
-    /// Whether `tag` is that of such an echo.
+    /// Verifies a tag from [`PathKey::echo_tag`].
     #[must_use]
     pub fn verify_echo(&self, from: NodeId, relay: NodeId, sequence: u64, tag: &[u8]) -> bool {
         same(&self.echo_tag(from, relay, sequence), tag)

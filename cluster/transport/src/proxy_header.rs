@@ -1,4 +1,4 @@
-//! Reads a PROXY header from a connection whose peer is trusted to send one, and nothing of what follows it.
+//! Reads the PROXY protocol header from a trusted peer's connection, without consuming any data after it.
 
 use std::{future::poll_fn, io};
 
@@ -10,10 +10,10 @@ use postroad_core::time::Clock;
 
 use crate::network::TcpStream;
 
-/// Reads the header that must come first, within [`PROXY_HEADER_TIMEOUT`] (DB-32).
+/// Reads the header, which must be the first data on the connection, within [`PROXY_HEADER_TIMEOUT`] (DB-32).
 ///
 /// # Errors
-/// Why it was refused; the connection is to be dropped, which resets it.
+/// Returns why the header was rejected. The caller should drop the connection, which resets it.
 pub async fn read(stream: &mut TcpStream, clock: &dyn Clock) -> Result<Header, ProxyHeaderError> {
     let deadline = clock.sleep_until(clock.now().saturating_add(PROXY_HEADER_TIMEOUT));
     tokio::select! {

@@ -1,4 +1,5 @@
-//! Sends a client an error in its own protocol when it cannot be served, and ends its connection so that it reads that.
+//! Rejects a client with an error in the client's own protocol, and closes the connection so that the client can read
+//! the error.
 
 use std::{
     future::poll_fn,
@@ -13,13 +14,13 @@ use postroad_core::time::Clock;
 
 use crate::network::TcpStream;
 
-/// Refuses the connection, within [`CLIENT_ERROR_TIMEOUT`]. Whether the client has read the error cannot be known; a
-/// client that is slower is reset.
+/// Sends the error and closes the connection within [`CLIENT_ERROR_TIMEOUT`]. There is no way to know whether the
+/// client read the error. A client that takes longer is reset.
 pub async fn send_client_error(stream: TcpStream, refusal: ClientError, clock: &dyn Clock) {
     let deadline = clock.sleep_until(clock.now().saturating_add(CLIENT_ERROR_TIMEOUT));
     tokio::select! {
         biased;
-        // An error means that the client has gone.
+        // An error means that the client has disconnected.
         _ = tell(stream, refusal) => {}
         () = deadline => {}
     }
@@ -47,7 +48,7 @@ async fn tell(mut stream: TcpStream, mut refusal: ClientError) -> io::Result<()>
     }
 }
 
-/// Reads until the client has ended too: a close with bytes unread would be a reset, which may overtake the error.
+/// Reads until the client closes too. Closing with unread data would send a reset, which could overtake the error.
 async fn linger(stream: &mut TcpStream) -> io::Result<()> {
     let mut left = STARTUP_BYTES_MAX;
     while left > 0 {
@@ -60,7 +61,7 @@ async fn linger(stream: &mut TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads at most `wanted` bytes; none are the end.
+/// Reads at most `wanted` bytes. An empty result means EOF.
 async fn read(stream: &mut TcpStream, wanted: usize) -> io::Result<Vec<u8>> {
     loop {
         let mut buffer = vec![0; wanted];

@@ -1,4 +1,4 @@
-//! The newest datagrams of a circuit, already encrypted, to be sent again after a silence and before anything new.
+//! Keeps a circuit's most recent encrypted datagrams, so that they can be resent after an outage ahead of any new data.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -8,17 +8,17 @@ use quinn::udp::{EcnCodepoint, Transmit};
 
 use crate::packet::HEADER_BYTES;
 
-/// Buffers kept for the next sends of a circuit: those that one acknowledgement frees, some 500 KiB.
+/// The maximum number of buffers to keep for reuse. This covers what one acknowledgment frees, about 500 KiB.
 const SPARE_BUFFERS_MAX: usize = 8;
 
-/// Datagrams of one send, each with room for the header in front.
+/// The datagrams of one send, each preceded by space for the header.
 #[derive(Debug)]
 pub struct Entry {
-    /// The datagrams, `stride` apart, the last may be shorter.
+    /// The datagrams, `stride` bytes each. The last one may be shorter.
     pub data: Vec<u8>,
-    /// The distance of datagrams.
+    /// The size of each datagram, including its header.
     pub stride: usize,
-    /// Congestion marks.
+    /// The ECN codepoint.
     pub ecn: Option<EcnCodepoint>,
     /// The number of the last QUIC packet in it.
     pub number: u64,
@@ -27,14 +27,14 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// An empty one for datagrams such as quinn sends in `transmit`.
+    /// Creates an empty entry for datagrams with the same size and ECN mark as those in `transmit`.
     #[must_use]
     pub fn like(transmit: &Transmit<'_>, at: MonotonicTime, data: Vec<u8>) -> Self {
         Self { data, stride: datagram_bytes(transmit) + HEADER_BYTES, ecn: transmit.ecn, number: 0, at }
     }
 
-    /// How many datagrams of `transmit`, from its first, fit into the same send, of which only the last datagram may be
-    /// shorter than the others.
+    /// Returns how many leading datagrams of `transmit` fit into this entry's send. Only the last datagram of a send
+    /// may be shorter than the others.
     fn room(&self, transmit: &Transmit<'_>, segments_max: usize) -> usize {
         let bytes = datagram_bytes(transmit);
         let more = transmit.contents.len().div_ceil(bytes);
@@ -44,12 +44,13 @@ impl Entry {
         }
         let segments = segments_max.saturating_sub(self.datagrams());
         let room = more.min(segments).min((UDP_PAYLOAD_BYTES_MAX - self.data.len()) / (bytes + HEADER_BYTES));
-        // The first one always fits, so that filling entries in a loop ends: the socket refuses one that is too large.
+        // Always accept the first datagram, so that a loop that fills entries terminates. The socket rejects it if it
+        // is too large.
         room.max(usize::from(self.data.is_empty()))
     }
 
-    /// Adds as many of quinn's datagrams as one send allows, each after room for its header. `number` is that of the
-    /// last packet in `transmit`. Returns the contents that did not fit.
+    /// Appends as many datagrams from `transmit` as fit in one send, each preceded by space for its header. `number` is
+    /// the number of the last packet in `transmit`. Returns the contents that did not fit.
     pub fn fill<'a>(&mut self, transmit: &Transmit<'a>, number: u64, segments_max: usize) -> &'a [u8] {
         let bytes = datagram_bytes(transmit);
         let room = self.room(transmit, segments_max);
@@ -62,18 +63,18 @@ impl Entry {
             self.data.extend_from_slice(&[0; HEADER_BYTES]);
             self.data.extend_from_slice(packet);
         }
-        // quinn skips a number now and then: this one is that of the last packet added, or of one soon after.
+        // quinn occasionally skips packet numbers, so this is the number of the last packet added or slightly higher.
         self.number = number.saturating_sub(rest.len().div_ceil(bytes) as u64);
         rest
     }
 
-    /// Its fill level, for [`Entry::empty_to`].
+    /// Returns the current fill level, for [`Entry::empty_to`].
     #[must_use]
     pub const fn level(&self) -> (usize, u64) {
         (self.data.len(), self.number)
     }
 
-    /// Removes what was added since.
+    /// Rolls the entry back to a fill level from [`Entry::level`].
     pub fn empty_to(&mut self, (length, number): (usize, u64)) {
         self.data.truncate(length);
         self.number = number;
@@ -112,12 +113,12 @@ pub struct ResendBuffer {
 }
 
 impl ResendBuffer {
-    /// An empty buffer, if possible a used one.
+    /// Returns an empty buffer, reusing one if possible.
     pub fn buffer(&mut self) -> Vec<u8> {
         self.spare.pop().unwrap_or_default()
     }
 
-    /// Returns a buffer that was not needed.
+    /// Takes back a buffer for reuse.
     pub fn give_back(&mut self, mut buffer: Vec<u8>) {
         if self.spare.len() < SPARE_BUFFERS_MAX {
             buffer.clear();
@@ -125,13 +126,13 @@ impl ResendBuffer {
         }
     }
 
-    /// Whether something waits to be sent.
+    /// Whether any entries are waiting to be sent.
     #[must_use]
     pub const fn has_pending(&self) -> bool {
         self.pending > 0
     }
 
-    /// Datagrams and bytes that wait to be sent.
+    /// Returns the numbers of datagrams and bytes that are waiting to be sent.
     #[must_use]
     pub fn pending(&self) -> (usize, usize) {
         let waiting = self.entries.iter().skip(self.entries.len() - self.pending);
@@ -144,8 +145,8 @@ impl ResendBuffer {
         self.bytes
     }
 
-    /// Adds what was just sent, or with `pending` what is still to be sent. Returns how many datagrams were dropped
-    /// unsent because the buffer is full.
+    /// Adds an entry that was just sent or, with `pending`, is still to be sent. Returns how many unsent datagrams were
+    /// dropped because the buffer is full.
     pub fn push(&mut self, entry: Entry, pending: bool) -> usize {
         self.bytes += entry.data.len();
         self.datagrams += entry.datagrams();
@@ -170,7 +171,7 @@ impl ResendBuffer {
         }
     }
 
-    /// Drops what is older than `age` or acknowledged, but keeps the newest 64 datagrams whatever their age.
+    /// Drops entries that are acknowledged or older than `age`, but always keeps the newest 64 datagrams.
     pub fn prune(&mut self, now: MonotonicTime, age: Duration, acknowledged: Option<u64>) {
         while let Some(oldest) = self.entries.front() {
             let done =
@@ -183,7 +184,8 @@ impl ResendBuffer {
         }
     }
 
-    /// Makes everything that is not acknowledged pending again, in its order. Returns how many datagrams that is.
+    /// Marks all unacknowledged entries as pending again, in their original order. Returns the number of pending
+    /// datagrams.
     pub fn rewind(&mut self, acknowledged: Option<u64>) -> usize {
         let open = |entry: &Entry| acknowledged.is_none_or(|number| entry.number > number);
         let first = self.entries.iter().position(open).unwrap_or(self.entries.len());
@@ -191,7 +193,7 @@ impl ResendBuffer {
         self.pending().0
     }
 
-    /// The next entry to send. Those acknowledged meanwhile are skipped.
+    /// Returns the next entry to send, skipping any that have been acknowledged in the meantime.
     pub fn next_pending(&mut self, acknowledged: Option<u64>) -> Option<&mut Entry> {
         while self.pending > 0 {
             let place = self.entries.len() - self.pending;
@@ -203,14 +205,14 @@ impl ResendBuffer {
         None
     }
 
-    /// The newest datagram, without the room for its header.
+    /// Returns the newest datagram without its header space.
     #[must_use]
     pub fn newest(&self) -> Option<&[u8]> {
         let entry = self.entries.back()?;
         entry.data.chunks(entry.stride.max(1)).next_back()?.get(HEADER_BYTES..)
     }
 
-    /// What [`ResendBuffer::next_pending`] returned has been sent.
+    /// Marks the entry from [`ResendBuffer::next_pending`] as sent.
     pub const fn advance(&mut self) {
         self.pending = self.pending.saturating_sub(1);
     }
@@ -316,7 +318,7 @@ mod tests {
         assert_eq!(entry.fill(&of(60), 9, 64).len(), 60, "it ends with a shorter one");
         entry.empty_to(level);
         assert_eq!((entry.datagrams(), entry.number), (2, 7));
-        // Of three more one fits: its packet's number is two less than the last one's.
+        // Only one of three more datagrams fits. Its packet number is two less than that of the last datagram.
         assert_eq!(entry.fill(&of(300), 10, 3).len(), 200);
         assert_eq!((entry.datagrams(), entry.number), (3, 8));
         let (large, mut full) = (vec![5; 10 * 8_936], 0);

@@ -1,8 +1,8 @@
-//! The runtime below quinn: tokio, with drivers that let every ready task write before they send, and whose sends to
-//! one address leave together.
+//! The async runtime for quinn. It is tokio, with drivers that let every ready task write before they send, and that
+//! batch their sends to one address.
 //!
-//! The first of many flows with something to send wakes its circuit's driver. tokio would run that next, so that every
-//! flow's few bytes would be in a packet of their own; a packet costs more than its content.
+//! The first flow that has data wakes its circuit's driver. tokio would run the driver next, so each flow's few bytes
+//! would get their own packet, and the per-packet cost exceeds the cost of the content.
 
 use std::{
     future::Future,
@@ -22,16 +22,19 @@ use tokio::{runtime::Handle, task::yield_now};
 
 use crate::{flow::messages, node_socket::batching};
 
-/// How often a driver yields before it sends, at most. Each time costs a look at the sockets, and lets a packet fill further.
+/// The maximum number of times that a driver yields before it sends. Each yield costs one poll of the sockets, but lets
+/// a packet fill further.
 const DRIVER_YIELDS_MAX: u8 = 4;
 
-/// tokio for quinn, whose drivers yield each time that they are woken. They stay on the runtime of their endpoint,
-/// whichever task dials: a driver on another runtime than its socket would be woken across threads for each packet.
+/// A tokio runtime for quinn whose drivers yield each time they are woken.
+///
+/// Drivers always run on their endpoint's runtime, regardless of which task dials. A driver on a different runtime from
+/// its socket would need a cross-thread wakeup for every packet.
 #[derive(Clone, Debug)]
 pub(crate) struct DriverRuntime(Handle);
 
 impl DriverRuntime {
-    /// On the current runtime.
+    /// Uses the current tokio runtime.
     pub(crate) fn here() -> Self {
         Self(Handle::current())
     }
@@ -57,11 +60,11 @@ impl Runtime for DriverRuntime {
     }
 }
 
-/// The driver sleeps: a wake is passed to its task.
+/// The driver is asleep, so wakeups are passed to its task.
 const ASLEEP: u8 = 0;
-/// The driver runs.
+/// The driver is running.
 const RUNS: u8 = 1;
-/// The driver runs and was woken meanwhile, mostly by itself because it has more to send.
+/// The driver is running and has been woken again, usually by itself because it has more to send.
 const RUNS_AGAIN: u8 = 2;
 
 /// The waker that a driver is polled with.
@@ -72,7 +75,7 @@ struct Wakeup {
 }
 
 impl Wakeup {
-    /// The driver begins to run, in a task with this waker.
+    /// Marks the driver as running in the task with this waker.
     fn begin(&self, task: &Waker) {
         let mut known = self.task.lock().unwrap_or_else(PoisonError::into_inner);
         match &mut *known {
@@ -83,12 +86,12 @@ impl Wakeup {
         self.state.store(RUNS, Ordering::Release);
     }
 
-    /// The driver has run; whether it was woken meanwhile. It goes on running.
+    /// Returns whether the driver was woken during its last poll, and leaves it marked as running.
     fn woken(&self) -> bool {
         self.state.swap(RUNS, Ordering::AcqRel) == RUNS_AGAIN
     }
 
-    /// The driver sleeps from now on; whether it was woken before that.
+    /// Marks the driver as asleep, and returns whether it was woken before that.
     fn end(&self) -> bool {
         self.state.swap(ASLEEP, Ordering::AcqRel) == RUNS_AGAIN
     }
@@ -112,10 +115,12 @@ impl Wake for Wakeup {
     }
 }
 
-/// A driver that runs after all tasks that were ready when it was woken. While flows go on sending, it waits for more of them.
+/// A driver that runs after all tasks that were ready when it was woken. It keeps yielding while flows are still
+/// sending.
 struct Driver {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// How often it has yielded since it was woken, and what [`messages::count`] was when it last did.
+    /// How many times the driver has yielded since it was woken, and the value of [`messages::count`] at the last
+    /// yield.
     yields: u8,
     messages: u32,
     wakeup: Arc<Wakeup>,
@@ -129,7 +134,7 @@ impl Future for Driver {
         let has_more = std::mem::replace(&mut self.messages, messages::count()) != messages::count();
         if self.yields == 0 || has_more && self.yields < DRIVER_YIELDS_MAX {
             self.yields += 1;
-            // By its first poll a yielding future has asked the runtime to continue when no other task is ready.
+            // Polling `yield_now` once asks the runtime to resume this task when no other task is ready.
             return pin!(yield_now()).poll(context);
         }
         self.yields = 0;
@@ -145,7 +150,7 @@ impl Future for Driver {
 }
 
 impl Driver {
-    /// Runs the driver until it has nothing to do, a few times at most. A wake after the last time is left for later.
+    /// Polls the driver until it is idle, up to a few times. A wakeup during the last poll is handled later.
     fn run(&mut self, context: &mut Context<'_>) -> Poll<()> {
         for turn in 1.. {
             if self.future.as_mut().poll(context).is_ready() {
@@ -167,10 +172,10 @@ mod tests {
 
     use super::*;
 
-    /// Only a failing test waits this long. A busy machine may stop a thread for seconds.
+    /// Only a failing test waits this long. A busy machine can pause a thread for several seconds.
     const PATIENCE: Duration = Duration::from_mins(1);
 
-    /// A driver that counts its turns in `turns`, wakes itself after each and ends after so many.
+    /// A driver that counts its polls in `turns`, wakes itself after each one, and finishes after the given number.
     fn restless(
         turns: &Arc<AtomicUsize>,
         last: usize,
@@ -226,7 +231,8 @@ mod tests {
         }
     }
 
-    // A node's actors dial, and the drivers of their connections run where the packets are.
+    // A node's actors dial from their own runtime, but the connection drivers must run on the runtime that handles the
+    // packets.
     #[tokio::test]
     #[allow(clippy::disallowed_methods, reason = "of the two runtimes that this is about, one needs a thread")]
     async fn a_driver_stays_on_the_runtime_of_its_endpoint() {

@@ -1,9 +1,10 @@
-//! The byte path between two TCP connections: a client's and a node's, half-closes and resets included.
+//! Proxies data between a client's TCP connection and a node's TCP connection, including half-closes and resets.
 //!
-//! An idle path holds no buffer. Small messages are copied through a buffer of the thread; where one read fills it,
-//! bytes go through a kernel pipe instead, if the network has one. An error is never forwarded as an end of file: a
-//! direction that breaks before its end resets both connections, and so does dropping the path's future. A direction that
-//! has ended cleanly is delivered, even if its sender is gone by then.
+//! An idle splice holds no buffer. Small messages are copied through a thread-local buffer. When reads fill that
+//! buffer, the data goes through a kernel pipe instead, if the network provides pipes.
+//!
+//! An error is never forwarded as EOF. If a direction fails before its end, both connections are reset. Dropping the
+//! future also resets both. A direction that has ended cleanly is delivered even if its sender is gone by then.
 
 mod direction;
 mod failure;
@@ -33,12 +34,12 @@ use failure::Failure;
 pub use suspended::Suspended;
 use watch::{Place, TimeoutWatch};
 
-/// The two connections of a path.
+/// The two connections of a splice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The one that was accepted.
+    /// The accepted connection.
     Client,
-    /// The one that was opened for it.
+    /// The outbound connection that was opened for the client.
     Node,
 }
 
@@ -51,22 +52,23 @@ impl fmt::Display for Side {
     }
 }
 
-/// How a path ended.
+/// How a splice ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpliceEnd {
     /// Both directions ended cleanly, and the kernel has accepted everything.
     Finished,
-    /// This side's connection was reset or failed. The other one is reset too, unless this side had ended before.
+    /// This side's connection was reset or failed. The other connection is reset too, unless this side had already sent
+    /// EOF.
     Reset(Side, io::ErrorKind),
-    /// The other side had ended, and this one sent no byte for so long; both are reset.
+    /// The other side had sent EOF, and this side then sent nothing for this long. Both connections are reset.
     Silent(Side, Duration),
-    /// The host of this side acknowledged nothing for so long while bytes were sent to it. Both are reset, unless this
-    /// side had ended before.
+    /// This side's host left data unacknowledged for this long. Both connections are reset, unless this side had
+    /// already sent EOF.
     Unanswered(Side, Duration),
 }
 
 impl SpliceEnd {
-    /// The end in one word, for counters.
+    /// A one-word label, for counters.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -94,10 +96,10 @@ impl fmt::Display for SpliceEnd {
     }
 }
 
-/// What a path has carried, and how it ended.
+/// The byte counts of a splice, and how it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpliceResult {
-    /// Bytes from the client to the node, including what was written first.
+    /// Bytes from the client to the node, including the initial `first` bytes.
     pub client_bytes: u64,
     /// Bytes from the node to the client.
     pub node_bytes: u64,
@@ -105,12 +107,12 @@ pub struct SpliceResult {
     pub end: SpliceEnd,
 }
 
-/// How long a path waits before it is given up. Both are checked four times as often.
+/// The timeouts after which a splice is aborted. They are checked at a quarter of the shorter timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpliceTimeouts {
-    /// One side has ended, the other sends nothing (DB-33).
+    /// The timeout after one side has sent EOF, while the other side sends nothing (DB-33).
     pub silent: Duration,
-    /// Bytes were sent, and the peer's host acknowledges nothing.
+    /// The timeout for sent data that the peer's host does not acknowledge.
     pub unanswered: Duration,
 }
 
@@ -120,7 +122,7 @@ impl Default for SpliceTimeouts {
     }
 }
 
-/// Shared by all paths of one node. Clones are the same.
+/// Creates the splices of one node. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Splicer(Arc<Shared>);
 
@@ -133,15 +135,16 @@ struct Shared {
 }
 
 impl Splicer {
-    /// A splicer over these ports.
+    /// Creates a splicer that uses these ports.
     #[must_use]
     pub fn new(network: Arc<dyn Network>, clock: Arc<dyn Clock>, waits: SpliceTimeouts) -> Self {
         let watch = TimeoutWatch::new(Arc::clone(&clock), waits.silent.min(waits.unanswered) / 4);
         Self(Arc::new(Shared { network, clock, waits, watch }))
     }
 
-    /// The path between two connections, within a tokio runtime. `first` is sent to the node before anything of the
-    /// client, in one write. Dropping the future resets both connections.
+    /// Splices two connections. The future must run within a tokio runtime, and dropping it resets both connections.
+    ///
+    /// `first` is sent to the node in one write, before any data from the client.
     pub fn splice(&self, client: TcpStream, node: TcpStream, first: Vec<u8>) -> Splice {
         Splice {
             legs: Some((Leg { read: client.read, write: client.write }, Leg { read: node.read, write: node.write })),
@@ -162,42 +165,42 @@ struct Leg {
     write: Box<dyn TcpWrite>,
 }
 
-/// A path's future. It is small, since there can be thousands of idle ones.
+/// The future that runs a splice. It is kept small because there can be thousands of idle splices.
 #[must_use = "nothing moves unless it is polled"]
 pub struct Splice {
-    /// Those of the client and of the node; `None` only while a suspended path is dropped.
+    /// The client's and the node's connections. This is `None` only while a suspended splice is being dropped.
     legs: Option<(Leg, Leg)>,
     /// From the client to the node.
     up: Direction,
     /// From the node to the client.
     down: Direction,
-    /// Present while the path may have to be given up.
+    /// Set while the splice is being monitored for timeouts.
     watched: Option<Watched>,
-    /// Present once one connection has failed, and the other may still get its bytes.
+    /// Set once one connection has failed while its data may still be delivered to the other.
     failure: Option<Box<Failure>>,
-    /// It was watched before.
+    /// Whether the splice has been monitored before.
     begun: bool,
-    /// It was suspended before.
+    /// Whether the splice was resumed after being suspended.
     is_resumed: bool,
     shared: Arc<Shared>,
     done: bool,
 }
 
-/// The state of a path between two checks of the watch.
+/// The state of a splice between two timeout checks.
 struct Watched {
     place: Place,
     waker: Waker,
     check: u64,
     /// Bytes carried at the last check.
     bytes: u64,
-    /// Since when no byte was carried.
+    /// The start of the current idle period.
     silent_since: MonotonicTime,
-    /// Since when bytes may be unacknowledged.
+    /// The earliest time since which data may have been unacknowledged.
     answered_at: MonotonicTime,
 }
 
 impl Splice {
-    /// Makes the direction from the client use a pipe from the start, so that even its small reads are not copied.
+    /// Makes the direction from the client use a pipe from the start, so that even small reads are not copied.
     pub(crate) const fn in_bulk(mut self) -> Self {
         self.up.is_bulk = true;
         self
@@ -240,13 +243,13 @@ impl Future for Splice {
     }
 }
 
-/// Why a path cannot go on as it is.
+/// Why a splice cannot continue normally.
 enum Stop {
     /// Nothing is left to deliver.
     Both(SpliceEnd),
-    /// This side takes no more bytes, but may have ended cleanly before.
+    /// This side accepts no more data, but may already have sent a clean EOF.
     One(Side, SpliceEnd),
-    /// A write has found this side reset. What it has sent before can still be read.
+    /// A write found that this side was reset. The data that it sent earlier can still be read.
     Reset(Side),
 }
 
@@ -270,7 +273,7 @@ impl Splice {
         SpliceResult { client_bytes: self.up.bytes, node_bytes: self.down.bytes, end }
     }
 
-    /// Moves what can be moved, in both directions.
+    /// Moves as much data as possible in both directions.
     fn carry(&mut self, context: &mut Context<'_>) -> Result<Poll<()>, Stop> {
         let Self { legs: Some((client, node)), up, down, shared, is_resumed, .. } = self else {
             return Ok(Poll::Pending);
@@ -289,12 +292,13 @@ impl Splice {
         downward.map_err(|broken| stop(broken, Side::Node, Side::Client, up))?;
         if up.is_ended() && down.is_ended() {
             if *is_resumed {
-                // Between two processes a socket is set to reset on close, which would discard what it has yet to send.
+                // A socket that was passed between processes is set to reset on close, which would discard its unsent
+                // data.
                 let _ = (client.write.poll_finish(context), node.write.poll_finish(context));
             }
             return Ok(Poll::Ready(()));
         }
-        // The reset of a side that is not being read would go unnoticed.
+        // Poll for a reset on any side that is not being read, because it would otherwise go unnoticed.
         if !up.is_reading() && client.write.poll_closed(context).is_ready() {
             return Err(Stop::reset(Side::Client));
         }
@@ -304,13 +308,13 @@ impl Splice {
         Ok(Poll::Pending)
     }
 
-    /// Enters the watch when there is a reason to, and at each check looks for what must be given up.
+    /// Registers with the timeout watch when needed, and evaluates the timeouts at each of its checks.
     fn check(&mut self, context: &mut Context<'_>, carried_before: u64) -> Option<SpliceEnd> {
         let bytes = self.up.bytes + self.down.bytes;
         let half_closed = self.up.is_ended() || self.down.is_ended();
         let Some(watched) = &mut self.watched else {
-            // A path that carried nothing has nothing new to be acknowledged. Each is checked once, to report that it
-            // lasts.
+            // A splice that moved no data has nothing new awaiting acknowledgment. Every splice is still checked once,
+            // so that its connections get the `lasts` call.
             if half_closed || bytes != carried_before || !self.begun {
                 self.begun = true;
                 let now = self.shared.clock.now();
@@ -347,8 +351,8 @@ impl Splice {
         let longest = longest.max_by_key(|(duration, _)| *duration);
         match longest {
             Some((duration, side)) if duration > Duration::ZERO => {
-                // The kernel counts from the last packet, which may have come long before the first unacknowledged
-                // byte.
+                // The kernel measures from the last received packet, which may be long before the first unacknowledged
+                // byte was sent.
                 let duration = duration.min(now.duration_since(watched.answered_at));
                 if duration >= self.shared.waits.unanswered {
                     return Some(SpliceEnd::Unanswered(side, duration));
@@ -366,7 +370,7 @@ impl Splice {
         None
     }
 
-    /// Releases what is shared, and resets what has not ended.
+    /// Leaves the timeout watch, and resets both connections unless the splice finished cleanly.
     fn end(&mut self) {
         if let Some(watched) = self.watched.take() {
             self.shared.watch.leave(watched.place);

@@ -1,7 +1,7 @@
-//! The packet switch of a relay: the one reader of the listening socket. It forwards packets of channels by their token
-//! without changing their content, and hands QUIC packets to the relay's endpoint.
+//! A relay's packet switch, which is the only reader of the listening socket.
 //!
-//! It never waits and never answers: what it cannot forward is dropped and counted.
+//! It forwards channel packets by their token without changing their payload, and passes plain QUIC packets to the
+//! relay's own endpoint. It never blocks and never replies. Packets that it cannot forward are dropped and counted.
 
 mod forward;
 mod lanes;
@@ -45,26 +45,26 @@ use crate::{
     },
 };
 
-/// The largest buffer that one receive fills.
+/// The size of each receive buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Batches between two pauses in which other tasks of the thread run.
+/// How many batches are processed before the switch yields to other tasks.
 const BATCHES_IN_A_ROW: u32 = 16;
 
-/// A session at this relay, by a number that the relay never uses twice: a new generation is another session.
+/// Identifies a session at this relay. IDs are never reused, and each new generation counts as a new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SwitchSession(pub u64);
 
-/// One direction of a channel. `Debug` leaves out the tokens.
+/// One direction of a channel. `Debug` omits the tokens.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct OpenChannel {
-    /// The token of arriving packets; random, never reused.
+    /// The token of incoming packets. It is random and never reused.
     pub token: u64,
-    /// The session that they must come from.
+    /// The session that the packets must come from.
     pub from: SwitchSession,
     /// The token of forwarded packets.
     pub token_out: u64,
-    /// The session that they go to.
+    /// The session that the packets are forwarded to.
     pub to: SwitchSession,
 }
 
@@ -81,12 +81,12 @@ pub enum OpenError {
     SessionUnknown,
     /// The token is in use.
     TokenTaken,
-    /// The session has 4,096 channels.
+    /// The session already has the maximum of 4,096 channels.
     TooManyChannels,
 }
 
 impl OpenError {
-    /// A stable code.
+    /// The stable error code.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -109,21 +109,21 @@ impl fmt::Display for OpenError {
 
 impl std::error::Error for OpenError {}
 
-/// Why packets were dropped, in packets.
+/// The number of dropped packets for each cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SwitchDrops {
     /// No channel has the token.
     pub unknown_token: u64,
     /// The token was not sent from its session's address.
     pub wrong_source: u64,
-    /// Too short for a header, or of a type that only relays send.
+    /// The packet is too short for a header, or has a type that only relays may send.
     pub malformed: u64,
-    /// The channel or session is over its rate.
+    /// The channel or session exceeded its rate limit.
     pub over_rate: u64,
     /// The receiver muted the channel.
     pub muted: u64,
     pub socket_full: u64,
-    /// The socket failed otherwise.
+    /// The socket failed for another reason.
     pub socket_error: u64,
     /// The endpoint did not read its QUIC packets fast enough.
     pub endpoint_full: u64,
@@ -132,13 +132,13 @@ pub struct SwitchDrops {
 /// Packets that one session sent and received through the switch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionCounters {
-    /// Packets from it.
+    /// Packets from the session.
     pub packets_in: u64,
-    /// Bytes from it, our header included.
+    /// Bytes from the session, including our header.
     pub bytes_in: u64,
-    /// Packets to it.
+    /// Packets to the session.
     pub packets_out: u64,
-    /// Bytes to it, our header included.
+    /// Bytes to the session, including our header.
     pub bytes_out: u64,
 }
 
@@ -146,19 +146,19 @@ pub struct SessionCounters {
 pub struct SwitchCounters {
     /// Packets forwarded.
     pub packets: u64,
-    /// Bytes forwarded, our header included.
+    /// Bytes forwarded, including our header.
     pub bytes: u64,
-    /// Sends that carried them; fewer than packets, since packets to one destination are sent together.
+    /// Send calls. There are fewer sends than packets, because packets to one destination are batched.
     pub sends: u64,
     /// QUIC packets handed to the endpoint.
     pub quic_packets: u64,
-    /// Channels that are open, each direction counted.
+    /// Open channels, counting each direction separately.
     pub channels: u64,
     /// Lanes that are open.
     pub lanes: usize,
     /// Packets dropped.
     pub drops: SwitchDrops,
-    /// By session.
+    /// The counters of each session.
     pub sessions: BTreeMap<SwitchSession, SessionCounters>,
 }
 
@@ -195,11 +195,11 @@ impl Shared {
     }
 }
 
-/// The switch of one listening socket. It ends when dropped.
+/// The switch of one listening socket. It stops when dropped.
 #[derive(Debug)]
 pub struct Switch {
     socket: Arc<dyn UdpSocket>,
-    /// The same socket, where it also takes packets over TCP.
+    /// The same socket as `socket`, if it also accepts packets over TCP.
     tcp: Option<Arc<ListeningSocket>>,
     lanes: Option<JoinHandle<()>>,
     shared: Arc<Shared>,
@@ -216,7 +216,7 @@ impl Drop for Switch {
 }
 
 impl Switch {
-    /// The same as [`Switch::start`] for a socket that also takes packets over TCP, on the same port, and lanes.
+    /// Like [`Switch::start`], but also listens for TCP on the same port, for fallback packets and for lanes.
     pub fn start_with_tcp(
         udp: Arc<dyn UdpSocket>,
         network: Arc<dyn Network>,
@@ -230,8 +230,10 @@ impl Switch {
         (switch, socket)
     }
 
-    /// Starts reading `socket` in a task of the current runtime. QUIC packets come out of the returned socket, which is
-    /// for the relay's endpoint; what that sends goes straight to `socket`.
+    /// Starts reading `socket` in a task on the current runtime.
+    ///
+    /// The returned socket is for the relay's endpoint. It receives the plain QUIC packets, and its sends go directly
+    /// to `socket`.
     pub fn start(socket: Arc<dyn UdpSocket>, clock: Arc<dyn Clock>) -> (Self, Arc<SwitchSocket>) {
         let ipv6 = socket.local_address().is_ok_and(|address| address.is_ipv6());
         let quic = Arc::new(SwitchSocket::new(Arc::clone(&socket)));
@@ -246,46 +248,49 @@ impl Switch {
         (Self { socket, tcp: None, lanes: None, shared, reader }, quic)
     }
 
-    /// Sets the address of a new session: its handshake has proven it.
+    /// Sets the address of a new session. The session's handshake has already validated the address.
     pub fn session_address(&self, session: SwitchSession, address: SocketAddr) {
         let now = self.shared.clock.now();
         self.shared.table().session_address(session, address, now);
     }
 
-    /// Sets the address of this host that a session has dialled: all that the switch sends to it comes from there. Without
-    /// one the kernel chooses by its routes, which on a host with several addresses may be another.
+    /// Sets the local IP address that a session dialed, which the switch then uses as the source of all packets to that
+    /// session. Otherwise the kernel picks a source from its routes, which may differ on a host with several addresses.
     pub fn session_dialled(&self, session: SwitchSession, dialled: Option<IpAddr>) {
         self.shared.table().session_dialled(session, dialled);
     }
 
-    /// A session's connection received packets from `address`. If that is not its proven address, a challenge with this
-    /// number is sent there; packets of its channels come from and go to the old one until it is answered. QUIC follows
-    /// an authenticated packet before it validates the path, which would let a node direct its peers' packets at any
-    /// host.
+    /// Reports that a session's connection received packets from `address`. If that is not the session's validated
+    /// address, `challenge` is sent there. The session's channels keep using the old address until the challenge is
+    /// answered.
+    ///
+    /// QUIC follows an authenticated packet to a new address before it validates the path. Without this challenge, a
+    /// node could direct its peers' packets at any host.
     pub fn check_session_address(&self, session: SwitchSession, address: SocketAddr, challenge: Challenge) {
         let now = self.shared.clock.now();
         let asked = self.shared.table().check_session_address(session, address, challenge, now);
         let Some((Destination { address: destination, dialled: src_ip }, Challenge(token))) = asked else { return };
         let header = Header { packet_type: PacketType::Challenge, flags: 0, generation: 0, mac: [0; 4], token };
         let contents = &header.encode();
-        // A full socket loses it, as the network may: the next request from there causes another.
+        // If the socket is full, the challenge is lost. The next request from that address triggers another one.
         let _ = self.socket.try_send(&Transmit { destination, ecn: None, contents, segment_size: None, src_ip });
     }
 
-    /// The session repeats a challenge: if it is the last one that was sent to its new address, that becomes its
-    /// address, and the old one stays valid as a source for 5 s. False if it is another.
+    /// Handles a challenge that the session has echoed. If it matches the last challenge sent to the session's new
+    /// address, the session switches to that address, and the old address stays valid as a source for 5 s. Otherwise
+    /// returns false.
     pub fn confirm_session_address(&self, session: SwitchSession, challenge: Challenge) -> bool {
         let now = self.shared.clock.now();
         self.shared.table().confirm_session_address(session, challenge, now)
     }
 
-    /// A newer generation has replaced the session: its channels end in 5 s.
+    /// Reports that a newer generation has replaced the session. Its channels are closed after 5 s.
     pub fn session_replaced(&self, session: SwitchSession) {
         let now = self.shared.clock.now();
         self.shared.table().session_replaced(session, now);
     }
 
-    /// The session has ended: so do its channels, at once and in both directions.
+    /// Reports that the session has ended. Its channels are closed immediately in both directions.
     pub fn session_closed(&self, session: SwitchSession) {
         self.shared.table().session_closed(session);
     }
@@ -296,7 +301,7 @@ impl Switch {
         self.shared.table().open(channel, now)
     }
 
-    /// Admits a lane beside a channel: the two connections that show these tokens are joined.
+    /// Admits a lane for a channel. The two connections that present these tokens will be joined.
     pub fn admit_lane(&self, admission: Admission, tokens: [LaneToken; 2]) -> Result<(), Refusal> {
         let now = self.shared.clock.now();
         if self.shared.table().sender(admission.channel.0, now) != Some(SwitchSession(admission.session)) {
@@ -305,8 +310,9 @@ impl Switch {
         self.shared.lanes().admit(now, admission, tokens)
     }
 
-    /// Shows the token of a lane whose end is this relay's own node, and returns the connection of the other end once
-    /// that has come. The relay counts, limits and ends it like any lane. Nothing if the token is unknown or expires.
+    /// Presents the token for a lane end on this relay's own node, and returns the other end's connection once it
+    /// arrives. Returns `None` if the token is unknown or expires. The relay counts, limits and closes this lane like
+    /// any other.
     #[doc(hidden)]
     pub async fn join_own_lane(&self, token: LaneToken) -> Option<TcpStream> {
         let (node, joined) = oneshot::channel();
@@ -314,24 +320,26 @@ impl Switch {
         joined.await.ok()
     }
 
-    /// Closes the direction of a channel whose packets arrive with `token`; false if there is none.
+    /// Closes the direction of a channel whose packets arrive with `token`. Returns false if there is no such channel.
     pub fn close(&self, token: u64) -> bool {
         self.shared.table().close(token)
     }
 
-    /// Sets whether the channel's packets are dropped for its receiver; false if there is none.
+    /// Sets whether the channel's packets are dropped on behalf of its receiver. Returns false if there is no such
+    /// channel.
     pub fn mute(&self, token: u64, muted: bool) -> bool {
         self.shared.table().mute(token, muted)
     }
 
-    /// A node of the cluster has proved itself from this address, which may be one that stands for a TCP connection.
+    /// Reports that a cluster node has authenticated from this address, which may be the synthetic address of a TCP
+    /// connection.
     pub fn member_at(&self, node: NodeId, address: SocketAddr) {
         if let Some(tcp) = &self.tcp {
             tcp.member_at(node, address);
         }
     }
 
-    /// What comes over TCP.
+    /// Returns the status of the TCP fallback listener.
     pub fn tcp_status(&self) -> TcpStatus {
         self.tcp.as_ref().map(|tcp| tcp.status()).unwrap_or_default()
     }

@@ -1,9 +1,11 @@
-//! Packets over TCP, for nodes in networks that block UDP. Above these two sockets nobody has to know: sessions, control
-//! connections and circuits are the same QUIC, in packets that travel as they are, each behind its length.
+//! Tunnels packets over TCP for nodes in networks that block UDP.
 //!
-//! - `outbound`: the socket of a node, which finds out for each address whether UDP gets through
-//! - `listening`: the socket of a relay or control node, which takes packets over both
-//! - [`stream`]: packets on one TCP connection
+//! The fallback is transparent to the code above these sockets. Sessions, control connections and circuits use the same
+//! QUIC packets, each sent with a length prefix.
+//!
+//! - `outbound`: a node's socket, which detects for each address whether UDP works
+//! - `listening`: the socket of a relay or control node, which accepts packets over both UDP and TCP
+//! - [`stream`]: packet framing on one TCP connection
 
 mod listening;
 mod outbound;

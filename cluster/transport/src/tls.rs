@@ -1,8 +1,8 @@
-//! TLS 1.3 with Ed25519 certificates at both ends: the certificates that a handshake trusts, and this node's own.
+//! The TLS configuration: mutual TLS 1.3 with Ed25519 certificates.
 //!
-//! - [`protocol`]: the protocols of connections, and their roles
-//! - [`shared`]: this node's certificate and its trust, replaced while connections use them
-//! - `verifier`: the checks inside a handshake
+//! - [`protocol`]: the protocols of connections, and the roles that may use them
+//! - [`shared`]: this node's certificate and trust anchors, which can be replaced while connections use them
+//! - `verifier`: certificate verification during a handshake
 
 pub mod protocol;
 pub mod shared;
@@ -30,7 +30,7 @@ pub use protocol::Protocol;
 pub use shared::{Identity, Shared, SharedIdentity, SharedTrust};
 pub(crate) use verifier::{JoinVerifier, PeerVerifier, SeedVerification};
 
-/// The result of a verifier, for the code that started the handshake: rustls carries only text.
+/// Passes a verifier's result to the code that started the handshake, because rustls errors carry only text.
 pub(crate) type VerifierOutput<T> = Arc<Mutex<Option<T>>>;
 
 /// Takes the result of a verifier.
@@ -38,10 +38,12 @@ pub(crate) fn take<T>(slot: &VerifierOutput<T>) -> Option<T> {
     slot.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
 
-/// The name that clients send. No certificate contains it: the peer is checked by cluster, node and role instead.
+/// The server name that clients use. No certificate contains it, because peers are verified by cluster, node and role
+/// instead.
 pub(crate) const SERVER_NAME: &str = "postroad.internal";
 
-/// One suite, one key exchange: less to negotiate, and handshakes of one length.
+/// Offers a single cipher suite and key exchange, so there is less to negotiate and all handshakes have the same
+/// length.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],
@@ -50,7 +52,7 @@ fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// The clock port for rustls.
+/// Adapts the clock port to rustls.
 struct ClockTime(Arc<dyn Clock>);
 
 impl fmt::Debug for ClockTime {
@@ -88,7 +90,7 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
-/// A listener's configuration: a client may have no certificate until its protocol is known.
+/// Returns the server configuration. Client certificates are optional here and are enforced once the protocol is known.
 pub(crate) fn server_config(
     identity: &SharedIdentity,
     trust: &SharedTrust,
@@ -102,14 +104,15 @@ pub(crate) fn server_config(
         .with_client_cert_verifier(Arc::new(PeerVerifier::new(trust.clone(), None)))
         .with_cert_resolver(Arc::new(OwnCertificate(identity.clone())));
     config.alpn_protocols = protocols.iter().flat_map(|protocol| protocol.alpns(reads)).collect();
-    // A resumed chain is not verified again, and early data can be replayed.
+    // Disable resumption and early data. A resumed session's chain is not verified again, and early data can be
+    // replayed.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
     Arc::new(QuicServerConfig::try_from(config).expect("the provider has the suite of QUIC's first packets"))
 }
 
-/// A dialler's configuration; a joiner has no identity yet.
+/// Returns the client configuration. `identity` is `None` for a host that is joining.
 pub(crate) fn client_config(
     identity: Option<&SharedIdentity>,
     verifier: Arc<dyn ServerCertVerifier>,

@@ -1,4 +1,4 @@
-//! Waiting until a shared socket may be written: many connections wait, the network port knows one waiter.
+//! Lets many connections wait for one socket to become writable, although the network port supports only one waker.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use crate::network::UdpSocket;
 /// The waiters for one socket.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    /// Whether the last send found the socket full; while it is not, waiting needs no lock.
+    /// Whether the last send found the socket full. While it is false, polling takes no lock.
     full: AtomicBool,
     next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Waker>>,
@@ -60,7 +60,7 @@ impl Waiters {
     }
 }
 
-/// One waiter, of which quinn creates one per connection.
+/// A single waiter. quinn creates one for each connection.
 #[derive(Debug)]
 pub(crate) struct Poller {
     socket: Arc<dyn UdpSocket>,
@@ -83,15 +83,16 @@ impl Drop for Poller {
 
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // An error would end quinn's driver; the next send gets it and counts it.
+        // Returning an error would stop quinn's driver. The next send hits the same error and counts it.
         self.waiters.poll(&*self.socket, self.number, context).map(Ok)
     }
 }
 
-/// Sends a transmit in as many pieces as the socket needs: at most its segments and 65,507 bytes each.
+/// Sends a transmit, split so that each send stays within the socket's segment limit and 65,507 bytes.
 ///
 /// # Errors
-/// Only if nothing was sent. What a full socket did not accept after the first piece is lost, as on any network.
+/// Fails only if nothing was sent. If the socket fills up after the first piece, the rest is dropped, as on any
+/// network.
 pub(crate) fn send_in_pieces(socket: &dyn UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
     let stride = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
     let piece = (UDP_PAYLOAD_BYTES_MAX / stride).min(socket.send_segments_max()).max(1) * stride;

@@ -1,15 +1,15 @@
-//! Whether the packets of a path wait too long in queues.
+//! Detects excessive queueing delay on a path.
 
 use std::time::{Duration, Instant};
 
 use postroad_cluster::limits::{ACCEPTED_ROUND_TRIP_MAX, QUEUE_DELAY_ACCEPTED_AFTER, QUEUE_DELAY_MAX};
 
-/// The round trips of one path.
+/// Tracks the round-trip times of one path.
 #[derive(Clone, Debug)]
 pub(super) struct QueueDelay {
-    /// The shortest round trip, which counts as the one without queues.
+    /// The minimum round-trip time, which is taken as the value without queueing.
     base: Duration,
-    /// Since when every packet was late.
+    /// The start of the current streak of late packets.
     late_since: Option<Instant>,
 }
 
@@ -22,7 +22,7 @@ impl QueueDelay {
         self.base
     }
 
-    /// Takes the round trip of a packet, and returns whether that was late.
+    /// Records a packet's round-trip time and returns whether the packet was late.
     pub(super) fn is_late(&mut self, now: Instant, round_trip: Duration) -> bool {
         self.base = self.base.min(round_trip);
         if round_trip <= self.base + QUEUE_DELAY_MAX {

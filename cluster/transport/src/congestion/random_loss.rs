@@ -1,5 +1,7 @@
-//! Distinguishes random losses on a path from congestion. Cubic treats every loss as congestion: with 0.5 % of loss it
-//! sends some 25 kB per round trip, whatever the path's bandwidth is.
+//! Distinguishes random packet loss from congestion.
+//!
+//! Cubic treats every loss as congestion. At 0.5% loss it sends about 25 kB per round trip, regardless of the path's
+//! bandwidth.
 
 use std::time::Duration;
 
@@ -8,9 +10,9 @@ use postroad_cluster::limits::{RANDOM_LOSS_BYTES_MIN, RANDOM_LOSS_DIVISOR, RANDO
 /// The losses of one path.
 #[derive(Clone, Debug)]
 pub(super) struct RandomLoss {
-    /// How many bytes may be lost before that counts. Acknowledged bytes refill it.
+    /// How many bytes may be lost before the loss counts as congestion. Acknowledged bytes refill the allowance.
     allowance: u64,
-    /// The smoothed round trip, and the shortest one of this path.
+    /// The smoothed round-trip time and the minimum round-trip time of this path.
     round_trip: Duration,
     base: Duration,
 }
@@ -27,7 +29,8 @@ impl RandomLoss {
         self.base = base;
     }
 
-    /// Whether a loss of so many bytes is no sign of congestion: losses are few, and no queue has built up.
+    /// Whether a loss of `bytes` can be ignored as random. That is the case if losses are rare and no queue has built
+    /// up.
     pub(super) fn excuses(&mut self, bytes: u64) -> bool {
         let has_queue = self.round_trip.saturating_sub(self.base) > (self.base / 4).max(RANDOM_LOSS_QUEUE_MIN);
         let is_excused = !has_queue && bytes <= self.allowance;

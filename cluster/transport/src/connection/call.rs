@@ -1,4 +1,5 @@
-//! Typed requests to a peer: one stream each, a deadline each, and a bound on how many are open at a time.
+//! Sends typed requests to a peer. Each request has its own stream and deadline, and the number of concurrent requests
+//! is limited.
 
 use core::fmt;
 use std::time::Duration;
@@ -15,29 +16,29 @@ use super::{
 };
 use crate::tls::Protocol;
 
-/// Why a request got no answer: the peer, the request and what happened.
+/// A request that got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallError {
-    /// The peer: `n3 (fra)`.
+    /// The peer's label, such as `n3 (fra)`.
     pub peer: String,
-    /// What was sent.
+    /// The name of the request type.
     pub request: &'static str,
-    /// What happened.
+    /// The cause.
     pub failure: CallFailure,
 }
 
-/// What happened to a request.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallFailure {
-    /// No answer within this time. The peer may have acted on the request.
+    /// There was no response within this time. The peer may have processed the request.
     TimedOut(Duration),
-    /// Too many requests wait for this peer's answers; it was not sent.
+    /// The request was not sent, because too many requests to this peer are pending.
     Busy,
-    /// The connection has ended. The peer may have acted on the request.
+    /// The connection was closed. The peer may have processed the request.
     Closed(CloseReason),
     /// One end could not decode what the other sent.
     Malformed(String),
-    /// The peer failed over this request.
+    /// The peer failed while handling the request.
     Failed,
 }
 
@@ -86,18 +87,20 @@ impl CallFailure {
 }
 
 impl Connection {
-    /// Sends a request and waits at most `wait` for the answer. The wait is sent along, so that the peer stops when
-    /// this end no longer waits; dropping the call notifies the peer too. The caller's trace is sent along as well.
-    /// On a session with a relay, a node that runs late waits longer by its grace.
+    /// Sends a request and waits up to `wait` for the response.
+    ///
+    /// The timeout and the caller's trace are sent with the request, so the peer stops working on it when this end
+    /// stops waiting. Dropping the future also cancels the request at the peer. On a relay session, a node that is
+    /// running late adds its grace period to the timeout.
     ///
     /// # Errors
-    /// [`CallError`]; at most [`postroad_cluster::limits::CALLS_PER_PEER_MAX`] calls of a connection wait at a time.
+    /// [`CallError`]. A connection allows at most [`postroad_cluster::limits::CALLS_PER_PEER_MAX`] pending calls.
     pub async fn call<Q: Message, A: Message>(&self, request: &Q, wait: Duration) -> Result<A, CallError> {
         self.call_at(request.level(), request, wait).await
     }
 
-    /// The same, written at a format level: the cluster's, for every request whose shape depends on the level. The answer
-    /// comes at the same one.
+    /// Like [`Connection::call`], but encodes the request at `level`. Pass the cluster's level for any request whose
+    /// encoding depends on the level. The response uses the same level.
     pub async fn call_at<Q: Message, A: Message>(
         &self,
         level: Level,
@@ -118,7 +121,7 @@ impl Connection {
         let Ok(_permit) = self.0.calls.try_acquire() else { return Err(CallFailure::Busy) };
         let traced = context::trace_id().and_then(|trace| request.with_trace(trace, level));
         let request = codec::encode_at(level, traced.as_ref().unwrap_or(request));
-        // People wait for what control nodes are asked, so only a session's requests get a late node's grace.
+        // Only session requests get the grace period, because a user is often waiting on requests to control nodes.
         let deadline = match self.protocol() {
             Protocol::Relay => self.clock().timeout(wait),
             _ => self.clock().sleep_until(self.clock().now().saturating_add(wait)),

@@ -1,5 +1,6 @@
-//! Certificates that expire, are renewed or are revoked while a connection is open. Their messages use one-way streams,
-//! so that they are the same on every protocol.
+//! Handles certificates that expire, are renewed or are revoked while a connection is open.
+//!
+//! These messages use unidirectional streams, so they work the same way under every protocol.
 
 use std::{
     future::{Future, pending},
@@ -22,16 +23,16 @@ use serde::{Deserialize, Serialize};
 use super::{CloseCode, ConnectionCore, count};
 use crate::tls::{Identity, SharedIdentity, SharedTrust};
 
-/// Messages between the two ends of a connection besides their protocol.
+/// Messages that the two ends exchange independently of the connection's protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CertificateMessage {
-    /// The end that was dialled has accepted the dialler, which TLS does not tell a dialler.
+    /// The server has accepted the client's certificate. TLS itself does not tell the client this.
     Accepted,
     /// The sender has a new certificate.
     Renewed {
-        /// Its chain, DER, leaf first.
+        /// The new chain in DER, leaf first.
         chain: Vec<Vec<u8>>,
-        /// The new key's signature over this connection's exporter.
+        /// The new key's signature over this connection's TLS exporter value.
         proof: Signed,
     },
 }
@@ -40,16 +41,17 @@ impl Message for CertificateMessage {
     const NAME: &'static str = "certificate message";
 }
 
-/// The largest such message: a chain, a signature and their framing.
+/// The maximum size of a certificate message: a chain, a signature and their framing.
 const CERTIFICATE_MESSAGE_BYTES_MAX: usize = CERTIFICATE_CHAIN_MAX * CERTIFICATE_BYTES_MAX + 1024;
 
 /// The purpose of the signature.
 const PROOF_CONTEXT: &str = "postroad renewed certificate";
 
-/// The label of the exporter that is signed.
+/// The label of the TLS exporter value that is signed.
 const PROOF_LABEL: &str = "EXPORTER-postroad-renewed-certificate";
 
-/// A peer's chain and when it was checked: later checks consider what was revoked since, not a clock that jumped.
+/// A peer's chain and the time at which it was verified. Later checks reuse that time, so they detect new revocations
+/// but are unaffected by clock jumps.
 struct Checked {
     chain: Vec<Vec<u8>>,
     wall: WallTime,
@@ -62,18 +64,18 @@ pub(crate) struct CertificateMonitor {
     clock: Arc<dyn Clock>,
     trust: SharedTrust,
     identity: SharedIdentity,
-    /// The certificate that the peer knows.
+    /// The local certificate that the peer last saw.
     shown: Arc<Identity>,
     checked: Checked,
-    /// The anchors that it was checked against; none before the first check.
+    /// The anchors that the peer's chain was last checked against, or `None` before the first check.
     checked_by: Option<Arc<Anchors>>,
-    /// A proof whose chain is not trusted yet, usually since this node's snapshot is older than it.
+    /// A renewed chain that is not trusted yet, usually because this node's snapshot is older than the chain.
     waiting: Option<Vec<Vec<u8>>>,
 }
 
 type Reading = Pin<Box<dyn Future<Output = Option<CertificateMessage>> + Send>>;
 
-/// Checks the chain of a handshake against `trust` as of now.
+/// Verifies a chain from a handshake against the current anchors in `trust`.
 pub(crate) fn verify(
     trust: &SharedTrust,
     chain: &[Vec<u8>],
@@ -84,7 +86,7 @@ pub(crate) fn verify(
 }
 
 impl CertificateMonitor {
-    /// Monitors the connection `link`, whose peer showed `chain` at `wall` and was shown `shown`.
+    /// Creates the monitor for a connection. The peer presented `chain` at `wall`, and this node presented `shown`.
     pub(crate) fn new(
         core: Arc<ConnectionCore>,
         clock: Arc<dyn Clock>,
@@ -106,7 +108,7 @@ impl CertificateMonitor {
         let trust = self.trust.clone();
         let identity = self.identity.clone();
         while quinn.close_reason().is_none() {
-            // Requested before the values are read, so that no change is missed in between.
+            // Subscribe before reading the values, so that no change is missed in between.
             let trust_changed = trust.changed();
             let identity_changed = identity.changed();
             self.recheck();
@@ -132,8 +134,8 @@ impl CertificateMonitor {
         }
     }
 
-    /// Ends the connection if the peer's certificate is no longer valid. Most snapshots change no trust, and a relay
-    /// has thousands of connections: the same anchors are not checked twice.
+    /// Closes the connection if the peer's certificate is no longer valid. The check is skipped if the anchors are
+    /// unchanged, because most snapshots do not change them and a relay has thousands of connections.
     fn recheck(&mut self) {
         let trust = self.trust.current();
         if self.checked_by.as_ref().is_some_and(|before| *before == trust) {
@@ -157,7 +159,8 @@ impl CertificateMonitor {
         }
     }
 
-    /// Proves this node's certificate if it is newer than the one that the peer knows.
+    /// Sends this node's certificate and a proof of its key, if the certificate is newer than the one that the peer
+    /// last saw.
     fn prove(&mut self) {
         let current = self.identity.current();
         if Arc::ptr_eq(&current, &self.shown) {
@@ -170,7 +173,8 @@ impl CertificateMonitor {
         tokio::spawn(tell(self.core.quinn.clone(), message));
     }
 
-    /// The signed bytes: bound to this connection and to that side, so that they are invalid elsewhere.
+    /// Returns the bytes to sign. They are bound to this connection and to `side`, so a proof cannot be replayed
+    /// elsewhere.
     fn statement(&self, side: Side) -> Vec<u8> {
         let context: &[u8] = if side == Side::Client { b"client" } else { b"server" };
         self.core.exporter(PROOF_LABEL, context).to_vec()
@@ -178,7 +182,7 @@ impl CertificateMonitor {
 
     fn take(&mut self, message: Option<CertificateMessage>) {
         match message {
-            // Sent to diallers alone, and only before the monitor starts.
+            // This is sent only to clients, which read it before the monitor starts.
             Some(CertificateMessage::Accepted) => {}
             Some(CertificateMessage::Renewed { chain, proof }) => self.renew(chain, &proof),
             None => {
@@ -200,7 +204,7 @@ impl CertificateMonitor {
         }
     }
 
-    /// Whether the sender has the key of the chain, and claims to be the same node.
+    /// Checks that the sender has the chain's private key and that the chain is for the same node.
     fn check_proof(&self, chain: &[Vec<u8>], proof: &Signed) -> Result<(), TrustError> {
         let links: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
         let claimed = postroad_trust::read_identity(&links)?;
@@ -210,7 +214,7 @@ impl CertificateMonitor {
         if proof.content == expected { Ok(()) } else { Err(TrustError::SignatureInvalid) }
     }
 
-    /// Accepts a proven chain if it is trusted, else keeps it until this node's trust changes.
+    /// Accepts a renewed chain if it is trusted. Otherwise keeps it until this node's anchors change.
     fn extend(&mut self, chain: Vec<Vec<u8>>) {
         let wall = self.clock.wall();
         match verify(&self.trust, &chain, wall).and_then(|peer| self.check_role(peer.get()).map(|()| peer)) {
@@ -235,7 +239,7 @@ impl CertificateMonitor {
     }
 }
 
-/// The message that is being read; pending for ever if there is none.
+/// Waits for the message that is being read. Never completes if there is none.
 async fn next(reading: &mut Option<Reading>) -> Option<CertificateMessage> {
     match reading {
         Some(reading) => reading.await,
@@ -252,13 +256,13 @@ async fn read_within(stream: RecvStream, clock: Arc<dyn Clock>) -> Option<Certif
     }
 }
 
-/// Reads one message; `None` if it cannot be decoded.
+/// Reads one message. Returns `None` if it cannot be decoded.
 pub(crate) async fn read(mut stream: RecvStream) -> Option<CertificateMessage> {
     let bytes = stream.read_to_end(CERTIFICATE_MESSAGE_BYTES_MAX).await.ok()?;
     codec::decode(&bytes).ok()
 }
 
-/// Sends one message; if the connection ends meanwhile, it is not needed.
+/// Sends one message. Errors are ignored, because the message is not needed once the connection has closed.
 pub(crate) async fn tell(quinn: quinn::Connection, message: CertificateMessage) {
     let Ok(mut stream) = quinn.open_uni().await else { return };
     if stream.write_all(&codec::encode(&message)).await.is_ok() {

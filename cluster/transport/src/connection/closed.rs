@@ -1,4 +1,4 @@
-//! Why a connection has ended: a stable code and a sentence, from either end.
+//! Describes why a connection was closed, with a stable code and a message from either end.
 
 use core::fmt;
 
@@ -8,21 +8,21 @@ use quinn::{ConnectionError, VarInt};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum CloseCode {
-    /// It is not needed any more.
+    /// The connection is no longer needed.
     Done = 0,
-    /// The peer's certificate, its protocol or its role was refused.
+    /// The peer's certificate, protocol or role was rejected.
     Refused = 1,
-    /// The peer's certificate has expired and it did not prove a newer one.
+    /// The peer's certificate expired, and the peer did not present a newer one.
     CertificateExpired = 2,
     /// The peer's certificate was revoked.
     CertificateRevoked = 3,
-    /// Another connection of the same peer has taken over.
+    /// A newer connection from the same peer replaced this one.
     Replaced = 4,
     /// This node is stopping.
     Stopping = 5,
-    /// This node has no room for it.
+    /// This node has no capacity for the connection.
     Busy = 6,
-    /// The peer broke the protocol.
+    /// The peer violated the protocol.
     Protocol = 7,
 }
 
@@ -48,7 +48,8 @@ pub enum ClosedBy {
     /// This end.
     Local,
     Peer,
-    /// Neither end closed it: the peer fell silent, lost its state, or the handshake failed here.
+    /// Neither end closed the connection. The peer became unreachable or lost its state, or the handshake failed
+    /// locally.
     Network,
 }
 
@@ -60,11 +61,11 @@ pub struct CloseReason {
     /// The stable code: a [`CloseCode`], a code of [`postroad_trust::TrustError`], or `SILENT`, `PEER_RESTARTED`,
     /// `TLS`, `PROTOCOL`, `VERSION`.
     pub code: String,
-    /// The sentence, without the code.
+    /// The message, without the code.
     pub reason: String,
 }
 
-/// The longest reason that is read; those of our own peers are shorter.
+/// Longer reasons are truncated. Postroad's own reasons are all shorter than this.
 const REASON_CHARACTERS_MAX: usize = 500;
 
 impl CloseReason {
@@ -77,7 +78,7 @@ impl CloseReason {
         Self { by: ClosedBy::Network, code: code.to_owned(), reason: reason.into() }
     }
 
-    /// The reason in a connection's error.
+    /// Extracts the reason from a connection error.
     pub(crate) fn of(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::ApplicationClosed(close) => Self::read(ClosedBy::Peer, &close.reason, "CLOSED"),
@@ -99,13 +100,13 @@ impl CloseReason {
         }
     }
 
-    /// The reason in the error of a handshake. It is not attributed to the peer, because anybody on the path can forge
-    /// a close until the handshake is complete.
+    /// Extracts the reason from a handshake error. It is not attributed to the peer, because anyone on the path can
+    /// forge a close until the handshake is complete.
     pub(crate) fn of_handshake(error: &ConnectionError) -> Self {
         Self { by: ClosedBy::Network, ..Self::of(error) }
     }
 
-    /// Splits `CODE: sentence`. TLS errors have a prefix of rustls.
+    /// Parses `CODE: message`, after stripping the prefix that rustls adds to TLS errors.
     fn read(by: ClosedBy, bytes: &[u8], otherwise: &str) -> Self {
         let text: String = String::from_utf8_lossy(bytes)
             .chars()
@@ -133,7 +134,7 @@ fn transport_error_name(code: quinn::TransportErrorCode) -> &'static str {
     }
 }
 
-/// Closes with `WORD: reason`, so that the peer reads both.
+/// Closes the connection with the text `WORD: reason`, so that the peer receives both.
 pub(crate) fn close(quinn: &quinn::Connection, word: &str, code: CloseCode, reason: &str) {
     quinn.close(VarInt::from_u32(code as u32), format!("{word}: {reason}").as_bytes());
 }
@@ -168,7 +169,7 @@ mod tests {
             assert_eq!((closed.code.as_str(), closed.reason.as_str()), (code, reason));
         }
         assert_eq!(CloseReason::read(ClosedBy::Peer, &[b'a'; 9_000], "TLS").reason.len(), REASON_CHARACTERS_MAX);
-        // Else a single packet could tell a node that it was removed from its cluster.
+        // Otherwise a single forged packet could tell a node that it was removed from its cluster.
         let forged = quinn::ConnectionClose {
             error_code: quinn::TransportErrorCode::NO_ERROR,
             frame_type: None,

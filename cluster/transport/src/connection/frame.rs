@@ -1,5 +1,7 @@
-//! Messages on streams: a request is its length, the time that the caller waits, and the message; an answer is its
-//! length and the message. All numbers are big-endian.
+//! Message framing on QUIC streams.
+//!
+//! A request consists of the message length, the caller's timeout and the message. A response consists of the length
+//! and the message. All numbers are big-endian.
 
 use std::time::Duration;
 
@@ -10,11 +12,11 @@ use quinn::{ReadError, ReadExactError, RecvStream, SendStream, VarInt, WriteErro
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum StreamCode {
-    /// The caller no longer waits.
+    /// The caller stopped waiting.
     Abandoned = 1,
     /// The bytes could not be decoded.
     Malformed = 2,
-    /// The handler failed, and the request with it.
+    /// The request handler failed.
     Failed = 3,
 }
 
@@ -24,14 +26,14 @@ impl StreamCode {
     }
 }
 
-/// Why no message was received or sent.
+/// Why a message could not be received or sent.
 #[derive(Clone, Debug)]
 pub(crate) enum FrameError {
-    /// The stream ended before the message did.
+    /// The stream ended in the middle of the message.
     Short,
-    /// The message claims to be longer than is read.
+    /// The message exceeds the size limit or its declared length.
     TooLong(usize),
-    /// The other end gave the stream up.
+    /// The other end reset or stopped the stream.
     GivenUp(VarInt),
     /// The connection has ended.
     Lost(quinn::ConnectionError),
@@ -66,11 +68,11 @@ impl From<WriteError> for FrameError {
     }
 }
 
-/// The two halves of a stream. Unless it is finished, dropping it resets both: half a message never looks complete.
+/// Both halves of a stream. Dropping an unfinished stream resets both, so a partial message never looks complete.
 pub(crate) struct Stream {
     pub(crate) send: SendStream,
     pub(crate) receive: RecvStream,
-    /// The code for the other end if this is dropped.
+    /// The reset code to send if the stream is dropped.
     pub(crate) on_drop: Option<StreamCode>,
 }
 
@@ -88,13 +90,13 @@ impl Stream {
         self.write([&length(message)[..], message].concat()).await
     }
 
-    /// Writes everything of this end in one piece: each write wakes the connection, which may send it by itself.
+    /// Writes everything in a single call. Each write wakes the connection, which might send it as a separate packet.
     async fn write(&mut self, all: Vec<u8>) -> Result<(), FrameError> {
         self.send.write_chunk(all.into()).await?;
         self.send.finish().map_err(|_| FrameError::Short)
     }
 
-    /// The length of a request's message and how long the caller waits for its answer.
+    /// Reads a request's message length and the caller's timeout.
     pub(crate) async fn read_request_head(&mut self) -> Result<(usize, Duration), FrameError> {
         let length = self.read_length().await?;
         let mut wait_ms = [0; 4];
@@ -111,7 +113,7 @@ impl Stream {
 
     /// Reads a message and the end of the stream after it.
     pub(crate) async fn read_message(&mut self, length: usize) -> Result<Vec<u8>, FrameError> {
-        // A length is only a claim: memory is allocated as the bytes arrive.
+        // The length is untrusted, so allocate memory only as the bytes arrive.
         let mut message = Vec::with_capacity(length.min(64 << 10));
         while message.len() < length {
             let chunk = self.receive.read_chunk(length - message.len(), true).await?.ok_or(FrameError::Short)?;
@@ -123,7 +125,7 @@ impl Stream {
         Ok(message)
     }
 
-    /// Gives the stream up for this reason.
+    /// Resets both halves of the stream with `code`.
     pub(crate) fn reset(&mut self, code: StreamCode) {
         self.on_drop = None;
         let _ = self.send.reset(code.number());
@@ -143,7 +145,8 @@ fn length(message: &[u8]) -> [u8; 4] {
     u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes()
 }
 
-/// Sends a request on a stream of its own and reads the answer. The caller bounds the wait; dropping this gives up.
+/// Sends a request on a new stream and reads the response. The caller must enforce the timeout. Dropping the future
+/// cancels the request.
 pub(crate) async fn ask(quinn: &quinn::Connection, request: &[u8], wait: Duration) -> Result<Vec<u8>, FrameError> {
     if request.len() > MESSAGE_BYTES_MAX {
         return Err(FrameError::TooLong(request.len()));

@@ -1,4 +1,4 @@
-//! Answers to a peer's requests: a bounded number at a time, each for as long as its caller waits.
+//! Serves a peer's requests, with a limit on concurrency. Each request is canceled when its caller stops waiting.
 
 use std::{future::Future, sync::Arc};
 
@@ -17,17 +17,17 @@ use super::{
     tunnel::{self, Tunnel},
 };
 
-/// The unit of a request's permits of memory.
+/// The number of request bytes that one memory permit covers.
 const BYTES_PER_PERMIT: usize = 1 << 10;
 
-/// Takes a tunnel that the peer has opened. It must not wait.
+/// The callback that accepts a tunnel opened by the peer. It must not block.
 type TakeTunnel = Box<dyn Fn(Tunnel) + Send + Sync>;
 
-/// What the tasks of one connection share.
+/// The state shared by the request tasks of one connection.
 struct Server<H> {
     handler: H,
     tunnels: Option<TakeTunnel>,
-    /// The peer, as the sender of messages that result from its requests.
+    /// The peer's name, used as the sender of the messages that its requests cause.
     from: Arc<str>,
     core: Arc<ConnectionCore>,
     clock: Arc<dyn Clock>,
@@ -35,9 +35,11 @@ struct Server<H> {
 }
 
 impl Connection {
-    /// Answers the peer's requests until the connection ends: at most [`postroad_cluster::limits::CALLS_PER_PEER_MAX`]
-    /// at a time, further ones wait unread. Bytes that cannot be decoded end their own stream and are counted. A
-    /// handler is dropped when its caller no longer waits; it continues the trace of its request.
+    /// Serves the peer's requests until the connection closes.
+    ///
+    /// At most [`postroad_cluster::limits::CALLS_PER_PEER_MAX`] requests run concurrently, and further requests wait
+    /// unread. A malformed request resets only its own stream and is counted. A handler runs in the trace of its
+    /// request, and is dropped when the caller stops waiting.
     pub async fn serve<Q, A, H, F>(&self, handler: H) -> CloseReason
     where
         Q: Message + Send + 'static,
@@ -48,8 +50,8 @@ impl Connection {
         self.serve_until(move |request, _| handler(request)).await
     }
 
-    /// As [`Connection::serve`], for handlers that may use all the time that the caller waits: they get the deadline of
-    /// this end. An answer should be sent a round trip earlier.
+    /// Like [`Connection::serve`], but also passes the handler the request's deadline on the local clock. A handler
+    /// that uses all the available time should respond one round trip before the deadline.
     pub async fn serve_until<Q, A, H, F>(&self, handler: H) -> CloseReason
     where
         Q: Message + Send + 'static,
@@ -60,7 +62,8 @@ impl Connection {
         self.serve_with_tunnels(handler, None).await
     }
 
-    /// As [`Connection::serve_until`]. Without `tunnels`, a tunnel is refused as a malformed request.
+    /// Like [`Connection::serve_until`], but also accepts tunnels. Without `tunnels`, a tunnel is rejected as a
+    /// malformed request.
     #[doc(hidden)]
     pub async fn serve_with_tunnels<Q, A, H, F>(&self, handler: H, tunnels: Option<TakeTunnel>) -> CloseReason
     where
@@ -127,7 +130,7 @@ where
     }
 }
 
-/// Reads one request; `deadline` becomes the moment at which its caller no longer waits.
+/// Reads one request, and sets `deadline` to the time at which its caller stops waiting.
 async fn take<Q: Message, H>(
     server: &Server<H>,
     stream: &mut Stream,
@@ -142,7 +145,7 @@ async fn take<Q: Message, H>(
     if level > server.core.level {
         return Err(FrameError::Short);
     }
-    // Errors are counted and reported to the peer by code; they are not worth a log line each.
+    // Decoding errors are counted and reported to the peer with a code. They are not worth a log line each.
     let (trace, request) = codec::decode(&message).and_then(Q::split_trace).map_err(|_| FrameError::Short)?;
     Ok((TraceContext { trace, by: Some(Arc::clone(&server.from)) }, level, request, memory))
 }

@@ -1,5 +1,6 @@
-//! A stream of bytes beside the requests of a connection. It begins like a request whose length no message has, so a
-//! release that knows no tunnels refuses it as malformed.
+//! Raw byte streams (tunnels) that share a connection with requests.
+//!
+//! A tunnel starts like a request with an impossible length, so releases without tunnel support reject it as malformed.
 
 use std::{
     io,
@@ -14,23 +15,24 @@ use super::{
     frame::{Stream, StreamCode},
 };
 
-/// What stands in the place of a request's length.
+/// The marker that is sent in place of a request's length.
 pub(super) const MARK: u32 = u32::MAX;
 
-/// Dropping it resets it, unless it was shut down.
+/// A raw byte stream. Dropping it resets the stream, unless it was shut down.
 pub struct Tunnel(Stream);
 
 impl Tunnel {
     pub(super) fn new(stream: Stream) -> Self {
-        // Requests, those of Raft among them, never wait for a large transfer. An ended stream fails later anyway.
+        // Lower the priority so that requests, including Raft's, never wait behind a large transfer. A closed stream
+        // fails later anyway.
         let _ = stream.send.set_priority(-1);
         Self(stream)
     }
 }
 
 impl Connection {
-    /// Opens a tunnel, which the peer gets in [`Connection::serve_with_tunnels`]. The caller bounds the wait, and how
-    /// many are open: they take their streams from those of requests.
+    /// Opens a tunnel, which the peer receives in [`Connection::serve_with_tunnels`]. The caller must enforce a timeout
+    /// and limit the number of open tunnels, because they count toward the same stream limit as requests.
     #[doc(hidden)]
     pub async fn open_tunnel(&self) -> io::Result<Tunnel> {
         let mut tunnel = Tunnel::new(Stream::new(self.quinn().open_bi().await?, StreamCode::Abandoned));

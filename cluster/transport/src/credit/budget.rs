@@ -1,4 +1,5 @@
-//! What the flows of a node hold: bytes that wait for readers here, bytes on their way to others, and the buffers of lanes.
+//! Accounts for the memory that a node's flows use: bytes waiting for local readers, bytes in flight to peers, and lane
+//! buffers.
 
 use std::{
     collections::BTreeMap,
@@ -34,25 +35,27 @@ impl Budget {
     }
 }
 
-/// The part of a budget that the flows with one peer use.
+/// The share of the budget that the flows to and from one peer use.
 #[derive(Debug, Default)]
 pub(super) struct Account {
     node: Arc<AtomicU64>,
     used: AtomicU64,
-    /// What the flows of each class have under way to the peer.
+    /// The bytes in flight to the peer for each class of flows.
     pub(super) classes: [AtomicU64; CLASS_COUNT],
     /// How many small messages the flows have sent to the peer.
     pub(super) sent_messages: AtomicU64,
 }
 
 impl Account {
-    /// The use of the budget as these flows see it. Their own part counts twice, since a peer gets only half.
+    /// Returns the budget usage as these flows see it. Their own share counts double, because one peer may use only
+    /// half of the budget.
     pub(super) fn used_bytes(&self) -> u64 {
         self.node.load(Ordering::Relaxed).max(2 * self.used.load(Ordering::Relaxed))
     }
 }
 
-/// Replaces one term of a sum. Small messages change no term, and so write nothing that other threads read.
+/// Replaces one term of an atomic sum. Small messages leave the term unchanged, so they cause no writes to shared
+/// memory.
 pub(super) fn replace_term(sum: &AtomicU64, old: u64, new: u64) {
     if old != new {
         sum.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
@@ -71,7 +74,7 @@ impl Charge {
         Self { account: Arc::clone(account), bytes: 0 }
     }
 
-    /// How many small messages the flows of its account have sent. Only that it grows matters.
+    /// How many small messages the account's flows have sent. Callers only check whether the count has grown.
     pub(crate) fn sent_messages(&self) -> u64 {
         self.account.sent_messages.load(Ordering::Relaxed)
     }

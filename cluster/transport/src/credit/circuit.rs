@@ -1,4 +1,4 @@
-//! What the flows of one circuit share about credit: their account, what the peer has said, and what it is to be told.
+//! The credit state shared by the flows of one circuit: their account, the peer's reported usage, and unsent notices.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -20,12 +20,12 @@ use super::budget::{Account, Budget, Charge};
 pub struct CircuitCredit {
     pub(super) account: Arc<Account>,
     pub(super) clock: Arc<dyn Clock>,
-    /// What the peer has last said that it uses of its budget.
+    /// The budget usage that the peer last reported.
     pub(super) peer_used: AtomicU64,
     pub(super) round_trip_us: AtomicU64,
     pub(super) is_near: AtomicBool,
     pub(super) flows_awaiting_path: AtomicU64,
-    /// Permits for the bytes that large reads may still leave with quinn. Those who wait are served in their order.
+    /// Limits how many bytes from large reads may be queued in quinn. Waiting flows are served in order.
     pub(super) room: Arc<Semaphore>,
     work: Mutex<Work>,
     pub(super) has_notices: Notify,
@@ -36,7 +36,7 @@ pub struct CircuitCredit {
 pub(super) struct Work {
     /// Encoded notices for the peer.
     pub(super) notices: Vec<u8>,
-    /// The flows that are looked at again after a delay.
+    /// The flows that are due for a delayed review.
     pub(super) reviews: Vec<u64>,
 }
 
@@ -61,17 +61,19 @@ impl CircuitCredit {
         Charge::new(&self.account)
     }
 
-    /// Whether another lane may take its buffers. Slow readers alone never use so much, so fast ones still get lanes.
+    /// Whether the budget has space for another lane's buffers. Slow readers alone never reach this threshold, so fast
+    /// flows still get lanes.
     pub fn has_room_for_lane(&self) -> bool {
         self.account.used_bytes() < FLOW_BUDGET_BYTES / 16 * 15
     }
 
-    /// Whether flows have full windows although their readers are not slow.
+    /// Whether any flow has a full window even though its reader is not slow, which means that the path is the
+    /// bottleneck.
     pub fn has_flows_awaiting_path(&self) -> bool {
         self.flows_awaiting_path.load(Ordering::Relaxed) > 0
     }
 
-    /// The use of the budget at the end that uses more.
+    /// The higher budget usage of the two ends.
     pub(super) fn used_bytes(&self) -> u64 {
         self.account.used_bytes().max(self.peer_used.load(Ordering::Relaxed))
     }
@@ -80,7 +82,8 @@ impl CircuitCredit {
         self.work.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a notice. Only a peer that reads none can fill the queue, and what is dropped then stalls only its own flows.
+    /// Queues a notice, or drops it if the queue is full. Only a peer that never reads can fill the queue, and that
+    /// stalls only its own flows.
     pub(super) fn tell(&self, notice: Notice) {
         let mut work = self.work();
         if work.notices.len() < CREDIT_NOTICES_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! The credit of one flow on one stream: what this end may send, and what it tells the other end of its own reader.
+//! The credit of one flow: how much this end may send, and what it reports to the other end about the local reader.
 
 use std::{
     collections::VecDeque,
@@ -23,13 +23,13 @@ use super::{
     circuit::CircuitCredit,
 };
 
-/// One end of a flow. Its offsets are those of the flow's counters.
+/// The credit state at one end of a flow. Offsets match the flow's counters.
 #[derive(Debug)]
 pub struct FlowCredit {
     circuit: Arc<CircuitCredit>,
-    /// The number of the flow's stream.
+    /// The ID of the flow's stream.
     flow: u64,
-    /// Whether bytes wait for the application on this host.
+    /// Whether bytes are waiting for the local application to read them.
     is_reader_full: AtomicBool,
     is_far_reader_slow: AtomicBool,
     state: Mutex<State>,
@@ -38,14 +38,14 @@ pub struct FlowCredit {
 #[derive(Debug)]
 struct State {
     window: Window,
-    /// The size that the window had at the last look.
+    /// The window size when it was last computed.
     size: u64,
     charge: Charge,
-    /// What the application on this host has taken.
+    /// The offset up to which the local application has consumed the flow.
     taken: u64,
-    /// The offsets in the other end's `Ask` notices that are not answered yet.
+    /// The offsets of the other end's `Ask` notices that have not been answered yet.
     asks: VecDeque<u64>,
-    /// The oldest of them at the last review.
+    /// The oldest unanswered offset at the last review.
     reviewed_ask: Option<u64>,
     has_peer_waited: bool,
     has_told_slow: bool,
@@ -76,7 +76,7 @@ impl FlowCredit {
         }
     }
 
-    /// How many bytes this end may send now. After a zero, the flow is woken when that may have changed.
+    /// Returns how many bytes this end may send now. If that is zero, the flow is woken when it may have changed.
     pub fn room(&self, carrier: Carrier) -> usize {
         let state = &mut *self.lock();
         state.size = state.window.size(&self.conditions(&state.window), carrier);
@@ -96,14 +96,14 @@ impl FlowCredit {
         self.ask_if_due(state);
     }
 
-    /// The application on this host has taken everything before this offset.
+    /// Records that the local application has consumed everything before `offset`.
     pub fn note_taken(&self, offset: u64) {
         let state = &mut *self.lock();
         state.taken = state.taken.max(offset);
         self.answer_if_due(state);
     }
 
-    /// Whether the other end has ever waited for an answer from one review to the next.
+    /// Whether a credit request from the other end has ever stayed unanswered for a full review interval.
     pub fn has_peer_waited(&self) -> bool {
         self.lock().has_peer_waited
     }
@@ -129,12 +129,12 @@ impl FlowCredit {
         &self.circuit.room
     }
 
-    /// How many permits of the circuit's room a byte takes.
+    /// How many permits of the circuit's send limit each byte uses.
     pub(crate) fn permits_per_byte(&self) -> usize {
         if self.circuit.is_near.load(Ordering::Relaxed) { NEAR_DIVISOR } else { 1 }
     }
 
-    /// This node's use of its budget, as the flow sees it.
+    /// This node's budget usage as the flow sees it.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.circuit.account.used_bytes()
     }
@@ -158,8 +158,8 @@ impl FlowCredit {
         self.plan_review(state);
     }
 
-    /// The delayed check of a flow: it asks for credit if that is due, and tells the other end if the reader here is
-    /// slow. Returns whether the flow must be woken, because the other end has waited since the last review.
+    /// The delayed check of a flow. It requests credit if that is due, and tells the other end if the local reader is
+    /// slow. Returns true if the flow must be woken because the other end has been waiting since the last review.
     pub(super) fn review(&self) -> bool {
         let state = &mut *self.lock();
         state.awaits_review = false;
@@ -194,7 +194,7 @@ impl FlowCredit {
         }
     }
 
-    /// Changes the window, and with it the sums that it is part of.
+    /// Changes the window and updates the totals that include it.
     fn change_window(&self, state: &mut State, change: impl FnOnce(&mut Window)) {
         let classes = &self.circuit.account.classes;
         let window = &mut state.window;
@@ -230,7 +230,7 @@ impl FlowCredit {
         }
     }
 
-    /// A flow that is idle, or known to be stalled, needs no timer.
+    /// Schedules a review, unless the flow is idle or already known to be stalled.
     fn plan_review(&self, state: &mut State) {
         let may_be_slow = !state.asks.is_empty() && !state.has_told_slow;
         if !state.awaits_review && (may_be_slow || state.window.should_ask()) {

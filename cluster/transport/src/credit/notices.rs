@@ -1,4 +1,4 @@
-//! The two streams of a circuit that carry notices of credit, one in each direction.
+//! Sends and receives a circuit's credit messages (notices), on one stream in each direction.
 
 use std::{mem, sync::atomic::Ordering};
 
@@ -13,8 +13,8 @@ use crate::congestion::base_round_trip;
 
 /// The flows of a circuit.
 pub trait CreditFlows: Send + Sync {
-    /// Calls `act` with the credit of the flow on a stream, unless that has ended or cannot have begun. Wakes the flow if
-    /// `act` returns true.
+    /// Calls `act` with the credit of the flow on `stream`, unless that flow has ended or cannot have started yet.
+    /// Wakes the flow if `act` returns true.
     fn with_credit(&self, stream: u64, act: &mut dyn FnMut(&FlowCredit) -> bool);
 }
 
@@ -25,7 +25,8 @@ pub async fn send_notices(
     send: &mut SendStream,
     flows: &dyn CreditFlows,
 ) {
-    // Otherwise they would take turns with the bytes of every flow. A stream that has ended fails at its first write.
+    // Raise the priority so that notices do not queue behind flow data. A closed stream fails on its first write
+    // instead.
     let _ = send.set_priority(1);
     tokio::select! {
         biased;
@@ -72,7 +73,7 @@ fn measure_path(credit: &CircuitCredit, circuit: &Connection) {
     credit.is_near.store(is_near, Ordering::Relaxed);
 }
 
-/// Gives the flows the other end's notices, until the stream ends or one of them breaks the protocol.
+/// Dispatches the other end's notices to the flows, until the stream ends or a notice violates the protocol.
 pub async fn receive_notices(credit: &CircuitCredit, receive: &mut RecvStream, flows: &dyn CreditFlows) {
     let mut encoded = [0; Notice::BYTES];
     let mut outcome = Ok(());
@@ -83,7 +84,7 @@ pub async fn receive_notices(credit: &CircuitCredit, receive: &mut RecvStream, f
                     outcome = flow.receive_ask(offset);
                     false
                 });
-                // A stalled reader causes no answer, and the sender must still learn that the budget is filling.
+                // A stalled reader produces no reply, but the sender must still learn that the budget is filling up.
                 credit.has_notices.notify_one();
             }
             Ok(Notice::Taken { flow, offset }) => flows.with_credit(flow, &mut |flow| {

@@ -1,5 +1,7 @@
-//! The listening half of an endpoint: each handshake in a task of its own, bounded in number and time, and checked for
-//! protocol, certificate and role before anything is read.
+//! The server side of an endpoint.
+//!
+//! Each handshake runs in its own task, with a timeout and a limit on concurrent handshakes. The peer's protocol,
+//! certificate and role are verified before any data is read.
 
 use std::{
     net::SocketAddr,
@@ -27,23 +29,23 @@ use crate::{
     tls::{self, Identity, Protocol, SharedIdentity, SharedTrust},
 };
 
-/// Bytes of a handshake that are kept before its task has started; a first flight is smaller.
+/// How many bytes of a handshake are buffered before its task starts. A client's first flight is smaller than this.
 const INCOMING_BYTES_MAX: u64 = 64 << 10;
 
-/// A peer that has dialled this endpoint.
+/// A peer that has connected to this endpoint.
 #[derive(Debug)]
 pub enum InboundPeer {
     /// A peer whose protocol, certificate and role were checked.
     Peer(Connection),
-    /// A peer without certificate that wants to join.
+    /// A peer without a certificate that wants to join.
     Joiner(Joiner),
 }
 
-/// A joiner's connection: nothing is known of it but its address.
+/// The connection of a joining node. Only its address is known.
 pub struct Joiner {
     pub(crate) quinn: quinn::Connection,
     pub(crate) clock: Arc<dyn Clock>,
-    /// The highest format level that both ends read.
+    /// The highest format level that both ends support.
     pub(crate) level: Level,
 }
 
@@ -59,7 +61,7 @@ impl std::fmt::Debug for Joiner {
     }
 }
 
-/// The clock port for quinn, for the age of address tokens.
+/// Adapts the clock port to quinn, which uses it for the age of address validation tokens.
 struct ClockSource(Arc<dyn Clock>);
 
 impl TimeSource for ClockSource {
@@ -124,7 +126,7 @@ pub(super) async fn listen(shared: Arc<Shared>, accepted: mpsc::Sender<InboundPe
     }
 }
 
-/// One handshake, from the first packet until the connection is taken from the queue.
+/// Runs one handshake, from the first packet until the connection is handed to the accept queue.
 async fn greet(half_open: HalfOpen, incoming: Incoming, accepted: mpsc::Sender<InboundPeer>) {
     let shared = &half_open.0;
     let from = incoming.remote_address();
@@ -148,7 +150,8 @@ async fn shake(
     incoming: Incoming,
     accepted: &mpsc::Sender<InboundPeer>,
 ) -> Result<(), (String, String)> {
-    // Read before the handshake: should it be replaced meanwhile, the newer one is proven right after.
+    // Read the identity before the handshake. If it is renewed in the meantime, the monitor sends the new one right
+    // afterwards.
     let shown = shared.identity.current();
     let failed = |error: quinn::ConnectionError| {
         let CloseReason { code, reason, .. } = CloseReason::of(&error);
@@ -158,7 +161,7 @@ async fn shake(
         None => incoming.accept(),
         Some(of) => {
             let Some(transport) = of(incoming.remote_address()) else {
-                // Not answered, so that a stranger learns nothing of this socket.
+                // Do not respond, so that an unknown sender learns nothing about this socket.
                 incoming.ignore();
                 return Err(("REFUSED".to_owned(), "nothing is served to this address".to_owned()));
             };
@@ -175,12 +178,12 @@ async fn shake(
             return Err((code, reason));
         }
     };
-    // The receiver is gone when the endpoint is dropped; dropping the connection closes it.
+    // This fails if the endpoint has been dropped. Dropping the connection then closes it.
     let _ = accepted.send(taken).await;
     Ok(())
 }
 
-/// Protocol, then certificate, then role.
+/// Verifies the protocol, then the certificate, then the role.
 fn check(shared: &Shared, quinn: &quinn::Connection, shown: Arc<Identity>) -> Result<InboundPeer, (String, String)> {
     let Some((protocol, level)) = negotiated_protocol(quinn) else {
         return Err(("PROTOCOL".to_owned(), "the dialler offers no protocol of Postroad".to_owned()));
@@ -198,7 +201,7 @@ fn check(shared: &Shared, quinn: &quinn::Connection, shown: Arc<Identity>) -> Re
     let refused = |error: TrustError| (error.code().to_string(), error.to_string());
     let peer = certificates::verify(&shared.trust, &chain, wall).map_err(refused)?;
     protocol.check_client(peer.get()).map_err(refused)?;
-    // Circuits have windows of their own.
+    // Circuits configure their own windows.
     if shared.transport_of.is_none() {
         transport::open_window(quinn);
     }

@@ -1,4 +1,4 @@
-//! The dialling half of an endpoint: one attempt, bounded in time, that ends with a checked peer or a reason.
+//! The client side of an endpoint. It dials a peer with a timeout and returns a verified connection or an error.
 
 use std::{
     fmt,
@@ -30,7 +30,7 @@ use crate::{
     tls::{self, PeerVerifier, Protocol, SERVER_NAME, VerifierOutput},
 };
 
-/// The peer that is expected to answer, besides what the protocol requires.
+/// The requirements on the peer, in addition to those of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpectedPeer {
     /// The node, if it is known.
@@ -39,37 +39,37 @@ pub struct ExpectedPeer {
     pub role: Role,
 }
 
-/// Why there is no connection.
+/// A failed connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectError {
-    /// The address that was dialled.
+    /// The address that was dialed.
     pub address: SocketAddr,
     pub protocol: Protocol,
-    /// What happened.
+    /// The cause.
     pub failure: ConnectFailure,
 }
 
-/// What happened to an attempt.
+/// Why a connection attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectFailure {
-    /// No answer, or no complete handshake, within this time.
+    /// The handshake did not complete within this time.
     TimedOut(Duration),
-    /// This end does not trust the peer that answered.
+    /// This end does not trust the peer's certificate.
     Untrusted(TrustError),
-    /// Another node answered.
+    /// A different node than expected responded.
     OtherNode {
         expected: NodeId,
-        /// The node that answered.
+        /// The node that responded.
         found: NodeId,
     },
-    /// The other end refused this one, or the handshake failed.
+    /// The peer rejected this node, or the handshake failed.
     Closed(CloseReason),
-    /// The address cannot be dialled, or the endpoint is closed.
+    /// The address cannot be dialed, or the endpoint is closed.
     Invalid(String),
 }
 
 impl ConnectError {
-    /// The stable code for scripts and the API; a refusal's is that of the other end.
+    /// The stable code for scripts and the API. If the peer rejected the connection, this is the peer's code.
     pub fn code(&self) -> &str {
         match &self.failure {
             ConnectFailure::TimedOut(_) => "TIMED_OUT",
@@ -103,10 +103,10 @@ impl fmt::Display for ConnectError {
 impl std::error::Error for ConnectError {}
 
 impl Endpoint {
-    /// Dials a peer and waits, for [`HANDSHAKE_TIMEOUT`] at most, until both ends have checked each other.
+    /// Dials a peer and waits up to [`HANDSHAKE_TIMEOUT`] until both ends have verified each other.
     ///
     /// # Errors
-    /// [`ConnectError`], with the other end's reason where it refused.
+    /// [`ConnectError`], which includes the peer's reason if the peer rejected the connection.
     pub async fn connect(
         &self,
         address: SocketAddr,
@@ -118,7 +118,7 @@ impl Endpoint {
         let deadline = clock.timeout(HANDSHAKE_TIMEOUT);
         let attempt = || dial(&self.shared, address, protocol, expect, Arc::clone(&transport));
         let dialling = async {
-            // Circuits have no firewall in between that their relays do not know of.
+            // Circuits need no second attempt, because their relay sessions have already dealt with any firewall.
             if protocol == Protocol::Flow { attempt().await } else { dial_up_to_twice(&**clock, attempt).await }
         };
         let outcome = tokio::select! {
@@ -130,11 +130,10 @@ impl Endpoint {
     }
 }
 
-/// Dials, and begins a second attempt if the first is not done after a while. Returns the outcome of whichever ends
-/// first.
+/// Dials, and starts a second attempt in parallel if the first takes too long. Returns the result that arrives first.
 ///
-/// A firewall may let UDP packets out and none in. The peer then keeps answering the first attempt at an address that
-/// it cannot reach, even after this node has fallen back to TCP.
+/// A firewall may allow outbound UDP but block inbound UDP. The peer then keeps replying to the first attempt at an
+/// address that it cannot reach, even after this node has fallen back to TCP.
 pub(crate) async fn dial_up_to_twice<T, F: Future<Output = T>>(clock: &dyn Clock, attempt: impl Fn() -> F) -> T {
     let mut first = pin!(attempt());
     tokio::select! {
@@ -149,7 +148,7 @@ pub(crate) async fn dial_up_to_twice<T, F: Future<Output = T>>(clock: &dyn Clock
     }
 }
 
-/// Makes quinn draw the first connection id from the entropy port.
+/// Makes quinn take the initial connection ID from the entropy port.
 pub(crate) fn set_connection_id_source(config: &mut ClientConfig, entropy: Arc<dyn Entropy>) {
     config.initial_dst_cid_provider(Arc::new(move || {
         let mut id = [0; 20];
@@ -188,7 +187,7 @@ async fn dial(
         closed::close(&quinn, &code, CloseCode::Refused, &reason);
     })?;
     let link = ConnectionCore::new(quinn, protocol, level, peer);
-    // Should this end here, the connection is closed with it.
+    // If the dial is canceled from here on, dropping this value closes the connection.
     let connection = Connection::new(Arc::clone(&link), Arc::clone(&shared.clock));
     wait_until_taken(&link.quinn).await.map_err(ConnectFailure::Closed)?;
     let clock = Arc::clone(&shared.clock);
@@ -198,7 +197,7 @@ async fn dial(
     Ok(connection)
 }
 
-/// Protocol, then certificate, then role.
+/// Verifies the protocol, then the certificate, then the role.
 fn check(
     shared: &Shared,
     quinn: &quinn::Connection,
@@ -213,7 +212,7 @@ fn check(
     let verified = certificates::verify(&shared.trust, chain, wall).map_err(ConnectFailure::Untrusted)?;
     let peer = verified.get();
     protocol.check_server(peer).map_err(ConnectFailure::Untrusted)?;
-    // Relays and control nodes are nodes; the protocol has checked that already.
+    // Relays and control nodes also count as nodes, and the protocol check has already covered that.
     if expect.role != Role::Node {
         peer.require(expect.role).map_err(ConnectFailure::Untrusted)?;
     }
@@ -233,7 +232,8 @@ fn refusal_text(failure: &ConnectFailure) -> (String, String) {
     }
 }
 
-/// With TLS 1.3 the dialler's handshake completes before its certificate is checked, so the other end confirms it.
+/// Waits for the server to confirm the connection. In TLS 1.3, the client's handshake completes before the server has
+/// verified the client's certificate.
 async fn wait_until_taken(quinn: &quinn::Connection) -> Result<(), CloseReason> {
     let stream = quinn.accept_uni().await.map_err(|error| CloseReason::of(&error))?;
     match certificates::read(stream).await {

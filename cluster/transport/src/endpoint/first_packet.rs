@@ -1,8 +1,8 @@
-//! Drops a first packet that cannot be decrypted, before it counts as a handshake.
+//! Drops an Initial packet that cannot be decrypted before it counts as a handshake.
 //!
-//! A late Initial packet of a handshake that was given up has keys that nobody knows any more. quinn takes it for a new
-//! connection if two of its header's bits happen to decrypt to zero, which depends on random ciphertext. So one in four
-//! would take a place among the handshakes and count as refused, and a simulated world would not repeat.
+//! A late Initial packet from an abandoned handshake uses keys that no longer exist. quinn treats it as a new
+//! connection if two of its header bits happen to decrypt to zero, which depends on random ciphertext. One in four such
+//! packets would occupy a handshake slot and count as rejected, which would make the simulation nondeterministic.
 
 use std::sync::Arc;
 
@@ -13,13 +13,14 @@ use quinn::{
 };
 use quinn_proto::transport_parameters::TransportParameters;
 
-/// In the first byte of a long header. quinn drops a first packet that has them set (RFC 9000, section 17.2).
+/// The reserved bits in the first byte of a long header. quinn drops a first packet that has them set (RFC 9000,
+/// section 17.2).
 const RESERVED_BITS: u8 = 0x0C;
 
-/// In the same byte: the length of the packet number, less one.
+/// The bits in the same byte that hold the length of the packet number minus one.
 const NUMBER_LENGTH_BITS: u8 = 0x03;
 
-/// A listener's cryptography, whose keys for a first packet also check its content.
+/// Wraps a server's crypto configuration so that the Initial header keys also authenticate the payload.
 pub(super) struct CheckFirstPackets(pub(super) Arc<dyn ServerConfig>);
 
 impl ServerConfig for CheckFirstPackets {
@@ -40,14 +41,14 @@ impl ServerConfig for CheckFirstPackets {
     }
 }
 
-/// Decrypts a header, and marks it as invalid if the content does not decrypt.
+/// Decrypts a header, and marks it as invalid if the payload fails to decrypt.
 struct CheckingKey {
     header: Box<dyn HeaderKey>,
     content: Box<dyn PacketKey>,
 }
 
 impl CheckingKey {
-    /// For a packet whose header is decrypted.
+    /// Whether the payload decrypts. The header must already be decrypted.
     fn is_authentic(&self, number_offset: usize, packet: &[u8]) -> bool {
         let number_bytes = usize::from(packet[0] & NUMBER_LENGTH_BITS) + 1;
         let Some((header, content)) = packet.split_at_checked(number_offset + number_bytes) else { return false };

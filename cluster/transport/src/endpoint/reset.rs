@@ -1,4 +1,4 @@
-//! Connection ids and stateless resets that outlive a restart, and the bound on how many resets are sent.
+//! Connection IDs and stateless resets that survive a restart, and the rate limit for stateless resets.
 
 use std::{
     cell::Cell,
@@ -13,7 +13,7 @@ use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 use quinn_proto::{HashedConnectionIdGenerator, InvalidCid, RandomConnectionIdGenerator};
 use ring::hmac;
 
-/// The key of a purpose, from the node's secret.
+/// Derives the key for `purpose` from the node's secret.
 fn derive(secret: &[u8; 32], purpose: &[u8]) -> [u8; 32] {
     let mut derived = [0; 32];
     derived.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose).as_ref());
@@ -25,8 +25,8 @@ pub(super) fn reset_key(secret: &[u8; 32]) -> Arc<hmac::Key> {
     Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &derive(secret, b"postroad stateless reset")))
 }
 
-/// Uses connection ids that a restarted process recognizes as its own, and bounds its resets by a bucket instead of
-/// quinn's interval, which would leave most peers of a restarted relay to their timeouts.
+/// Configures connection IDs that a restarted process recognizes as its own. Resets are limited by a token bucket
+/// instead of quinn's minimum interval, which would leave most peers of a restarted relay waiting for a timeout.
 pub(super) fn persist_connection_ids(config: &mut EndpointConfig, secret: &[u8; 32], clock: &Arc<dyn Clock>) {
     let derived = derive(secret, b"postroad connection ids");
     let key = derived.iter().take(8).fold(0, |key, byte| key << 8 | u64::from(*byte));
@@ -44,16 +44,16 @@ fn bound_resets<G: ConnectionIdGenerator + 'static>(
     });
 }
 
-/// What a packet ends with that resets a connection (RFC 9000, section 10.3).
+/// The token at the end of a stateless reset packet (RFC 9000, section 10.3).
 pub type ResetToken = [u8; 16];
 
 thread_local! {
-    /// The id that this thread has generated last. quinn tells nobody which id a connection got.
+    /// The connection ID that this thread generated last. quinn does not expose which ID it assigned to a connection.
     static LAST_ID: Cell<Option<ConnectionId>> = const { Cell::new(None) };
 }
 
-/// The stateless resets of a public UDP port, which serves outside clients and not other nodes. A later process with
-/// the same secret resets the connections of this one, so no other port may have that secret.
+/// Stateless resets for a public UDP port, which serves external clients instead of other nodes. A later process with
+/// the same secret can reset this process's connections, so no other port may use that secret.
 #[derive(Debug)]
 pub struct PublicResets(Arc<hmac::Key>);
 
@@ -63,8 +63,8 @@ impl PublicResets {
         Self(reset_key(secret))
     }
 
-    /// The configuration of its endpoint. The ids are wholly random: hashed ones are so few that strangers could collect the
-    /// tokens of all.
+    /// Returns the endpoint configuration. Connection IDs are fully random, because there are so few hashed IDs that an
+    /// attacker could collect the reset tokens for all of them.
     #[must_use]
     pub fn config(&self, clock: &Arc<dyn Clock>) -> EndpointConfig {
         let mut config = EndpointConfig::new(self.0.clone());
@@ -72,8 +72,8 @@ impl PublicResets {
         config
     }
 
-    /// Calls `accept`, which accepts one connection on that endpoint, and returns the token of its first id too. Clients keep
-    /// that id until they change their path.
+    /// Calls `accept`, which must accept one connection on the endpoint, and also returns the reset token for that
+    /// connection's first ID. Clients keep that ID until they migrate to another path.
     pub fn accept<T>(&self, accept: impl FnOnce() -> T) -> (T, Option<ResetToken>) {
         LAST_ID.set(None);
         let accepted = accept();
@@ -81,8 +81,8 @@ impl PublicResets {
     }
 }
 
-/// Limits the rate of stateless resets. quinn validates an unknown id only just before it sends a reset, so this
-/// generator calls the id invalid while the token bucket is empty.
+/// Limits the rate of stateless resets. quinn validates an unknown ID only just before it sends a reset, so this
+/// generator reports the ID as invalid while the token bucket is empty.
 struct BoundedIds<G> {
     ids: G,
     bucket: Mutex<Bucket>,
@@ -117,7 +117,7 @@ impl<G> fmt::Debug for BoundedIds<G> {
     }
 }
 
-/// A bucket of [`RESETS_BURST`] tokens that fills by [`RESETS_PER_SECOND`].
+/// A token bucket with capacity [`RESETS_BURST`] that refills at [`RESETS_PER_SECOND`].
 struct Bucket {
     tokens: u64,
     filled: MonotonicTime,

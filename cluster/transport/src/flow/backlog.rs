@@ -1,6 +1,7 @@
-//! Bytes that have arrived for an application, and that it has not taken yet.
+//! Buffers data that has arrived for an application but that the application has not read yet.
 //!
-//! They are copies. What quinn hands out shares its memory with all packets that arrived together, also those of other flows.
+//! The data is copied, because a chunk from quinn shares its memory with all packets that arrived in the same batch,
+//! including those of other flows.
 
 use std::{
     collections::VecDeque,
@@ -12,7 +13,7 @@ use postroad_cluster::limits::{CREDIT_BYTES_MIN, FLOW_CHUNKS};
 
 use crate::{credit::Charge, network::TcpWrite};
 
-/// Memory is taken and given back in blocks of this size, so that it shrinks with the backlog.
+/// Memory is allocated and freed in blocks of this size, so that it shrinks with the backlog.
 const BLOCK_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Default)]
@@ -59,7 +60,7 @@ impl Backlog {
         self.blocks.front().map_or(&[], |block| &block[self.written..])
     }
 
-    /// Ready once all is written.
+    /// Writes the backlog to `write`. Returns `Ready` once it is empty.
     pub(super) fn poll_flush(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) -> Poll<io::Result<()>> {
         while self.length > 0 {
             let mut slices = [IoSlice::new(self.front()); FLOW_CHUNKS];

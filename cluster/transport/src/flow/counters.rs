@@ -1,4 +1,4 @@
-//! What a flow has carried.
+//! The byte counters and activity time of a flow.
 
 use std::{
     sync::{
@@ -11,7 +11,7 @@ use std::{
 use postroad_cluster::relays::handover::Position;
 use postroad_core::time::{Clock, MonotonicTime};
 
-/// The bytes of a flow, readable from anywhere.
+/// A flow's counters, which any thread can read.
 #[derive(Debug)]
 pub struct FlowCounters {
     clock: Arc<dyn Clock>,
@@ -23,7 +23,7 @@ pub struct FlowCounters {
 }
 
 impl FlowCounters {
-    /// The counters of a flow that begins now.
+    /// Creates the counters for a new flow.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let began = clock.now();
@@ -38,7 +38,7 @@ impl FlowCounters {
         }
     }
 
-    /// The counters of a flow that an earlier worker has carried this far.
+    /// Creates the counters for a flow that a previous worker carried up to `position`.
     #[must_use]
     pub fn resumed(clock: Arc<dyn Clock>, age: Duration, position: Position) -> Self {
         let new = Self::new(clock);
@@ -46,7 +46,7 @@ impl FlowCounters {
         Self { began, sent_bytes: position.sent.into(), received_bytes: position.received.into(), ..new }
     }
 
-    /// How far the flow has come.
+    /// The bytes sent and received so far.
     pub fn position(&self) -> Position {
         Position { sent: self.sent_bytes(), received: self.received_bytes() }
     }
@@ -74,17 +74,17 @@ impl FlowCounters {
         MonotonicTime(self.last_activity.load(Ordering::Relaxed))
     }
 
-    /// Notes bytes that went to the other end.
+    /// Counts bytes sent to the other end.
     pub fn note_sent(&self, bytes: usize) {
         self.count(&self.sent_bytes, bytes);
     }
 
-    /// Notes bytes that came from there.
+    /// Counts bytes received from the other end.
     pub fn note_received(&self, bytes: usize) {
         self.count(&self.received_bytes, bytes);
     }
 
-    /// Notes that the flow's route was revoked, which its pump tells the other end when it is dropped.
+    /// Records that the flow's route was revoked. The pump reports this to the other end when it is dropped.
     #[doc(hidden)]
     pub fn note_revoked(&self) {
         self.is_revoked.store(true, Ordering::Relaxed);

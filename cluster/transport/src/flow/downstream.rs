@@ -1,4 +1,5 @@
-//! The direction of a flow that ends at this node's application: joins what its stream, its trunk and its lanes carry.
+//! The incoming direction of a flow. It merges the data from the stream, the trunk and lanes in order, and writes it to
+//! the application.
 
 use std::{
     future::poll_fn,
@@ -21,7 +22,7 @@ use crate::{
     network::TcpWrite as _,
 };
 
-/// Copies until the stream has ended. Whoever adds a piece must wake the task.
+/// Copies until the stream ends. Any code that adds a trunk piece must wake this task.
 pub(super) async fn downstream(
     recv: &mut RecvStream,
     write: &mut Sink,
@@ -33,7 +34,7 @@ pub(super) async fn downstream(
     while !out.has_ended {
         let offset = counters.received_bytes();
         let has_piece = || pieces.next_offset().is_some_and(|next| next <= offset);
-        // An idle flow waits with no more than this.
+        // This is all the state that an idle flow holds while it waits.
         let first = tokio::select! {
             biased;
             () = poll_fn(|_| if has_piece() { Poll::Ready(()) } else { Poll::Pending }) => {
@@ -48,17 +49,17 @@ pub(super) async fn downstream(
                 Receiving::new(lane, offset).carry(out.write, |bytes| counters.note_received(bytes)).await?;
                 continue;
             }
-            // While there is nothing to write, a reset would go unnoticed.
+            // Watch for a reset, which would otherwise go unnoticed while there is nothing to write.
             () = poll_fn(|context| out.write.poll_closed(context)) => {
                 return Err(FlowEnd::TcpReset(out.write.failure));
             }
         };
         let Some(first) = first else {
-            // They may have arrived since the last look.
+            // Trunk pieces may have arrived since the last check.
             out.write(&mut []).await?;
             return if pieces.next_offset().is_some() { Err(LaneError::Peer.into()) } else { out.shut_down().await };
         };
-        // A small message is one chunk, and needs no list.
+        // A small message is a single chunk, so avoid allocating a vector for it.
         let Some(second) = at_once(recv.read_chunk(usize::MAX, true)).await.transpose()?.flatten() else {
             out.write(&mut [first.bytes]).await?;
             continue;
@@ -70,11 +71,11 @@ pub(super) async fn downstream(
         let count = 2 + more.transpose()?.flatten().unwrap_or(0);
         out.write(&mut chunks[..count]).await?;
     }
-    // A piece has brought the end of file. The sender learns that it has arrived when this end stops the stream.
+    // The EOF came in a trunk piece. The sender learns that it arrived when this end stops the stream.
     Ok(())
 }
 
-/// The result of a future that is ready at its first poll.
+/// Polls a future once and returns its output if it is ready.
 async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     poll_fn(|context| match future.as_mut().poll(context) {
@@ -84,7 +85,7 @@ async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
     .await
 }
 
-/// The application, and what it has got.
+/// The writer to the application, and its progress.
 struct Out<'a> {
     write: &'a mut Sink,
     counters: &'a FlowCounters,
@@ -93,7 +94,7 @@ struct Out<'a> {
 }
 
 impl Out<'_> {
-    /// Writes chunks that were read from the stream, and the pieces that belong before, between and right after them.
+    /// Writes chunks from the stream, along with the trunk pieces that belong before, between and directly after them.
     async fn write(&mut self, chunks: &mut [Bytes]) -> Result<(), FlowEnd> {
         loop {
             let offset = self.counters.received_bytes();
@@ -118,7 +119,7 @@ impl Out<'_> {
         if is_last { self.shut_down().await } else { Ok(()) }
     }
 
-    /// Writes as much as one call takes, and at most so many bytes.
+    /// Performs one write of at most `bytes_max` bytes.
     async fn write_some(&mut self, chunks: &mut [Bytes], bytes_max: usize) -> Result<(), FlowEnd> {
         let written = poll_fn(|context| {
             let mut slices = [IoSlice::new(&[]); FLOW_CHUNKS];

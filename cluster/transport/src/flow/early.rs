@@ -1,4 +1,4 @@
-//! The first bytes of a flow, which travel while it opens.
+//! Early data: the first bytes of a flow, which are sent while the flow is still opening.
 
 use std::{
     future::poll_fn,
@@ -13,8 +13,8 @@ use quinn::SendStream;
 use super::{FlowCounters, FlowEnd, end::tcp_reset};
 use crate::network::{TcpRead, TcpStream};
 
-/// What an application sends before its flow is admitted: it is forwarded at once and kept until then, so that it can
-/// be sent again if the target reports that it connected nothing.
+/// The data that an application sends before its flow is admitted. It is forwarded immediately, and also kept until
+/// admission so that it can be resent if the target reports that it made no connection.
 #[derive(Debug, Default)]
 pub struct EarlyData {
     kept: Vec<u8>,
@@ -23,43 +23,43 @@ pub struct EarlyData {
 }
 
 impl EarlyData {
-    /// What an earlier worker has read from the application.
+    /// Restores the data that a previous worker read from the application.
     #[must_use]
     pub const fn resumed(kept: Vec<u8>) -> Self {
         Self { kept, sent: 0, ended: false }
     }
 
-    /// All that was read from the application.
+    /// Everything that has been read from the application.
     #[must_use]
     pub fn kept(&self) -> &[u8] {
         &self.kept
     }
 
-    /// The flow opens on another stream: everything is sent again.
+    /// Marks all data as unsent, because the flow is being opened on another stream.
     pub const fn rewind(&mut self) {
         self.sent = 0;
     }
 
-    /// What was not sent yet, for [`super::pump_after`].
+    /// Returns the data that has not been sent yet, for [`super::pump_after`].
     #[must_use]
     pub fn unsent(mut self) -> Bytes {
         Bytes::from(self.kept.split_off(self.sent))
     }
 
-    /// Forwards what the application sends, up to [`FLOW_EARLY_DATA_BYTES`]. Completes when its connection has failed
-    /// without a byte, and may be dropped at any time.
+    /// Forwards the application's data, up to [`FLOW_EARLY_DATA_BYTES`]. Completes only if the connection fails before
+    /// it has sent a byte. The future is cancel safe.
     pub async fn run(&mut self, tcp: &mut TcpStream, send: &mut SendStream, counters: &FlowCounters) -> FlowEnd {
         loop {
             while let Some(rest) = self.kept.get(self.sent..).filter(|rest| !rest.is_empty()) {
                 match send.write(rest).await {
                     Ok(count) => self.sent += count,
-                    // The task that waits for the stream's end knows the reason.
+                    // The task that waits for the stream to end reports the reason.
                     Err(_) => std::future::pending().await,
                 }
             }
             if self.kept.len() >= FLOW_EARLY_DATA_BYTES || self.ended && !self.kept.is_empty() {
-                // The application may be gone, and its bytes are delivered all the same. The open flow finds out how
-                // it has ended.
+                // The bytes are delivered even if the application is gone. Once the flow is open, it finds out how the
+                // connection ended.
                 return std::future::pending().await;
             }
             if self.ended {
@@ -69,7 +69,7 @@ impl EarlyData {
             if let Err(error) = poll_fn(|context| tcp.read.poll_readable(context)).await {
                 return tcp_reset(&error);
             }
-            // An error that stays in the socket is also found by the next worker, after a handover.
+            // Leave any error in the socket, so that the next worker also sees it after a handover.
             if !self.kept.is_empty() && poll_fn(|context| Poll::Ready(tcp.write.poll_closed(context).is_ready())).await
             {
                 self.ended = true;
@@ -90,7 +90,7 @@ impl EarlyData {
     }
 }
 
-/// Repeats a socket's error for the open flow. The socket itself would now report an end of file.
+/// Replays a socket's error to the open flow. The socket itself would now report EOF.
 struct FailedRead(io::ErrorKind);
 
 impl TcpRead for FailedRead {

@@ -1,4 +1,4 @@
-//! How a flow ends, and the codes by which its stream tells the other end.
+//! The ways in which a flow can end, and the stream error codes that report them to the other end.
 
 use std::{fmt, io};
 
@@ -9,17 +9,17 @@ use crate::lane::LaneError;
 /// The stream's code for a TCP connection that was reset.
 pub const RESET_BY_APPLICATION: u32 = 0x10;
 
-/// The stream's code for a flow that this node has given up.
+/// The stream's code for a flow that this node aborted.
 pub const RESET_BY_NODE: u32 = 0x11;
 
-/// The stream's code for a flow whose target was not given the last request, because a write failed with
+/// The stream's code for a flow whose target never received the last request, because a write failed with
 /// [`REQUEST_REFUSED`].
 const RESET_BEFORE_REQUEST: u32 = 0x12;
 
-/// The error with which a connection refuses a request before its first byte. No write to a socket fails with it.
+/// The error that a connection returns to reject a request before its first byte. A real socket write never returns it.
 pub const REQUEST_REFUSED: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
-/// Whether the error of a stream says that the other end has refused the last request.
+/// Whether a stream error means that the other end rejected the last request.
 #[must_use]
 pub fn is_request_refused(error: &io::Error) -> bool {
     let code = VarInt::from_u32(RESET_BEFORE_REQUEST);
@@ -36,9 +36,9 @@ pub(super) fn tcp_reset(error: &io::Error) -> FlowEnd {
 /// How a flow ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FlowEnd {
-    /// Both directions ended cleanly, and the other end has everything.
+    /// Both directions ended cleanly, and the other end has received everything.
     Finished,
-    /// The TCP connection was reset or failed; the other end's is reset too.
+    /// The local TCP connection was reset or failed. The remote TCP connection is reset too.
     TcpReset(io::ErrorKind),
     /// The other end reset the flow with this code; the TCP connection is reset too.
     PeerReset(u64),
@@ -47,7 +47,7 @@ pub enum FlowEnd {
 }
 
 impl FlowEnd {
-    /// The end in one word, for counters.
+    /// A one-word label, for counters.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {

@@ -1,8 +1,9 @@
-//! Holds an application's reset back until what it has sent just before can have arrived.
+//! Delays forwarding an application's reset until the data that it sent just before has had time to arrive.
 //!
-//! A server that refuses an upload answers and closes, and its unread input makes that a reset. Over plain TCP the client
-//! reads the answer first. The reset of a stream or a lane would overtake it, and QUIC does not tell when a stream's bytes
-//! have been read. So the reset waits for a fixed time, which also works with peers of earlier releases.
+//! A server that rejects an upload sends a response and closes the connection, and its unread input turns the close
+//! into a reset. Over plain TCP, the client still reads the response first. A stream or lane reset would overtake the
+//! response, and QUIC does not report when a stream's data has been read. The reset is therefore delayed by a fixed
+//! time, which also works with peers that run earlier releases.
 
 use std::{
     io,
@@ -13,7 +14,7 @@ use std::{
 
 use postroad_core::time::{Clock, MonotonicTime, Timer};
 
-/// How long after the last bytes a reset follows at the earliest: a few round trips between continents.
+/// The minimum delay between the last data and a reset. It covers a few intercontinental round trips.
 const RESET_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct LastWords {
@@ -22,9 +23,9 @@ pub(super) struct LastWords {
 }
 
 enum State {
-    /// The last read had bytes. They have been passed on when the next read comes.
+    /// The last read returned data, which will have been forwarded by the time of the next read.
     Sending,
-    /// A reset may follow from this time on.
+    /// A reset may be forwarded from this time on.
     Quiet(MonotonicTime),
     Holding(Timer),
     Reset,
@@ -36,7 +37,7 @@ impl LastWords {
         Self { state: State::Quiet(clock.now().saturating_add(delay)), clock }
     }
 
-    /// Pending while a reset is held back. Returns whether there is one.
+    /// Returns `Pending` while a reset is being delayed, and otherwise whether the connection was reset.
     pub(super) fn poll_reset(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         if let State::Holding(timer) = &mut self.state {
             ready!(timer.as_mut().poll(context));
@@ -45,8 +46,8 @@ impl LastWords {
         Poll::Ready(matches!(self.state, State::Reset))
     }
 
-    /// Calls `read`, unless the connection was reset. `is_known_reset` says that a write has consumed the socket's
-    /// error, so that an end of file from `read` really is a reset.
+    /// Calls `read`, unless the connection was reset. `is_known_reset` means that a write has consumed the socket's
+    /// error, so EOF from `read` is really a reset.
     pub(super) fn read(&mut self, is_known_reset: bool, read: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
         let due = match self.state {
             State::Holding(_) => return Err(io::ErrorKind::WouldBlock.into()),

@@ -1,7 +1,7 @@
-//! The application's side of a flow: its connection, and the bytes that it has not taken from an earlier stream.
+//! The application's side of a flow: its connection, and any data from an earlier stream that it has not read yet.
 //!
-//! A flow leaves its stream as if its application had ended, so its lanes end as they always do. A real end of file needs
-//! no record: the connection reports it again when the flow goes on.
+//! A flow detaches from its stream as if the application had sent EOF, so its lanes end in the usual way. A real EOF
+//! does not need to be recorded, because the connection reports it again when the flow resumes.
 
 use std::{
     future::poll_fn,
@@ -25,26 +25,27 @@ use super::{
 };
 use crate::{delivery::Delivery, network::TcpStream};
 
-/// An application's connection while no stream carries its flow. Dropping it resets the connection.
+/// An application's connection while its flow is not attached to a stream. Dropping it resets the connection.
 #[derive(Debug)]
 pub struct LocalEnd {
-    /// `None` once somebody else is responsible for it.
+    /// `None` once ownership of the connection has moved elsewhere.
     tcp: Option<TcpStream>,
-    /// It is contiguous.
+    /// The undelivered data, always in one contiguous block.
     pending: Pending,
     is_shut: bool,
-    /// Why the other end takes no more bytes. Boxed, since every flow has room for it.
+    /// Why the other end stopped accepting data. It is boxed because every flow reserves space for this field.
     failure: Option<Box<FlowEnd>>,
 }
 
 impl LocalEnd {
-    /// A connection to which nothing was written yet.
+    /// Wraps a connection to which nothing has been written yet.
     #[must_use]
     pub fn new(tcp: TcpStream) -> Self {
         Self::resumed(tcp, &[], false)
     }
 
-    /// A connection with the [`LocalEnd::pending`] and [`LocalEnd::is_shut`] that it had in an earlier worker.
+    /// Restores a connection with the [`LocalEnd::pending`] and [`LocalEnd::is_shut`] values that it had in a previous
+    /// worker.
     #[must_use]
     pub fn resumed(tcp: TcpStream, pending: &[u8], is_shut: bool) -> Self {
         let mut end = Self { tcp: Some(tcp), pending: None, is_shut, failure: None };
@@ -56,33 +57,33 @@ impl LocalEnd {
         end
     }
 
-    /// What the application gets before anything else.
+    /// The data that must be delivered to the application before anything else.
     #[must_use]
     pub fn pending(&self) -> &[u8] {
         self.pending.as_deref().map_or(&[], Backlog::front)
     }
 
-    /// Whether the application has had its end of file.
+    /// Whether EOF has been sent to the application.
     #[must_use]
     pub const fn is_shut(&self) -> bool {
         self.is_shut
     }
 
-    /// The connection as it is.
+    /// Returns the connection without resetting it.
     #[must_use]
     pub fn into_tcp(mut self) -> TcpStream {
         self.tcp.take().expect("present until it is taken")
     }
 
-    /// Puts whatever `wrap` makes of the connection in its place.
+    /// Replaces the connection with the result of `wrap`.
     pub fn wrap(&mut self, wrap: impl FnOnce(TcpStream) -> TcpStream) {
         self.tcp = self.tcp.take().map(wrap);
     }
 
-    /// Writes what is pending and the end of file. This future may be dropped, and made again.
+    /// Writes the pending data and then EOF. The future is cancel safe.
     ///
     /// # Errors
-    /// Those of the connection.
+    /// Any error from the connection.
     pub async fn deliver(&mut self) -> io::Result<()> {
         let Self { tcp: Some(tcp), pending, is_shut, .. } = self else { return Ok(()) };
         poll_fn(|context| {
@@ -92,8 +93,7 @@ impl LocalEnd {
         .await
     }
 
-    /// Delivers the rest of a flow, and closes the connection once that loses nothing. This future may be dropped, and made
-    /// again.
+    /// Delivers the rest of a flow, and closes the connection once that cannot lose data. The future is cancel safe.
     #[doc(hidden)]
     pub async fn finish(&mut self, clock: Arc<dyn Clock>) -> FlowEnd {
         let mut delivery = Delivery::new(clock, SPLICE_SILENT_TIMEOUT);

@@ -1,4 +1,5 @@
-//! Counts the small messages that the flows of a thread send. A circuit's driver waits for more of them while they come.
+//! Counts the small messages that a thread's flows send. A circuit's driver uses the count to batch messages while more
+//! keep coming.
 
 use std::cell::Cell;
 
@@ -9,7 +10,7 @@ thread_local! {
     static COUNT: Cell<u32> = const { Cell::new(0) };
 }
 
-/// A flow has sent so many bytes at once.
+/// Records that a flow sent `bytes` in one write.
 pub(crate) fn note(bytes: usize) {
     if bytes < SMALL_BYTES {
         COUNT.set(COUNT.get().wrapping_add(1));

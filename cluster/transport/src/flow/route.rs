@@ -1,4 +1,4 @@
-//! Which way the bytes of one direction take: the flow's stream or its circuit's trunk, and when it opens a lane of its own.
+//! Chooses whether outgoing data uses the flow's stream or its circuit's trunk, and when the flow opens its own lane.
 
 use std::{future::poll_fn, sync::Arc, task::Poll};
 
@@ -19,7 +19,8 @@ pub(super) struct Route<'a> {
     counters: &'a FlowCounters,
     pieces: &'a FlowPieces,
     lanes: Option<&'a dyn LaneSource>,
-    /// The trunk of the flow's last piece and where that ends, until it is known to have arrived.
+    /// The trunk that carries the flow's last piece, and the piece's end offset, until the piece is known to have
+    /// arrived.
     under_way: Option<(Arc<Outbox>, u64)>,
     demand: OwnDemand,
 }
@@ -29,12 +30,12 @@ impl<'a> Route<'a> {
         Self { counters, pieces, lanes, under_way: None, demand: OwnDemand::default() }
     }
 
-    /// Sends the next bytes. Returns whether they have gone to the stream.
+    /// Sends the next bytes. Returns true if they were sent on the stream.
     pub(super) async fn send(&mut self, stream: &mut SendStream, bytes: Bytes) -> Result<bool, WriteError> {
         self.under_way.take_if(|(trunk, end)| trunk.has_arrived(*end));
         let is_large = |lanes: &&dyn LaneSource| bytes.len() as u64 >= lanes.after_bytes() / TRUNK_PIECE_DIVISOR;
         let trunk = match &self.under_way {
-            // On the stream they would have to wait for the pieces before them.
+            // Stay on the trunk, because on the stream these bytes would have to wait for the earlier pieces.
             Some((trunk, _)) => Some(Arc::clone(trunk)),
             None => self.lanes.filter(is_large).and_then(|lanes| lanes.trunk(bytes.len())),
         };
@@ -49,14 +50,14 @@ impl<'a> Route<'a> {
         stream.write_chunk(bytes).await.map(|()| true)
     }
 
-    /// Tells the other end that the application sends no more, if pieces are under way. The stream could say so only after
-    /// they have arrived. Returns whether it has.
+    /// Sends EOF on the trunk if pieces are still in flight, because the stream could send it only after they arrive.
+    /// Returns true if EOF was sent.
     pub(super) fn send_end(&mut self, stream: &SendStream) -> bool {
         let under_way = self.under_way.clone().filter(|(trunk, end)| !trunk.has_arrived(*end));
         under_way.and_then(|(trunk, _)| self.push(&trunk, stream, &Bytes::new())).is_some()
     }
 
-    /// How much the next read may take.
+    /// The maximum size of the next read.
     pub(super) fn read_bytes(&self) -> usize {
         if self.lanes.is_some_and(LaneSource::has_trunk) { TRUNK_READ_BYTES } else { FLOW_READ_BYTES }
     }
@@ -71,18 +72,18 @@ impl<'a> Route<'a> {
         Some(end)
     }
 
-    /// Completes once the other end has room for a piece, or once the stream is free to take the bytes instead.
+    /// Waits until the other end's window fits a piece, or until the bytes can be sent on the stream instead.
     async fn await_window(&mut self, bytes: usize) {
         let pieces = self.pieces;
         tokio::select! {
             biased;
-            // Whoever opens the window wakes the task.
+            // The code that opens the window wakes this task.
             () = poll_fn(|_| if pieces.has_window_for(bytes) { Poll::Ready(()) } else { Poll::Pending }) => {}
             () = self.settle() => {}
         }
     }
 
-    /// Completes once all pieces of the flow have arrived.
+    /// Waits until all pieces of the flow have arrived.
     pub(super) async fn settle(&mut self) {
         if let Some((trunk, end)) = &self.under_way {
             trunk.arrival(*end).await;
@@ -90,7 +91,7 @@ impl<'a> Route<'a> {
         self.under_way = None;
     }
 
-    /// Counts bytes that were sent, and returns whether the flow has earned a lane of its own.
+    /// Counts sent bytes, and returns whether the flow now qualifies for its own lane.
     pub(super) fn earns_lane(&mut self, bytes: usize) -> bool {
         let now = self.counters.last_activity();
         let received = self.counters.received_bytes();

@@ -1,7 +1,8 @@
-//! What the application gets. A flow's stream, trunk and lanes all write it here, so here the other end earns credit.
+//! Writes a flow's incoming data to the application. The stream, the trunk and lanes all write through the sink, so it
+//! is also where the other end is granted credit.
 //!
-//! The sink keeps what the application does not take at once, so that the flow goes on reading its stream. quinn ends a
-//! whole circuit if one stream holds too many unread chunks.
+//! The sink buffers data that the application does not accept immediately, so that the flow can keep reading its
+//! stream. quinn closes the whole circuit if one stream holds too many unread chunks.
 
 use std::{
     io::{self, IoSlice},
@@ -14,10 +15,10 @@ use postroad_cluster::limits::{FLOW_BUDGET_BYTES, FLOW_PENDING_BYTES_MAX, FLOW_U
 use super::{backlog::Backlog, counters::FlowCounters, tether::Tether};
 use crate::{delivery::is_readable_after, lane::LaneOutlet, network::TcpWrite};
 
-/// Bytes for the application. Boxed, since nearly no flow has any.
+/// Buffered data for the application. It is boxed because almost no flow has any.
 pub(super) type Pending = Option<Box<Backlog>>;
 
-/// Ready once nothing is pending.
+/// Writes the pending data. Returns `Ready` once none is left.
 pub(super) fn poll_flush(
     write: &mut dyn TcpWrite,
     pending: &mut Pending,
@@ -30,13 +31,13 @@ pub(super) fn poll_flush(
     Poll::Ready(Ok(()))
 }
 
-/// Ready once the application has its end of file.
+/// Sends EOF to the application, unless that has already been done.
 pub(super) fn poll_shutdown_once(
     write: &mut dyn TcpWrite,
     is_shut: &mut bool,
     context: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
-    // Every later stream of a half-closed flow ends at once, and a second shutdown may fail.
+    // Every later stream of a half-closed flow ends immediately, and a second shutdown may fail.
     if !*is_shut {
         ready!(write.poll_shutdown(context))?;
         *is_shut = true;
@@ -48,13 +49,14 @@ pub(super) struct Sink {
     pub(super) write: Box<dyn TcpWrite>,
     pub(super) pending: Pending,
     pub(super) is_shut: bool,
-    /// The offset in the flow up to which the bytes were written or kept.
+    /// The flow offset up to which data has been written or buffered.
     accepted: u64,
-    /// A lane waits for the application, which saves a copy. Nothing arrives on the stream until the lane ends.
+    /// Whether a lane is delivering. A lane waits for the application instead of buffering, which saves a copy. Nothing
+    /// arrives on the stream until the lane ends.
     pub(super) is_on_lane: bool,
     has_limited_socket: bool,
     is_readable: bool,
-    /// Why the application takes no more, once [`TcpWrite::poll_closed`] is ready.
+    /// Why the application stopped accepting data. Valid once [`TcpWrite::poll_closed`] is ready.
     pub(super) failure: io::ErrorKind,
     tether: Arc<Tether>,
 }
@@ -85,7 +87,8 @@ impl Sink {
         }
     }
 
-    /// Whether reading on is safe after a failure: no write has taken an error that the source does not know of.
+    /// Whether it is safe to keep reading after a failure. It is not if a write consumed an error that the source does
+    /// not know about.
     pub(super) const fn is_readable(&self) -> bool {
         self.is_readable
     }
@@ -114,8 +117,8 @@ impl Sink {
 
     fn give_credit(&self) {
         let Some(credit) = &self.tether.credit else { return };
-        // Pending bytes earn credit too when the stream must be read to its end. A handover always needs that. The last
-        // bytes of a sender that is gone are fetched only while the budget has room.
+        // When the stream must be read to its end, buffered bytes also earn credit. A handover always needs this. The
+        // last bytes of a sender that is gone are fetched only while the budget allows it.
         let wants_rest =
             self.tether.drains() && (self.tether.is_in_handover() || credit.used_bytes() < FLOW_BUDGET_BYTES / 2);
         let untaken = if wants_rest { 0 } else { self.pending_bytes() as u64 };
@@ -123,8 +126,8 @@ impl Sink {
         credit.note_taken(self.accepted.saturating_sub(untaken));
     }
 
-    /// Whether to keep what the application does not take. A peer that knows no credit, or ignores it, is held back by
-    /// the window of its stream.
+    /// Whether to buffer data that the application does not accept. A peer that does not support credit, or ignores it,
+    /// is limited by its stream's flow control window.
     fn may_keep(&self) -> bool {
         if self.pending_bytes() >= FLOW_PENDING_BYTES_MAX {
             return false;
@@ -148,7 +151,7 @@ impl Sink {
         backlog.len() - before
     }
 
-    /// Limits the socket's unsent bytes once the flow has carried that many. Short flows are spared the system call.
+    /// Limits the socket's unsent bytes once the flow has carried that many, so that short flows avoid the system call.
     fn limit_socket(&mut self) {
         if !self.has_limited_socket && self.accepted >= FLOW_UNSENT_BYTES_MAX.into() && self.tether.credit.is_some() {
             self.has_limited_socket = true;
@@ -186,7 +189,7 @@ impl TcpWrite for Sink {
         {
             return Poll::Ready(Ok(()));
         }
-        // Once the other direction has ended too, the flow only delivers.
+        // If the other direction has ended too, return now and leave the rest to the delivery phase.
         if self.tether.drains() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
@@ -194,7 +197,7 @@ impl TcpWrite for Sink {
         self.write.reset();
     }
 
-    /// The flow polls this whenever it has nothing to write, which is when pending bytes must move.
+    /// The flow polls this whenever it has nothing to write, so this is also where the pending data is flushed.
     fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match self.poll_flush(context) {
             Poll::Ready(Err(_)) => Poll::Ready(()),

@@ -1,4 +1,5 @@
-//! What the application sends. A flow's stream, trunk and lanes all read it here, so here the flow waits for credit.
+//! Reads a flow's outgoing data from the application. The stream, the trunk and lanes all read through the source, so
+//! it is also where the flow waits for credit.
 
 use std::{
     cell::Cell,
@@ -21,13 +22,13 @@ thread_local! {
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// It ends when the application does, or when a handover stops the flow.
+/// The reading side of a flow. It reports EOF when the application does, or when a handover stops the flow.
 pub(super) struct Source {
     pub(super) peer: SocketAddr,
     pub(super) read: Box<dyn TcpRead>,
-    /// Which way the bytes take that are read next.
+    /// What will carry the data of the next read.
     pub(super) carrier: Carrier,
-    /// Whether the last read has found the window full.
+    /// Whether the last read found the credit window full.
     awaits_credit: bool,
     last_words: LastWords,
     tether: Arc<Tether>,
@@ -47,23 +48,23 @@ impl Source {
         Self { peer, read, carrier: Carrier::Circuit, awaits_credit: false, last_words, tether: Arc::clone(tether) }
     }
 
-    /// Whether a handover has stopped the flow, whose next read is then its last.
+    /// Whether a handover has stopped the flow, in which case the next read is the last.
     pub(super) fn is_stopped(&self) -> bool {
         self.tether.stops()
     }
 
-    /// The room that the flow's circuit has, unless the other end knows no credit.
+    /// The semaphore that limits the circuit's queued bulk data, or `None` if the other end does not support credit.
     pub(super) fn circuit_room(&self) -> Option<&Arc<Semaphore>> {
         self.tether.credit.as_ref().map(FlowCredit::circuit_room)
     }
 
-    /// How many permits of that room so many bytes take.
+    /// How many permits of that semaphore `bytes` requires.
     pub(super) fn permits_for(&self, bytes: usize) -> usize {
         bytes * self.tether.credit.as_ref().map_or(1, FlowCredit::permits_per_byte)
     }
 
-    /// Reads what is there; nothing is the end of file. Bytes that fill little of the thread's buffer are copied out of
-    /// it, since they keep their memory until they are acknowledged.
+    /// Reads the available data. An empty result means EOF. A small read is copied out of the thread's buffer, because
+    /// it would otherwise pin the whole buffer until it is acknowledged.
     pub(super) fn read_chunk(&mut self, bytes_max: usize) -> io::Result<Bytes> {
         let mut buffer = SPARE_BUFFER.take();
         if buffer.capacity() < bytes_max {
@@ -79,7 +80,7 @@ impl Source {
         bytes
     }
 
-    /// `read` is told how many bytes it may take.
+    /// Reads through `read`, which receives the maximum number of bytes that it may read.
     fn read_by(&mut self, read: impl FnOnce(&mut dyn TcpRead, usize) -> io::Result<usize>) -> io::Result<usize> {
         let Self { read: socket, carrier, awaits_credit, last_words, tether, .. } = self;
         last_words.read(tether.was_reset(), || {
@@ -104,7 +105,7 @@ impl TcpRead for Source {
         if ready!(self.last_words.poll_reset(context)) || self.tether.stops() {
             return Poll::Ready(Ok(()));
         }
-        // The tether wakes the task when credit comes.
+        // The tether wakes the task when credit arrives.
         if self.awaits_credit && self.tether.credit.as_ref().is_some_and(|credit| credit.room(self.carrier) == 0) {
             return Poll::Pending;
         }
@@ -120,7 +121,8 @@ impl TcpRead for Source {
 
     fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         self.read_by(|socket, room| {
-            // A read fills the buffer's capacity. A new buffer is cheaper than zeroing a part of this one.
+            // A read fills the buffer's whole capacity, so shrink it to the credit. A new buffer is cheaper than
+            // zeroing part of this one.
             if buffer.capacity() - buffer.len() > room {
                 let mut smaller = Vec::with_capacity(buffer.len() + room);
                 smaller.extend_from_slice(buffer);

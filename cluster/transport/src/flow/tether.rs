@@ -1,14 +1,14 @@
-//! How a handover takes a flow off its stream, so that the flow can continue on a new one.
+//! Detaches a flow from its stream during a handover, so that the flow can continue on a new stream.
 //!
 //! The node that hands over and its peer each have a [`Tether`] for the flow, and take these steps:
 //!
 //! 1. The node calls [`Tether::name`], and sends the peer the list of its streams.
-//! 2. The peer calls [`Tether::mark`] for each flow that has not finished there, and answers with those streams.
+//! 2. The peer calls [`Tether::mark`] for each flow that has not finished there, and replies with those streams.
 //! 3. The node calls `mark` and [`Tether::stop`] for them, and [`Tether::drain`] for the others, which simply end.
 //! 4. The node tells the peer to call `stop` too. Both finish the stream and read it to its end. The flow is then
 //!    *detached*, and the application's connection stays open.
 //!
-//! Each step only sets flags, so handovers at both ends at once cannot undo each other.
+//! Each step only sets flags, so concurrent handovers at both ends cannot undo each other.
 
 use std::{
     sync::{
@@ -20,22 +20,22 @@ use std::{
 
 use crate::{credit::FlowCredit, lane::trunk::FlowPieces};
 
-/// This node lists the stream in a handover. The flow must not end before the peer has answered.
+/// This node has listed the stream in a handover. The flow must not end before the peer has replied.
 const NAMED: u8 = 1;
-/// The end of the stream means that the flow is detached, and is not passed to the application as an end of file.
+/// The end of the stream means that the flow is detached, so it is not passed to the application as EOF.
 const MARKED: u8 = 2;
-/// The flow reads its stream to the end, and buffers what the application does not take.
+/// The flow reads its stream to the end, and buffers whatever the application does not accept.
 const DRAINS: u8 = 4;
-/// The flow reads no more from the application, and finishes its stream.
+/// The flow stops reading from the application and finishes its stream.
 const STOPS: u8 = 8;
-/// The flow has finished or only sends its last bytes, so no step of a handover can set a flag any more.
+/// The flow has finished or is only sending its last bytes, so a handover can no longer set any flag.
 const ENDED: u8 = 16;
-/// A write has found the application's connection reset. The direction that reads from the application learns it here,
-/// because a socket reports its error only once.
+/// A write found that the application's connection was reset. The reading direction learns it from this flag, because a
+/// socket reports its error only once.
 const RESET: u8 = 32;
 
-/// What other tasks share with the flow on one stream: the flags of a handover, the pieces that have arrived on trunks,
-/// and its credit.
+/// The state that a flow shares with other tasks while it is on one stream: the handover flags, the pieces that have
+/// arrived on trunks, and the credit.
 #[derive(Debug, Default)]
 pub struct Tether {
     flags: AtomicU8,
@@ -59,8 +59,8 @@ impl Tether {
         self.set(NAMED)
     }
 
-    /// Notes that the peer may finish the stream for a handover, so that the application must not get an end of file
-    /// then. Returns false if the flow has finished already.
+    /// Notes that the peer may finish the stream for a handover, which must not be forwarded to the application as EOF.
+    /// Returns false if the flow has already finished.
     pub fn mark(&self) -> bool {
         self.set(MARKED)
     }
@@ -106,14 +106,15 @@ impl Tether {
         self.has(STOPS)
     }
 
-    /// Excludes a flow that only sends its last bytes from later handovers. Returns false if one has begun already.
+    /// Excludes a flow that is only sending its last bytes from later handovers. Returns false if a handover has
+    /// already started.
     pub(super) fn end_unless_in_handover(&self) -> bool {
         let end = |flags: u8| (flags & (NAMED | MARKED) == 0).then_some(flags | ENDED);
         self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end).is_ok()
     }
 
-    /// Whether the flow is detached (true) or over (false), once its stream has ended in both directions. It is pending
-    /// while a named stream waits for the peer's answer.
+    /// Once the stream has ended in both directions, returns whether the flow is detached (true) or finished (false).
+    /// Returns `Pending` while a named stream is waiting for the peer's reply.
     pub(super) fn poll_is_detached(&self) -> Poll<bool> {
         let end = |flags: u8| {
             let is_marked = flags & MARKED != 0;
@@ -141,7 +142,7 @@ impl Tether {
     /// Wakes the flow's task, so that it checks the flags, the pieces and the credit again.
     #[doc(hidden)]
     pub fn wake(&self) {
-        // Outside the lock, since a waker may do anything.
+        // Wake outside the lock, because a waker can run arbitrary code.
         let flow = self.flow.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(flow) = flow {
             flow.wake();

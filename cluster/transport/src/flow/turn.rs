@@ -1,8 +1,8 @@
-//! Flows take turns when their circuit has as much to send as it may keep.
+//! Fair scheduling of flows when their circuit's send buffer is full.
 //!
-//! quinn would let each of them read a chunk and wait with it, wake them all at every acknowledgement, and serve them in
-//! no fair order. Small messages and notices of credit would wait among them. So a flow with much to send waits here,
-//! while its bytes are still in its socket, and quinn's own window stays open for the others.
+//! Without this, every flow would read a chunk and block in quinn, which wakes them all on every acknowledgment and
+//! serves them in no fair order. Small messages and credit notices would queue among them. Instead, a bulk flow waits
+//! for its turn here while its data is still in its socket, and quinn's own window stays open for the other flows.
 
 use std::{
     io, mem,
@@ -18,22 +18,23 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit};
 use super::source::Source;
 use crate::network::TcpRead as _;
 
-/// The room that a flow waits for: the largest read, since one that was meant for a trunk may go to the stream.
+/// The capacity that a flow waits for. It is the largest read size, because a read meant for a trunk may end up on the
+/// stream.
 const TURN_BYTES: usize = TRUNK_READ_BYTES;
 
 /// Whether a flow may read.
 #[derive(Default)]
 pub(super) enum Turn {
-    /// Its last read was a small message. It may always read another.
+    /// The last read was a small message, so the flow may always read another.
     #[default]
     Unneeded,
-    /// Its last read was large, so the next one needs room in the circuit.
+    /// The last read was large, so the next one needs capacity in the circuit.
     Needed,
     Awaited(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>),
     Granted(OwnedSemaphorePermit),
 }
 
-/// Bytes that take room in their circuit until quinn drops them, which it does once they are acknowledged.
+/// Bytes that hold circuit capacity until quinn drops them, which it does once they are acknowledged.
 struct Counted {
     bytes: Bytes,
     _room: OwnedSemaphorePermit,
@@ -46,7 +47,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 impl Turn {
-    /// Ready when the source is, and the flow has its turn.
+    /// Returns `Ready` when the source is readable and it is the flow's turn.
     pub(super) fn poll_readable(&mut self, source: &mut Source, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let readable = source.poll_readable(context)?;
         if readable.is_pending() || source.is_stopped() {
@@ -65,7 +66,7 @@ impl Turn {
         Poll::Ready(Ok(()))
     }
 
-    /// As [`Source::read_chunk`], and `WouldBlock` also if the flow must wait for its turn.
+    /// Like [`Source::read_chunk`], but also returns `WouldBlock` if the flow must wait for its turn.
     pub(super) fn read(&mut self, source: &mut Source, bytes_max: usize) -> io::Result<Bytes> {
         let Some(room) = source.circuit_room() else { return source.read_chunk(bytes_max) };
         let has_room = matches!(self, Self::Granted(_)) || room.available_permits() >= source.permits_for(TURN_BYTES);

@@ -1,4 +1,4 @@
-//! The control node's side: one request, its proof, and its outcome.
+//! The control node's side of a join: it reads one request, verifies the proof and sends the response.
 
 use std::{fmt, future::Future};
 
@@ -24,33 +24,33 @@ use crate::{
     endpoint::Joiner,
 };
 
-/// The largest request; names and addresses have bounds of their own.
+/// The maximum size of a request. Names and addresses have their own limits.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// What a control node knows and decides about joiners.
+/// The control node's lookups and decisions for joining hosts.
 pub trait JoinService: Sync {
-    /// The verifier of a token, of used ones too, or why the token is invalid.
+    /// Returns the verifier of a token, even a used token, or the reason why the token is invalid.
     fn verifier(&self, token: TokenId) -> Result<TokenVerifier, Refusal>;
 
-    /// Enrols a joiner whose proof is valid; the use of the token must be committed before this returns a welcome.
+    /// Enrolls a host whose proof is valid. The use of the token must be committed before this returns a welcome.
     fn enrol(&self, token: TokenId, enrolment: Enrolment) -> impl Future<Output = JoinResponse> + Send;
 
-    /// The cluster's format level, which a joiner must read.
+    /// The cluster's format level, which the joining host must support.
     fn level(&self) -> Level {
         Level::FIRST
     }
 
-    /// The key with which a node has joined, or why there is none.
+    /// Returns the key that a node joined with, or the reason why there is none.
     fn key_of(&self, node: NodeId) -> Result<PublicKey, Refusal>;
 
     /// Issues a certificate for a node that has proven its key.
     fn renew(&self, node: NodeId) -> JoinResponse;
 }
 
-/// Who joined, as far as it was proven.
+/// The identity that a joining host presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinSubject {
-    /// Whoever has this token.
+    /// A new host with this token.
     Token(TokenId),
     /// A node whose certificate has expired.
     Node(NodeId),
@@ -65,26 +65,26 @@ impl fmt::Display for JoinSubject {
     }
 }
 
-/// The outcome of a joiner's connection, for the log.
+/// The outcome of a join connection, for logging.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinOutcome {
-    /// It was answered: welcomed or refused, and whether it has received that.
+    /// The host was sent a welcome or a rejection.
     Answered {
-        /// Who it claims to be.
+        /// The identity that the host claimed.
         subject: JoinSubject,
-        /// The code of the refusal; `None` if it was welcomed.
+        /// The rejection code, or `None` if the join succeeded.
         refused: Option<Code>,
-        /// Whether the joiner acknowledged the answer.
+        /// Whether the host acknowledged the response.
         received: bool,
     },
-    /// It sent no request that could be answered.
+    /// The host did not send a valid request.
     Nothing,
 }
 
-/// Answers one joiner.
+/// Handles one join connection.
 ///
-/// Every wait is bounded, whatever the joiner does: [`HANDSHAKE_TIMEOUT`] for its request and for its acknowledgement,
-/// [`JOIN_ANSWER_TIMEOUT`] for the commit.
+/// Every wait has a timeout, regardless of what the client does: [`HANDSHAKE_TIMEOUT`] for the request and for the
+/// acknowledgment, and [`JOIN_ANSWER_TIMEOUT`] for the commit.
 pub async fn handle_join(joiner: Joiner, service: &impl JoinService) -> JoinOutcome {
     let within = |wait| joiner.clock.timeout(wait);
     let taken = tokio::select! {
@@ -119,7 +119,7 @@ pub async fn handle_join(joiner: Joiner, service: &impl JoinService) -> JoinOutc
     JoinOutcome::Answered { subject, refused, received }
 }
 
-/// Checks the proof on this connection; only then does the service decide.
+/// Verifies the proof for this connection, and only then lets the service decide.
 async fn decide(joiner: &Joiner, request: JoinRequest, service: &impl JoinService) -> Result<JoinResponse, Refusal> {
     let exporter = exporter(&joiner.quinn, PROOF_LABEL, &[]);
     let refused = |error: TrustError, hint: &str| Refusal::new(error.code(), error.to_string(), hint);
@@ -164,7 +164,7 @@ async fn take(quinn: &quinn::Connection) -> Option<(Stream, JoinRequest)> {
     Some((stream, request.ok()?))
 }
 
-/// Sends the answer and waits until it has arrived.
+/// Sends the response and waits until it is acknowledged.
 async fn give(stream: &mut Stream, response: &JoinResponse) -> bool {
     let sent: Result<(), FrameError> = stream.write_answer(&codec::encode(response)).await;
     stream.on_drop = None;

@@ -1,4 +1,4 @@
-//! Why a join failed: the answer of each seed, and what to do.
+//! The errors of a failed join, including the result from each seed address and what to do next.
 
 use core::fmt;
 use std::{net::SocketAddr, time::Duration};
@@ -8,51 +8,51 @@ use postroad_trust::{Fingerprint, TrustError};
 
 use crate::connection::CloseReason;
 
-/// Why a join failed. Nothing has changed at this end; the same token with the same key may be tried again.
+/// Why a join failed. Nothing has changed locally, and it is safe to retry with the same token and key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinError {
-    /// There is no seed.
+    /// No seed address was given.
     NoSeeds,
-    /// A control node refused, and every other one would too.
+    /// A control node rejected the join, and every other control node would too.
     Refused {
         seed: SocketAddr,
-        /// Its reason.
+        /// The reason for the rejection.
         refusal: Refusal,
     },
-    /// No seed has decided: the result of each one, in the order in which they were tried.
+    /// No seed gave a final response. Holds the result for each address, in the order in which they were tried.
     NoAnswer(Vec<(SocketAddr, SeedFailure)>),
     /// The socket cannot be used.
     Socket(String),
 }
 
-/// The result of one seed.
+/// Why the attempt with one seed address failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeedFailure {
-    /// It did not answer within this time.
+    /// The seed did not respond within this time.
     TimedOut(Duration),
-    /// It is not a control node of the cluster with that fingerprint. It got no proof.
+    /// The seed is not a control node of the cluster with the expected fingerprint. No proof was sent to it.
     Untrusted {
         /// The reason.
         error: TrustError,
-        /// The fingerprint of the authority that it showed, if it showed one.
+        /// The fingerprint of the authority that the seed presented, if any.
         shown: Option<Fingerprint>,
     },
-    /// The connection failed or has ended.
+    /// The connection failed or was closed.
     Closed(CloseReason),
-    /// It cannot decide now; another one may.
+    /// The seed cannot handle the join right now, but another seed may.
     Later(Refusal),
-    /// Its answer cannot be decoded, or does not match the request.
+    /// The response cannot be decoded or does not match the request.
     Malformed(String),
 }
 
 impl JoinError {
-    /// The stable code for scripts: the refusal's own, else the one that all seeds have in common, else
-    /// `SEEDS_UNREACHABLE`.
+    /// The stable code for scripts. This is the rejection's code, or else the code of the first seed that was
+    /// reachable, or else `SEEDS_UNREACHABLE`.
     pub fn code(&self) -> &'static str {
         self.found().0
     }
 
-    /// What that means for whoever joins.
+    /// The category of the error.
     pub fn kind(&self) -> Kind {
         self.found().1
     }
@@ -71,7 +71,7 @@ impl JoinError {
 }
 
 impl SeedFailure {
-    /// The code and its kind, unless the seed was just not reached.
+    /// Returns the code and its kind, or `None` if the seed was simply unreachable.
     fn telling(&self) -> Option<(&'static str, Kind)> {
         let code = match self {
             Self::Untrusted { error, .. } => error.code(),

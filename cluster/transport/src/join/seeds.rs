@@ -1,4 +1,5 @@
-//! The joiner's side: one seed after the other, each bounded, until one has enrolled or refused the joiner.
+//! The client side of a join. It tries each seed address in turn, with a timeout, until one accepts or rejects the
+//! join.
 
 use std::{
     collections::BTreeSet,
@@ -32,9 +33,9 @@ use crate::{
     tls::{self, JoinVerifier, Protocol, SERVER_NAME, SeedVerification, VerifierOutput},
 };
 
-/// What a join needs.
+/// The options for a join.
 pub struct JoinOptions {
-    /// A socket for this join alone.
+    /// A socket that is used only for this join.
     pub socket: Arc<dyn AsyncUdpSocket>,
     /// The clock port.
     pub clock: Arc<dyn Clock>,
@@ -46,21 +47,21 @@ pub struct JoinOptions {
     pub fingerprint: Fingerprint,
     /// The cluster's name, if it is known.
     pub cluster: Option<Name>,
-    /// What the joiner proves.
+    /// The credential that the joining host proves.
     pub claim: JoinClaim,
 }
 
-/// What a joiner proves.
+/// The credential that a joining host proves.
 #[derive(Clone, Debug)]
 pub enum JoinClaim {
-    /// That it has a token, by which it becomes a node.
+    /// A join token, with which a new host becomes a node.
     Token {
         /// The token.
         secret: JoinSecret,
-        /// The joiner's description.
+        /// The description of the joining host.
         enrolment: Enrolment,
     },
-    /// That it is a node of the cluster, by the key that it joined with.
+    /// The key that an existing node originally joined with.
     Key { node: NodeId, key: SigningKey },
 }
 
@@ -72,7 +73,7 @@ impl JoinClaim {
         }
     }
 
-    /// The request with its proof, which is bound to one connection by its exporter.
+    /// Builds the request, with a proof that is bound to one connection through its TLS exporter value.
     fn request(&self, exporter: &[u8; 32]) -> JoinRequest {
         match self {
             Self::Token { secret, enrolment } => JoinRequest::Enrol {
@@ -84,7 +85,7 @@ impl JoinClaim {
         }
     }
 
-    /// Whether a certificate may be of this node.
+    /// Whether a certificate for the node `found` is acceptable for this claim.
     fn allows(&self, found: NodeId) -> bool {
         match self {
             Self::Token { .. } => true,
@@ -99,15 +100,16 @@ impl fmt::Debug for JoinOptions {
     }
 }
 
-/// Joins: tries the seeds in order. A refusal ends it; a seed that is dead, foreign or cannot decide now is skipped.
+/// Joins a cluster by trying the seeds in order. A rejection is final. A seed that is unreachable, belongs to another
+/// cluster or is temporarily unable to decide is skipped.
 ///
 /// # Errors
-/// [`JoinError`]. Repeating the join with the same token and key is safe: it gets the same answer.
+/// [`JoinError`]. A join is idempotent: a retry with the same token and key gets the same response.
 pub async fn join(options: JoinOptions) -> Result<Joined, JoinError> {
     join_reading(Level::NEWEST, options).await
 }
 
-/// The same for a node that reads the format levels up to `reads`.
+/// Like [`join`], for a node that supports the format levels up to `reads`.
 pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, JoinError> {
     if options.seeds.is_empty() {
         return Err(JoinError::NoSeeds);
@@ -120,7 +122,7 @@ pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, 
         .map_err(|error| JoinError::Socket(error.to_string()))?;
     let mut attempts = Vec::new();
     for addresses in options.seeds.iter().take(JOIN_SEEDS_MAX) {
-        // One name may stand for several control nodes, so an answer that decides nothing leaves the others to be tried.
+        // One name may resolve to several control nodes, so try the other addresses after an inconclusive response.
         let mut left: Vec<SocketAddr> = addresses.iter().copied().take(JOIN_SEEDS_MAX).collect();
         while let Some((seed, dialled)) = reach(&quinn, &options, reads, &left, &mut attempts).await {
             match try_seed(&options, seed, dialled).await {
@@ -134,10 +136,10 @@ pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, 
     Err(JoinError::NoAnswer(attempts))
 }
 
-/// A connection to a control node, and whom that has shown to trust.
+/// A connection to a control node, and the trust anchors that were verified in its handshake.
 type Dialled = (quinn::Connection, Anchors);
 
-/// Connects to the first of a seed's addresses that is a control node of the cluster. Those that fail are added to `attempts`.
+/// Connects to the first of a seed's addresses that is a control node of the cluster. Failures are added to `attempts`.
 async fn reach(
     quinn: &quinn::Endpoint,
     options: &JoinOptions,
@@ -182,7 +184,7 @@ async fn try_seed(options: &JoinOptions, seed: SocketAddr, (connection, anchors)
     };
     connection.close(VarInt::from_u32(0), b"DONE: the join was answered");
     match response {
-        // It is about this control node or this moment, and not about the join.
+        // The rejection is temporary or specific to this control node, so another seed may succeed.
         JoinResponse::Refused(refusal) if refusal.code.kind().may_help_elsewhere() => {
             Err(SeedFailure::Later(refusal).into())
         }
@@ -191,7 +193,7 @@ async fn try_seed(options: &JoinOptions, seed: SocketAddr, (connection, anchors)
     }
 }
 
-/// Dials a seed; succeeds only with a control node whose authority has the fingerprint.
+/// Dials a seed. Succeeds only if it is a control node whose authority matches the fingerprint.
 async fn dial(
     quinn: &quinn::Endpoint,
     options: &JoinOptions,
@@ -216,7 +218,7 @@ async fn dial(
     }
 }
 
-/// Proves the claim on this connection.
+/// Sends the request with its proof and returns the response.
 async fn ask(connection: &quinn::Connection, options: &JoinOptions) -> Result<JoinResponse, SeedFailure> {
     let request = options.claim.request(&exporter(connection, PROOF_LABEL, &[]));
     let answer =
@@ -227,7 +229,8 @@ async fn ask(connection: &quinn::Connection, options: &JoinOptions) -> Result<Jo
     codec::decode(&answer).map_err(|error| SeedFailure::Malformed(error.to_string()))
 }
 
-/// Accepts a welcome only with a valid certificate: by the authorities that came with it, for this key and node.
+/// Accepts a welcome only if its certificate is valid under the authorities that came with it, and is for this key and
+/// node.
 fn check_welcome(
     welcome: JoinResponse,
     options: &JoinOptions,
@@ -245,7 +248,7 @@ fn check_welcome(
     let links: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
     let verified = anchors.verify_chain(&links, options.clock.wall()).map_err(|error| unfit(&error.to_string()))?;
     let found = verified.get();
-    // A control node certifies that role itself, once it is promoted.
+    // A node certifies its own `control` role after it has been promoted.
     let certified: BTreeSet<Role> = roles.iter().copied().filter(|role| *role != Role::Control).collect();
     let same_node = found.node == node && options.claim.allows(node);
     if found.public != options.claim.public() || !same_node || found.roles != certified {

@@ -1,4 +1,5 @@
-//! What both ends of a lane are made of. Each end is one loop that tries every step and waits when none is ready.
+//! The building blocks shared by both ends of a lane. Each end is a single loop that polls every step and sleeps when
+//! none is ready.
 
 use std::{
     fmt,
@@ -19,30 +20,30 @@ use crate::{
     network::{TcpRead, TcpStream, TcpWrite},
 };
 
-/// The node of a lane. It is dropped with the lane.
+/// The lane's interface to the node that owns it. It is dropped with the lane.
 pub trait LaneOwner: Send + Sync {
-    /// What the flow's circuit knows of the relay.
+    /// The state of the relay, as the flow's circuit sees it.
     fn relay_state(&self) -> RelayState;
     /// Makes the circuit probe the relay.
     fn probe(&self);
-    /// The sender has given the connection up.
+    /// Reports that the sender has abandoned the TCP connection.
     fn disconnected(&self);
-    /// The flow has stood still for so long, since the lane was lost.
+    /// Reports that the flow stalled for `duration` because the lane was lost.
     fn stalled(&self, reason: LaneEnd, duration: Duration);
-    /// Asks for so much memory, and returns what the lane gets.
+    /// Requests `bytes` of buffer memory and returns the amount granted.
     fn resize(&self, bytes: usize) -> usize;
-    /// Counts bytes of the application.
+    /// Counts application bytes.
     fn count(&self, bytes: usize);
-    /// The sender ends the lane. Another reason follows if it is lost before all has arrived.
+    /// Reports why the sender is ending the lane. It is called again if the lane is lost before all data has arrived.
     fn ends(&mut self, reason: LaneEnd);
 
-    /// How the small messages to the same node have fared.
+    /// Delay statistics for the small messages to the same node.
     #[doc(hidden)]
     fn messages(&self) -> Messages {
         Messages::default()
     }
 
-    /// The present round trip through the relay.
+    /// The current round-trip time through the relay.
     #[doc(hidden)]
     fn round_trip(&self) -> Option<Duration> {
         None
@@ -61,9 +62,9 @@ pub trait LaneOwner: Send + Sync {
     }
 }
 
-/// One end of a lane that its relay has joined with the other.
+/// One end of a lane that the relay has connected to the other end.
 pub struct Lane {
-    /// The connection to the relay, until it is given up.
+    /// The connection to the relay, or `None` once it has been abandoned.
     pub(super) tcp: Option<TcpStream>,
     pub(super) control: ControlStream,
     pub(super) key: LaneKey,
@@ -81,7 +82,8 @@ impl fmt::Debug for Lane {
 }
 
 impl Lane {
-    /// A lane with its control stream, which is one of `circuit`. In a box: every flow has room for one, and few have one.
+    /// Creates a lane whose control stream belongs to `circuit`. It is boxed because every flow reserves space for a
+    /// lane, but few have one.
     pub fn new(
         tcp: TcpStream,
         circuit: &quinn::Connection,
@@ -96,7 +98,7 @@ impl Lane {
         Box::new(Self { tcp: Some(tcp), control, key, round_trip, clock, owner, charge, timer: None })
     }
 
-    /// Counts so much of the lane's memory against the budget.
+    /// Charges `bytes` of the lane's memory to the budget.
     pub(super) fn note_memory(&mut self, bytes: usize) {
         if let Some(charge) = &mut self.charge {
             charge.set(bytes as u64);
@@ -109,7 +111,8 @@ impl Lane {
         }
     }
 
-    /// Ready once `due` has come. A timer that is too early is left running, since setting one costs a system call.
+    /// Returns `Ready` once `due` is reached. A timer that would fire too early is left running, because resetting it
+    /// costs a system call.
     pub(super) fn poll_due(&mut self, context: &mut Context<'_>, due: MonotonicTime) -> Poll<()> {
         if due == MonotonicTime::NEVER {
             return Poll::Pending;
@@ -133,12 +136,12 @@ impl Drop for Lane {
     }
 }
 
-/// Why the flow of a lane cannot go on.
+/// Why a lane's flow cannot continue.
 #[derive(Debug)]
 pub(crate) enum LaneError {
     /// The application's connection has failed.
     Application(ErrorKind),
-    /// The other end has given the flow up, or has broken the protocol.
+    /// The other end aborted the flow or violated the protocol.
     Peer,
     /// The circuit has ended.
     Circuit(quinn::ReadError),
@@ -150,11 +153,11 @@ impl From<Violation> for LaneError {
     }
 }
 
-/// A step of an end: ready if it has done something.
+/// The result of one step of a lane end. `Ready` means that the step made progress.
 pub(super) type Step = Poll<Result<(), LaneError>>;
 
-/// Ends a round of steps, which has moved at most one record. It yields, so that the runtime looks for packets before
-/// the next round. Four rounds in a row doubled the round trip of small messages beside the lane.
+/// Ends a round of steps, which has moved at most one record. It yields so that the runtime polls for packets before
+/// the next round. Running four rounds in a row doubled the round-trip time of small messages next to the lane.
 pub(super) fn end_round<T>(
     context: &mut Context<'_>,
     has_progressed: bool,
@@ -166,7 +169,7 @@ pub(super) fn end_round<T>(
     outcome.map_or(Poll::Pending, |outcome| Poll::Ready(Ok(outcome)))
 }
 
-/// What has come of a message of fixed length.
+/// A partially received fixed-length message.
 pub(super) struct Partial<const N: usize> {
     bytes: [u8; N],
     filled: usize,
@@ -177,7 +180,7 @@ impl<const N: usize> Partial<N> {
         Self { bytes: [0; N], filled: 0 }
     }
 
-    /// The next message; nothing if its source ends before.
+    /// Reads the next message. Returns `None` if the source ends first.
     pub(super) fn poll<E>(
         &mut self,
         mut read: impl FnMut(&mut [u8]) -> Poll<Result<usize, E>>,
@@ -193,7 +196,7 @@ impl<const N: usize> Partial<N> {
     }
 }
 
-/// The stream of the circuit on which the two ends talk.
+/// The circuit stream that carries the lane's control messages.
 pub(super) struct ControlStream {
     send: SendStream,
     recv: RecvStream,
@@ -213,13 +216,13 @@ impl ControlStream {
         self.unsent.is_empty()
     }
 
-    /// Writes some of the queued messages; pending if there are none.
+    /// Writes some of the queued messages. Returns `Pending` if there are none.
     pub(super) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.is_flushed() {
             return Poll::Pending;
         }
-        // A write error is ignored, because a peer that has all it needs stops reading. Its messages show whether it
-        // has.
+        // Ignore write errors, because a peer that has everything it needs stops reading. Its messages show whether
+        // that is the case.
         let written = ready!(Pin::new(&mut self.send).poll_write(context, &self.unsent));
         self.unsent.drain(..written.unwrap_or(self.unsent.len()));
         Poll::Ready(())
@@ -230,7 +233,7 @@ impl ControlStream {
         Poll::Ready(Ok(Message::decode(bytes.ok_or(LaneError::Peer)?)?))
     }
 
-    /// Writes records, behind the last message.
+    /// Writes records, after all queued messages.
     pub(super) fn poll_write(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize, LaneError>> {
         if !self.is_flushed() {
             return Poll::Pending;
@@ -253,7 +256,7 @@ pub(super) fn poll_read(read: &mut dyn TcpRead, context: &mut Context<'_>, room:
     }
 }
 
-/// Writes at least one byte; pending if there is none to write.
+/// Writes at least one byte. Returns `Pending` if `bytes` is empty.
 pub(super) fn poll_write(write: &mut dyn TcpWrite, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
     if bytes.is_empty() {
         return Poll::Pending;

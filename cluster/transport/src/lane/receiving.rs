@@ -1,4 +1,4 @@
-//! The receiving end of a lane: how it finds its flow, and carries out what its [`Receiver`] decides.
+//! The receiving end of a lane. It hands the lane to its flow and carries out the decisions of the [`Receiver`].
 
 use std::{
     future::poll_fn,
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::network::TcpWrite;
 
-/// Where the next lane waits for its flow. Clones are the same.
+/// Holds the next incoming lane until its flow takes it. Clones share the same slot.
 #[derive(Clone, Debug, Default)]
 pub struct LaneSlot(Arc<Mutex<Slot>>);
 
@@ -32,7 +32,7 @@ struct Slot {
     flow: Option<Waker>,
 }
 
-/// The right to fill a slot, until it is dropped.
+/// A reservation of a slot, which is released on drop.
 #[derive(Debug)]
 pub struct ReservedSlot(LaneSlot);
 
@@ -41,7 +41,7 @@ impl LaneSlot {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nothing while another lane is being opened for the flow, or waits for it.
+    /// Reserves the slot. Returns `None` while another lane is being opened for the flow or is waiting in the slot.
     pub fn reserve(&self) -> Option<ReservedSlot> {
         let mut slot = self.lock();
         let is_free = slot.lane.is_none() && !slot.is_reserved;
@@ -73,7 +73,7 @@ impl Drop for ReservedSlot {
     }
 }
 
-/// The lanes of a flow, one after the other, as it waits for them while it reads its stream.
+/// The sequence of a flow's incoming lanes, which the flow polls while it reads its stream.
 #[derive(Default)]
 pub(crate) struct LaneQueue {
     next: Option<Box<Lane>>,
@@ -81,14 +81,14 @@ pub(crate) struct LaneQueue {
 }
 
 impl LaneQueue {
-    /// The lane on which the flow goes on at this offset, once it does.
+    /// Returns the next lane once the sender has announced that it starts at `offset`.
     pub(crate) fn poll_at(&mut self, context: &mut Context<'_>, slot: &LaneSlot, offset: u64) -> Poll<Box<Lane>> {
         while self.begin.is_none() {
             match &mut self.next {
                 None => self.next = Some(ready!(slot.poll_take(context))),
                 Some(lane) => match ready!(lane.control.poll_message(context)) {
                     Ok(Message::Begin(begin)) => self.begin = Some(begin),
-                    // The other end has not needed it.
+                    // The other end did not need this lane.
                     _ => self.next = None,
                 },
             }
@@ -97,26 +97,26 @@ impl LaneQueue {
     }
 }
 
-/// What a lane writes its bytes to.
+/// The destination of a lane's data.
 pub(crate) trait LaneOutlet: TcpWrite {
-    /// The sender has said where the lane ends, and may go on on the flow's stream.
+    /// Called when the sender has announced the lane's end offset, after which it may continue on the flow's stream.
     fn note_lane_ends(&mut self) {}
 }
 
-/// A lane that receives.
+/// The receiving end of a lane.
 pub(crate) struct Receiving {
     lane: Box<Lane>,
     receiver: Receiver,
     effects: Vec<Effect>,
     records: RecordReader,
-    /// The rest of the acknowledgement that is being written.
+    /// The unwritten remainder of the current acknowledgment.
     ack: Vec<u8>,
-    /// The next one; a newer one replaces it.
+    /// The next offset to acknowledge. A newer offset replaces it.
     next_ack: Option<u64>,
 }
 
 impl Receiving {
-    /// For what the application gets from `offset` on.
+    /// Creates a receiver for the flow's data from `offset` on.
     pub(crate) fn new(mut lane: Box<Lane>, offset: u64) -> Box<Self> {
         lane.note_memory(LANE_RECEIVE_BYTES);
         let mut effects = Vec::new();
@@ -124,7 +124,7 @@ impl Receiving {
         Box::new(Self { lane, receiver, effects, records: RecordReader::default(), ack: Vec::new(), next_ack: None })
     }
 
-    /// Gives the application all that the lane carries. `count` is told of each part.
+    /// Writes all of the lane's data to the application. `count` is called with the size of each write.
     pub(crate) async fn carry(&mut self, write: &mut dyn LaneOutlet, count: impl Fn(usize)) -> Result<(), LaneError> {
         self.apply();
         poll_fn(|context| {
@@ -187,7 +187,7 @@ impl Receiving {
         count: impl Fn(usize),
     ) -> Step {
         if self.records.content().is_empty() {
-            // While there is nothing to write, a reset would go unnoticed.
+            // Watch for a reset, which would otherwise go unnoticed while there is nothing to write.
             return write.poll_closed(context).map(|()| Err(LaneError::Application(ErrorKind::ConnectionReset)));
         }
         let written = ready!(poll_write(write, context, self.records.content()));
@@ -232,7 +232,7 @@ impl Receiving {
         }
     }
 
-    /// Does what a mutation wants, if one is on.
+    /// Performs any injected fault that is enabled.
     fn misbehave(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) {
         use crate::mutation::{acknowledges_early, trusts_lane_ends};
         if trusts_lane_ends() && self.receiver.source() == Source::None && !self.receiver.is_complete() {

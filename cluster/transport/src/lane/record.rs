@@ -1,5 +1,7 @@
-//! What travels on a lane. A record is its content's length, a tag, and the encrypted content; an acknowledgement is an
-//! offset and a tag. The offset in the flow is the nonce, so a record opens only at its own place.
+//! The wire format of a lane.
+//!
+//! A record consists of the content length, an authentication tag and the encrypted content. An acknowledgment consists
+//! of an offset and a tag. The flow offset is the nonce, so a record decrypts only at its own position.
 
 use std::{fmt, ops::Range};
 
@@ -9,26 +11,26 @@ use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;
 
-/// Everything of a record before its content.
+/// The size of a record's header, which precedes the content.
 pub const HEADER_BYTES: usize = LENGTH_BYTES + TAG_BYTES;
 
-/// The longest record.
+/// The maximum size of a record.
 pub(super) const RECORD_BYTES_MAX: usize = HEADER_BYTES + LANE_RECORD_BYTES_MAX;
 
-/// The length of an acknowledgement.
+/// The size of an acknowledgment.
 pub const ACK_BYTES: usize = 8 + TAG_BYTES;
 
-/// The label of the exporter that secrets come from.
+/// The TLS exporter label for lane secrets.
 const SECRET_LABEL: &[u8] = b"EXPORTER-postroad-lane";
 
-/// Each 64 GiB of a flow have a key of their own: AES-GCM keeps its margin up to some 360 GB (RFC 8446, 5.5).
+/// The key changes every 64 GiB of a flow. AES-GCM keeps its safety margin up to about 360 GB (RFC 8446, 5.5).
 const KEY_OFFSET_BITS: u32 = 36;
 
-/// Bytes that the other end has not sealed, or not for this place.
+/// The data failed authentication: it did not come from the other end, or belongs at a different offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forged;
 
-/// What is sealed; part of the nonce.
+/// The type of a sealed message, which is part of the nonce.
 #[derive(Clone, Copy)]
 enum Kind {
     Record,
@@ -42,7 +44,8 @@ fn nonce(kind: Kind, offset: u64) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
-/// The length of the record that these bytes begin with, header and all; nothing while they are too few to tell.
+/// Returns the total length of the record at the start of `bytes`, including its header, or `None` if more bytes are
+/// needed.
 pub fn record_length(bytes: &[u8]) -> Result<Option<usize>, Forged> {
     match bytes.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
         None => Ok(None),
@@ -54,7 +57,7 @@ pub fn record_length(bytes: &[u8]) -> Result<Option<usize>, Forged> {
 /// The keys of one lane, which only its two ends know.
 pub struct LaneKey {
     secret: ring::hkdf::Prk,
-    /// The one that was used last, and its number.
+    /// The most recently used key and its number.
     current: Option<(u64, LessSafeKey)>,
 }
 
@@ -65,7 +68,8 @@ impl fmt::Debug for LaneKey {
 }
 
 impl LaneKey {
-    /// Those of the lane with this control stream. QUIC uses no stream's number twice, so no two lanes share a key.
+    /// Derives the keys for the lane with this control stream. QUIC never reuses a stream ID, so no two lanes share a
+    /// key.
     pub(super) fn new(circuit: &quinn::Connection, stream: u64) -> Self {
         let mut secret = [0; 32];
         circuit
@@ -74,7 +78,7 @@ impl LaneKey {
         Self::of_secret(&secret)
     }
 
-    /// Those that come from a random secret.
+    /// Derives the keys from a random secret.
     pub fn of_secret(secret: &[u8; 32]) -> Self {
         Self { secret: ring::hkdf::Prk::new_less_safe(ring::hkdf::HKDF_SHA256, secret), current: None }
     }
@@ -101,14 +105,15 @@ impl LaneKey {
         opened.map(drop).map_err(|_| Forged)
     }
 
-    /// Makes a record of the content at `offset`, which is behind the room for its header. The tag covers the length.
+    /// Encrypts a record in place for the flow offset `offset`. `record` must start with space for the header, followed
+    /// by the content. The tag also covers the length.
     pub fn seal(&mut self, offset: u64, record: &mut [u8]) {
         let (header, content) = record.split_at_mut(HEADER_BYTES);
         header[..LENGTH_BYTES].copy_from_slice(&(content.len() as u32).to_be_bytes());
         self.encrypt(Kind::Record, offset, content, &mut header[LENGTH_BYTES..]);
     }
 
-    /// The acknowledgement of everything before `offset`.
+    /// Builds the acknowledgment for everything before `offset`.
     pub fn seal_ack(&mut self, offset: u64) -> [u8; ACK_BYTES] {
         let mut ack = [0; ACK_BYTES];
         ack[..8].copy_from_slice(&offset.to_be_bytes());
@@ -116,7 +121,7 @@ impl LaneKey {
         ack
     }
 
-    /// The offset that an acknowledgement names.
+    /// Authenticates an acknowledgment and returns its offset.
     pub fn open_ack(&mut self, ack: &[u8; ACK_BYTES]) -> Result<u64, Forged> {
         let (offset, tag) = ack.split_first_chunk().ok_or(Forged)?;
         let offset = u64::from_be_bytes(*offset);
@@ -124,12 +129,12 @@ impl LaneKey {
     }
 }
 
-/// Makes records of bytes that come in any pieces, and opens them where they are.
+/// Reassembles records from a byte stream and decrypts them in place.
 pub struct RecordReader {
     buffer: Box<[u8]>,
-    /// What is opened and not taken.
+    /// The decrypted content that has not been consumed.
     content: Range<usize>,
-    /// What has come of further records.
+    /// The received bytes of later records.
     sealed: Range<usize>,
 }
 
@@ -146,8 +151,8 @@ impl Default for RecordReader {
 }
 
 impl RecordReader {
-    /// Opens the next record, which belongs at `offset`, and returns the length of its content; nothing until all of it
-    /// has come. The content of the last one must have been taken.
+    /// Decrypts the next record, which must belong at `offset`, and returns the length of its content. Returns `None`
+    /// until the record is complete. The previous record's content must have been consumed.
     pub fn open(&mut self, key: &mut LaneKey, offset: u64) -> Result<Option<usize>, Forged> {
         let sealed = &mut self.buffer[self.sealed.clone()];
         let Some(record) = record_length(sealed)?.and_then(|length| sealed.get_mut(..length)) else { return Ok(None) };
@@ -163,8 +168,8 @@ impl RecordReader {
         record_length(&self.buffer[self.sealed.clone()]).ok()?
     }
 
-    /// Where the next bytes go, after [`RecordReader::open`] has found too few. Of a record that would begin in the
-    /// second half only the length is read, so no more than that is ever moved.
+    /// Returns the buffer to read into after [`RecordReader::open`] has asked for more bytes. For a record that would
+    /// start in the second half of the buffer, only the length field is read, so at most that field is ever moved.
     pub fn room(&mut self) -> &mut [u8] {
         if self.sealed.len() <= LENGTH_BYTES {
             self.buffer.copy_within(self.sealed.clone(), 0);
@@ -174,22 +179,22 @@ impl RecordReader {
         &mut self.buffer[self.sealed.end..record_end.max(RECORD_BYTES_MAX) + LENGTH_BYTES]
     }
 
-    /// So many bytes were put there.
+    /// Records that `bytes` were read into the buffer.
     pub const fn filled(&mut self, bytes: usize) {
         self.sealed.end += bytes;
     }
 
-    /// What is opened and not taken.
+    /// The decrypted content that has not been consumed.
     pub fn content(&self) -> &[u8] {
         &self.buffer[self.content.clone()]
     }
 
-    /// So much of it was taken.
+    /// Consumes `bytes` of the content.
     pub const fn taken(&mut self, bytes: usize) {
         self.content.start += bytes;
     }
 
-    /// Forgets what has come of further records.
+    /// Discards the received bytes of later records.
     pub(super) const fn discard_sealed(&mut self) {
         self.sealed.end = self.sealed.start;
     }

@@ -1,5 +1,5 @@
-//! The records that a sender keeps until they have arrived. They stay sealed and are sent again as they were, so no nonce
-//! is used for two contents.
+//! The sender's buffer of unacknowledged records. Records stay encrypted and are resent unchanged, so a nonce is never
+//! used for two different plaintexts.
 
 use std::collections::VecDeque;
 
@@ -13,49 +13,49 @@ use super::record::{HEADER_BYTES, LaneKey, record_length};
 /// The length of a block.
 const BLOCK_BYTES: usize = LANE_RECORD_BYTES_MAX;
 
-/// Records one behind the other, so that small ones take no more memory than they need.
+/// Records packed back to back, so that small records waste no memory.
 struct Block {
     bytes: Box<[u8]>,
     filled: usize,
     written: usize,
-    /// The offsets of their content in the flow.
+    /// The range of flow offsets that the block's records cover.
     begin: u64,
     end: u64,
 }
 
 pub(super) struct Ring {
     blocks: VecDeque<Block>,
-    /// Blocks that are kept for reuse, because fresh memory costs as much time as filling it.
+    /// Blocks kept for reuse, because allocating fresh memory takes as long as filling it.
     spare: Vec<Box<[u8]>>,
     blocks_max: usize,
     end: u64,
 }
 
 impl Ring {
-    /// The smallest one, for records from `offset` on.
+    /// Creates a ring of the minimum size for records from `offset` on.
     pub(super) const fn new(offset: u64) -> Self {
         let blocks_max = LANE_WINDOW_BYTES_MIN / BLOCK_BYTES;
         Self { blocks: VecDeque::new(), spare: Vec::new(), blocks_max, end: offset }
     }
 
-    /// The memory that its records take.
+    /// The memory in blocks that hold records.
     pub(super) fn used_bytes(&self) -> usize {
         self.blocks.len() * BLOCK_BYTES
     }
 
-    /// The memory that it has beyond the bytes under way, which their flows have counted already.
+    /// The ring's memory minus the bytes in flight, which their flows have already charged to the budget.
     pub(super) fn unfilled_bytes(&self) -> usize {
         let held = self.blocks.front().map_or(0, |first| self.end - first.begin);
         self.used_bytes() + self.spare.len() * BLOCK_BYTES - held as usize
     }
 
-    /// Takes no records beyond so much memory.
+    /// Limits the ring to `bytes` of memory. It accepts no new records beyond that.
     pub(super) fn resize(&mut self, bytes: usize) {
         self.blocks_max = bytes / BLOCK_BYTES;
         self.spare.truncate(self.blocks_max.saturating_sub(self.blocks.len()));
     }
 
-    /// Where the content of the next record goes, up to so many bytes; nothing if the ring is full.
+    /// Returns up to `bytes_max` bytes of space for the next record's content, or `None` if the ring is full.
     pub(super) fn room(&mut self, bytes_max: usize) -> Option<&mut [u8]> {
         if self.blocks.back().is_none_or(|block| block.filled + LANE_RECORD_BYTES_MIN > BLOCK_BYTES) {
             if self.blocks.len() >= self.blocks_max {
@@ -69,7 +69,7 @@ impl Ring {
         Some(&mut block.bytes[start..BLOCK_BYTES.min(start + bytes_max)])
     }
 
-    /// Makes a record of so many bytes that were put there.
+    /// Encrypts the `bytes` that were written to that space as a record.
     pub(super) fn seal(&mut self, key: &mut LaneKey, bytes: usize) {
         let block = self.blocks.back_mut().expect("the room was in a block");
         key.seal(self.end, &mut block.bytes[block.filled..][..HEADER_BYTES + bytes]);
@@ -84,21 +84,21 @@ impl Ring {
         block.map_or(&[], |block| &block.bytes[block.written..block.filled])
     }
 
-    /// So many of them were written.
+    /// Marks `bytes` as written.
     pub(super) fn written(&mut self, bytes: usize) {
         if let Some(block) = self.blocks.iter_mut().find(|block| block.written < block.filled) {
             block.written += bytes;
         }
     }
 
-    /// Everything before `offset` has arrived.
+    /// Frees the blocks that end at or before `offset`, which has been acknowledged.
     pub(super) fn release(&mut self, offset: u64) {
         while let Some(block) = self.blocks.pop_front_if(|block| block.end <= offset) {
             self.spare.push(block.bytes);
         }
     }
 
-    /// Everything from `offset` on is to be written again. A record must begin there.
+    /// Marks everything from `offset` on as unwritten, so that it is resent. A record must start at `offset`.
     pub(super) fn rewind(&mut self, offset: u64) -> Result<(), Violation> {
         self.release(offset);
         for block in &mut self.blocks {
@@ -125,7 +125,7 @@ mod tests {
         LaneKey::of_secret(&[7; 32])
     }
 
-    /// Moves up to so many bytes in pieces, and appends the content of whole records to what has `arrived`.
+    /// Transfers up to `bytes` in chunks of `piece`, and appends the content of each complete record to `arrived`.
     fn transfer(ring: &mut Ring, reader: &mut RecordReader, mut bytes: usize, piece: usize, arrived: &mut Vec<u8>) {
         let mut key = key();
         while bytes > 0 && !ring.unwritten().is_empty() {

@@ -1,4 +1,4 @@
-//! The sending end of a lane: carries out what its [`Sender`] decides.
+//! The sending end of a lane, which carries out the decisions of the [`Sender`].
 
 use std::{
     future::poll_fn,
@@ -17,15 +17,15 @@ use super::{
 };
 use crate::{credit::Charge, network::TcpRead};
 
-/// A lane that sends.
+/// The sending end of a lane.
 pub(crate) struct Sending {
     lane: Box<Lane>,
     sender: Sender,
     effects: Vec<Effect>,
     ring: Ring,
-    /// What has come of the next acknowledgement; nothing once no more can come.
+    /// The partially received next acknowledgment, or `None` once no more can arrive.
     ack: Option<Partial<ACK_BYTES>>,
-    /// Whether the ring is written to the control stream, which is all that is left to do.
+    /// Whether the ring is being resent on the control stream, which is the lane's final step.
     resends: bool,
     pub(super) is_trunk: bool,
     /// How many small messages the flows had sent to the peer at the last tick.
@@ -33,7 +33,7 @@ pub(crate) struct Sending {
 }
 
 impl Sending {
-    /// For what the application writes from `offset` on.
+    /// Creates a sender for the flow's data from `offset` on.
     pub(crate) fn new(lane: Box<Lane>, offset: u64, after_bytes: u64) -> Box<Self> {
         let mut effects = Vec::new();
         let mut sender = Sender::new(lane.clock.now(), offset, lane.round_trip, after_bytes, &mut effects);
@@ -52,7 +52,8 @@ impl Sending {
         })
     }
 
-    /// Sends what the application writes, until the flow is to go on on its stream. `count` is told of each part.
+    /// Sends the application's data until the flow should return to its stream. `count` is called with the size of each
+    /// read.
     pub(crate) async fn carry(&mut self, read: &mut dyn TcpRead, count: impl Fn(usize)) -> Result<LaneEnd, LaneError> {
         self.apply()?;
         poll_fn(|context| {
@@ -62,7 +63,7 @@ impl Sending {
         .await
     }
 
-    /// Completes once all that it has taken has arrived, or was handed to the circuit.
+    /// Waits until all data that the lane accepted has arrived or has been handed to the circuit.
     pub(crate) async fn finish(mut self: Box<Self>) -> Result<(), LaneError> {
         poll_fn(|context| {
             let has_progressed = self.round(context)?;
@@ -87,7 +88,7 @@ impl Sending {
     }
 
     fn read_application(&mut self, context: &mut Context<'_>, read: &mut dyn TcpRead, count: impl Fn(usize)) -> Step {
-        // What is read is written at once, while it is in the processor's cache.
+        // Read only when the ring is flushed, so that data is written while it is still in the CPU cache.
         let bytes_max = self.sender.record_bytes().filter(|_| self.ring.unwritten().is_empty());
         let Some(room) = bytes_max.and_then(|bytes_max| self.ring.room(bytes_max)) else { return Poll::Pending };
         let bytes = ready!(poll_read(read, context, room)).map_err(|error| LaneError::Application(error.kind()))?;
@@ -117,7 +118,7 @@ impl Sending {
             return self.on(Event::Acknowledged(offset));
         }
         self.ack = None;
-        // A receiver that has everything resets the connection, which may be quicker than its message.
+        // A receiver that has everything resets the connection, and the reset may arrive before its control message.
         if self.sender.end().is_some() { Poll::Ready(Ok(())) } else { self.on(Event::Broken) }
     }
 
@@ -140,8 +141,8 @@ impl Sending {
         self.on(Event::Tick(self.lane.owner.relay_state()))
     }
 
-    /// Notices of credit are small packets too. The lane makes room only while applications send messages, or it would
-    /// shrink for the notices of its own flow.
+    /// Updates the small-message statistics, but only while applications are sending messages. Credit notices are small
+    /// packets too, and the lane would otherwise shrink to make way for its own flow's notices.
     fn count_messages(&mut self) {
         let sent_messages = self.lane.charge.as_ref().map(Charge::sent_messages);
         if sent_messages.is_none() || sent_messages != self.sent_messages {

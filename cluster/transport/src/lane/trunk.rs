@@ -1,8 +1,9 @@
-//! The I/O of trunks, whose protocol [`postroad_cluster::relays::lane::trunk`] describes. A *piece* is one large read
-//! of a flow that travels on a trunk.
+//! The I/O for trunks, which are lanes shared by the flows of a circuit. [`postroad_cluster::relays::lane::trunk`]
+//! describes the protocol. A *piece* is one large read of a flow that travels on a trunk.
 //!
-//! - `outbox`: the pieces that wait for the lane; `inbox`: those that wait for their application
-//! - `sorter`: takes the lane's bytes apart into pieces
+//! - `outbox`: the pieces that are waiting to be sent on the lane
+//! - `inbox`: the pieces that are waiting for their application
+//! - `sorter`: splits the lane's data into pieces
 
 mod inbox;
 mod outbox;
@@ -21,14 +22,14 @@ use crate::network::TcpWrite as _;
 
 /// The flows of a trunk's circuit.
 pub trait TrunkFlows: Send + Sync + 'static {
-    /// Calls `act` with the pieces of the flow on a stream, unless that has ended or cannot have begun. Wakes the flow if `act`
-    /// returns true.
+    /// Calls `act` with the pieces of the flow on `stream`, unless that flow has ended or cannot have started yet.
+    /// Wakes the flow if `act` returns true.
     fn with(&self, stream: u64, act: &mut dyn FnMut(&FlowPieces) -> bool);
-    /// The streams of all flows.
+    /// The stream IDs of all flows.
     fn streams(&self) -> Vec<u64>;
 }
 
-/// Whether the other end takes a trunk on this stream.
+/// Whether the other end accepts a trunk on this stream.
 pub async fn is_accepted(recv: &mut RecvStream) -> bool {
     matches!(read_notice(recv).await, Ok(Some(Notice::Arrived(0))))
 }
@@ -70,7 +71,7 @@ pub async fn send(
                 }),
             }
         }
-        // Ends the other half too, which has nothing left to do unless the receiver has failed.
+        // Return an error to stop the other half too. It has nothing left to do unless the receiver failed.
         Err::<(), _>(LaneError::Peer)
     };
     let _ = tokio::try_join!(biased; pieces, notices);
@@ -78,7 +79,8 @@ pub async fn send(
     outbox.is_settled()
 }
 
-/// Gives the flows their pieces until the sender has finished. If anything fails, the sender finds pieces missing.
+/// Dispatches pieces to their flows until the sender has finished. After a failure, the sender detects that pieces are
+/// missing.
 pub async fn receive(
     slot: &LaneSlot,
     (mut send, mut recv): (SendStream, RecvStream),
@@ -101,7 +103,7 @@ pub async fn receive(
         let lane = tokio::select! {
             biased;
             lane = poll_fn(|context| queue.poll_at(context, slot, 0)) => lane,
-            // The sender has got no lane.
+            // The sender could not open a lane.
             _ = recv.read_chunk(1, true) => return Err(LaneError::Peer),
         };
         Receiving::new(lane, 0).carry(&mut sorter, |_| {}).await?;

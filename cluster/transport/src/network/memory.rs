@@ -1,4 +1,4 @@
-//! A connection within the process, for a flow whose application has no socket.
+//! An in-process connection, for flows whose application has no socket.
 
 use std::{
     collections::VecDeque,
@@ -16,7 +16,7 @@ use super::{TcpRead, TcpStream, TcpWrite};
 #[derive(Default)]
 struct Direction {
     bytes: VecDeque<u8>,
-    /// The size of the last read. A reader that asks for little is short of memory, so no more waits for it.
+    /// The size of the last read, which limits how much is buffered. A reader that asks for little is short of memory.
     wanted: Option<usize>,
     has_ended: bool,
     has_lost_reader: bool,
@@ -45,7 +45,7 @@ struct Half {
 struct Reader(Half);
 struct Writer(Half);
 
-/// Both ends of a new connection. An end that is dropped without a shutdown resets it.
+/// Creates both ends of a connection. Dropping an end without a shutdown resets the connection.
 #[must_use]
 pub fn pair() -> [TcpStream; 2] {
     let state = Arc::default();
@@ -59,7 +59,7 @@ impl Half {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Works on the direction, unless the connection was reset.
+    /// Runs `work` on the direction, unless the connection was reset.
     fn with<T>(&self, work: impl FnOnce(&mut Direction) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.lock();
         if state.is_reset {
@@ -76,7 +76,7 @@ fn wake(waker: &mut Option<Waker>) {
     }
 }
 
-/// Pending where nothing has come of the work.
+/// Converts `Ok(None)` to `Pending`.
 fn polled<T>(result: io::Result<Option<T>>) -> Poll<io::Result<T>> {
     result.transpose().map_or(Poll::Pending, Poll::Ready)
 }

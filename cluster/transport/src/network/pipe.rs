@@ -1,4 +1,4 @@
-//! Kernel pipes between two sockets, and their bounded pool.
+//! A bounded pool of kernel pipes, for zero-copy transfers between sockets.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ pub struct PipeEnds {
     pub drain: OwnedFd,
 }
 
-/// A borrowed pipe. If it is empty it returns to its pool when it is dropped; with bytes in it, it is closed.
+/// A borrowed pipe. When dropped, it returns to its pool if it is empty, and is closed otherwise.
 #[derive(Debug)]
 pub struct Pipe {
     /// `None` only during the drop.
@@ -35,12 +35,12 @@ impl Pipe {
         self.held
     }
 
-    /// Counts bytes that went in.
+    /// Records that `bytes` were written to the pipe.
     pub const fn filled(&mut self, bytes: usize) {
         self.held += bytes;
     }
 
-    /// Counts bytes that came out.
+    /// Records that `bytes` were read from the pipe.
     pub const fn drained(&mut self, bytes: usize) {
         self.held = self.held.saturating_sub(bytes);
     }
@@ -51,13 +51,13 @@ impl Drop for Pipe {
         let mut state = self.pool.lock();
         match self.ends.take() {
             Some(ends) if self.held == 0 => state.idle.push(ends),
-            // Bytes of another connection must never come out of it.
+            // Close a non-empty pipe, so that its data can never leak into another connection.
             _ => state.made -= 1,
         }
     }
 }
 
-/// Pipes that were created, at most so many; borrowed ones are not in `idle`.
+/// The idle pipes, and the number of existing pipes including borrowed ones.
 #[derive(Debug, Default)]
 struct State {
     idle: Vec<PipeEnds>,
@@ -76,19 +76,19 @@ impl Inner {
     }
 }
 
-/// A pool of pipes. Clones are the same pool.
+/// A pool of pipes. Clones share the same pool.
 #[derive(Clone, Debug)]
 pub struct PipePool(Arc<Inner>);
 
 impl PipePool {
-    /// A pool of at most `pipes_max` pipes, none created yet.
+    /// Creates an empty pool that holds at most `pipes_max` pipes.
     #[must_use]
     pub fn new(pipes_max: usize) -> Self {
         Self(Arc::new(Inner { pipes_max, state: Mutex::default() }))
     }
 
-    /// An empty pipe: a returned one, or a new one by `make`. `None` if all are borrowed or `make` fails, which it does
-    /// when descriptors are short.
+    /// Borrows an idle pipe, or creates one with `make`. Returns `None` if all pipes are in use or `make` fails, for
+    /// example because file descriptors are exhausted.
     pub fn take(&self, make: impl FnOnce() -> io::Result<PipeEnds>) -> Option<Pipe> {
         let mut state = self.0.lock();
         let ends = match state.idle.pop() {

@@ -1,5 +1,5 @@
-//! Connecting to a name that has several addresses, as in RFC 8305: an address that drops packets delays the next one only
-//! for a moment.
+//! Connects to a name with several addresses using Happy Eyeballs (RFC 8305), so that an address that drops packets
+//! delays the next attempt only briefly.
 
 use std::{
     future::{Future, poll_fn},
@@ -9,16 +9,17 @@ use std::{
     time::Duration,
 };
 
-/// How long an attempt has to itself before the next one starts beside it. RFC 8305 recommends this value.
+/// How long an attempt runs before the next one starts in parallel. RFC 8305 recommends this value.
 pub const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Starts `attempt` for one address after the other, and returns the first success. The other attempts are dropped.
+/// Starts `attempt` for each address in turn, and returns the first success. The other attempts are dropped.
 ///
-/// The next attempt starts when one has failed, or when the future of `pause` ends, which sleeps for the given time on the
-/// caller's clock. The caller bounds the whole wait.
+/// The next attempt starts when one fails or when the `pause` future completes. `pause` sleeps for the given time on
+/// the caller's clock. The caller must enforce an overall timeout.
 ///
 /// # Errors
-/// When all have failed: the error of the first address, which the resolver prefers. `None` if there is no address.
+/// If all attempts fail, returns the error of the first address, which the resolver prefers. Returns `None` if there
+/// are no addresses.
 pub async fn race<T, E, A, P>(
     addresses: &[SocketAddr],
     mut pause: impl FnMut(Duration) -> P,
@@ -28,7 +29,7 @@ where
     A: Future<Output = Result<T, E>>,
     P: Future<Output = ()>,
 {
-    // Most names have one address, and many connections are short: they pay for no timer.
+    // Most names have one address and many connections are short, so avoid the cost of a timer in that case.
     if let [only] = addresses {
         return attempt(*only).await.map_err(Some);
     }
@@ -68,7 +69,8 @@ where
     .await
 }
 
-/// The resolver's order within each family, with the families taking turns: a host often lacks a whole family.
+/// Interleaves IPv4 and IPv6 addresses, keeping the resolver's order within each family. Hosts often have no
+/// connectivity for one whole family.
 fn alternate_families(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     let prefers_v4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     let mut counts = [0_usize; 2];
@@ -90,7 +92,8 @@ mod tests {
 
     use super::*;
 
-    /// Each address answers after its milliseconds, with success or not. The result has the port of the address and the time.
+    /// Each address succeeds or fails after the given milliseconds. Returns the port of the chosen address and the
+    /// elapsed time.
     async fn run(answers: &[(u64, bool)]) -> (Result<u16, Option<u16>>, u128) {
         let addresses: Vec<_> = (0..answers.len()).map(|port| SocketAddr::from(([10, 0, 0, 1], port as u16))).collect();
         let began = Instant::now();

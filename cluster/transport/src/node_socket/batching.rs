@@ -1,19 +1,19 @@
-//! Datagrams that wait for more of their circuit while a driver runs: quinn hands out ten at a time, and one send of
-//! many costs the same.
+//! Batches a circuit's datagrams while its quinn driver runs. quinn emits at most ten at a time, but a larger send
+//! costs the same.
 
 use std::{cell::RefCell, sync::Arc};
 
 use super::circuit::SocketCircuit;
 
-/// The circuit whose datagrams this thread holds back.
+/// The circuit whose datagrams this thread is batching.
 #[derive(Default)]
 enum Holder {
-    /// No driver runs.
+    /// No driver is running.
     #[default]
     None,
-    /// A driver runs and has sent nothing.
+    /// A driver is running and has not sent anything yet.
     Driver,
-    /// The driver that runs has sent for this circuit.
+    /// The running driver has sent datagrams for this circuit.
     Circuit(Arc<SocketCircuit>),
 }
 
@@ -21,7 +21,7 @@ thread_local! {
     static HOLDER: RefCell<Holder> = const { RefCell::new(Holder::None) };
 }
 
-/// Sends what was held back when it is dropped, also if the driver panics.
+/// Flushes the batch when dropped, even if the driver panics.
 struct Sends;
 
 impl Drop for Sends {
@@ -32,15 +32,15 @@ impl Drop for Sends {
     }
 }
 
-/// Runs a driver, and then sends what it left.
+/// Runs a driver and then flushes its batch.
 pub(crate) fn run_batched<T>(run: impl FnOnce() -> T) -> T {
     HOLDER.set(Holder::Driver);
     let _sends = Sends;
     run()
 }
 
-/// Whether a circuit may hold back its datagrams until the driver that runs on this thread has finished. A driver
-/// serves one circuit; those of another one are sent at once.
+/// Whether a circuit may hold its datagrams until the driver on this thread has finished. A driver serves one circuit,
+/// so datagrams of any other circuit are sent immediately.
 pub(super) fn can_batch(circuit: &Arc<SocketCircuit>) -> bool {
     HOLDER.with_borrow_mut(|holder| match holder {
         Holder::None => false,

@@ -1,4 +1,4 @@
-//! One circuit inside a node's socket: its behavior, its channels' tokens, its resend buffer, and what it sends.
+//! The state of one circuit in a node's socket: its behavior, channel tokens, resend buffer and send path.
 
 mod path;
 
@@ -33,7 +33,7 @@ use crate::{
     packet::{HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey},
 };
 
-/// The relay number of a path without a relay.
+/// The sentinel relay ID for a path without a relay.
 const NO_RELAY: u64 = u64::MAX;
 
 /// One circuit.
@@ -43,16 +43,16 @@ pub(super) struct SocketCircuit {
     index: u64,
     address: SocketAddr,
     feedback: Arc<CongestionFeedback>,
-    /// Whether a tick is scheduled for what was sent.
+    /// Whether a tick is scheduled to follow up on sent packets.
     ticking: AtomicBool,
-    /// Whether its connection has ended. Nothing acknowledges the last packets then, which is no reason to probe.
+    /// Whether the connection is closed. Its last packets are never acknowledged, which must not trigger probes.
     closed: AtomicBool,
-    /// The current path, for receivers: only packets of another one take the lock.
+    /// A lock-free copy of the current path, so that only packets from a different path take the lock.
     generation: AtomicU64,
     relay: AtomicU64,
     received: AtomicU64,
     received_bytes: AtomicU64,
-    /// When a removed circuit is gone for good.
+    /// When a removed circuit stops lingering and is deleted.
     leaves: AtomicU64,
     quic: Mutex<Option<Arc<dyn QuicCounters>>>,
     inner: Mutex<Inner>,
@@ -154,12 +154,12 @@ impl SocketCircuit {
 
     pub(super) fn disconnect(&self) {
         self.closed.store(true, Ordering::Release);
-        // Dropped after the lock: it may be the last handle of the connection.
+        // Drop this after releasing the lock, because it may be the last handle to the connection.
         let counters = self.quic.lock().unwrap_or_else(PoisonError::into_inner).take();
         drop(counters);
     }
 
-    /// The circuit is removed; its connection's driver may still send its last packets.
+    /// Marks the circuit as removed. It lingers so that the connection's driver can still send its last packets.
     pub(super) fn leave(&self) {
         let at = self.common.clock.now().saturating_add(CIRCUIT_LINGER);
         self.leaves.store(at.0, Ordering::Release);
@@ -171,7 +171,7 @@ impl SocketCircuit {
         self.leaves.load(Ordering::Acquire) != MonotonicTime::NEVER.0
     }
 
-    /// Whether the time for last packets is over.
+    /// Whether the linger period is over.
     pub(super) fn has_left(&self) -> bool {
         self.common.clock.now() >= MonotonicTime(self.leaves.load(Ordering::Acquire))
     }
@@ -205,7 +205,8 @@ impl SocketCircuit {
         self.relay.store(path.relay.map_or(NO_RELAY, |relay| relay.0), Ordering::Release);
     }
 
-    /// The circuit's tick: counters first, since the connection's lock must not be taken under ours.
+    /// Runs the circuit's periodic tick. It reads the counters first, because the connection's lock must not be taken
+    /// while ours is held.
     pub(super) fn tick(&self) {
         let source = self.quic.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if source.as_ref().is_some_and(|source| source.closed()) {
@@ -232,7 +233,8 @@ impl SocketCircuit {
         self.publish(&inner);
         let mut due = inner.next_due(now).min(MonotonicTime(self.leaves.load(Ordering::Acquire)));
         drop(inner);
-        // A send since the counters were read has scheduled no tick. A swap, unlike a store, makes that send visible here.
+        // A send after the counters were read did not schedule a tick. Unlike a store, a swap makes that send visible
+        // here.
         self.ticking.swap(in_flight, Ordering::AcqRel);
         if !in_flight && !closed && self.feedback.last_sent() != last_sent {
             self.ticking.store(true, Ordering::Release);
@@ -241,8 +243,7 @@ impl SocketCircuit {
         self.common.schedule.set(self.index, due, true);
     }
 
-    /// Sends what quinn built, or holds it back until the driver that built it has finished. Only a full socket is an
-    /// error.
+    /// Sends a transmit from quinn, or batches it until the driver has finished. Fails only if the socket is full.
     pub(super) fn send(self: &Arc<Self>, transmit: &Transmit<'_>) -> io::Result<()> {
         let now = self.common.clock.now();
         let mut inner = self.lock();
@@ -257,11 +258,11 @@ impl SocketCircuit {
         sent
     }
 
-    /// Sends what was held back.
+    /// Sends the batched datagrams.
     pub(super) fn flush(&self) {
         let now = self.common.clock.now();
         let mut inner = self.lock();
-        // A full socket is tried again by the tick.
+        // If the socket is full, the tick retries.
         let _ = inner.flush(now);
         let due = inner.waits().then(|| inner.next_due(now));
         drop(inner);
@@ -274,14 +275,14 @@ impl SocketCircuit {
         }
     }
 
-    /// Counts received data. Cheap, since it is called once per run of packets.
+    /// Counts received data. This is cheap because it is called once per run of packets.
     pub(super) fn count_received(&self, packets: u64, bytes: u64) {
         self.feedback.record_received();
         self.received.fetch_add(packets, Ordering::Relaxed);
         self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Evaluates the peer's path in the header of a received packet.
+    /// Checks the path that the peer announces in a packet header, and follows it if it is valid and newer.
     pub(super) fn receive_header(&self, relay: NodeId, header: &Header) {
         let present = self.generation.load(Ordering::Acquire) as u16;
         if header.generation == present && self.relay.load(Ordering::Acquire) == relay.0 {
@@ -294,7 +295,7 @@ impl SocketCircuit {
         }
     }
 
-    /// Answers a probe in place: the same bytes go back over the same relay.
+    /// Replies to a probe by turning it into an echo in place and sending it back over the same relay.
     pub(super) fn answer(&self, relay: NodeId, packet: &mut [u8]) {
         let now = self.common.clock.now();
         let mut inner = self.lock();
@@ -303,7 +304,7 @@ impl SocketCircuit {
         }
     }
 
-    /// A probe came back.
+    /// Handles the echo of a probe.
     pub(super) fn echoed(&self, relay: NodeId, packet: &[u8]) {
         let inner = self.lock();
         if let Some(sequence) = inner.echo(relay, packet) {
@@ -340,7 +341,7 @@ impl SocketCircuit {
     }
 }
 
-/// Which types of packets a node's socket hands to quinn.
+/// Whether a packet is QUIC data, which is the only type that the socket passes to quinn.
 pub(super) const fn is_data(header: &Header) -> bool {
     matches!(header.packet_type, PacketType::Data)
 }

@@ -1,4 +1,4 @@
-//! What the socket and its circuits share: the real socket, the schedule of ticks, and what is counted.
+//! The state shared by a node's socket and its circuits: the underlying socket, the tick schedule and the counters.
 
 use std::{
     io,
@@ -22,18 +22,18 @@ use crate::{
     writable::{Waiters, send_in_pieces},
 };
 
-/// What the socket and its circuits share.
+/// The state shared by the socket and its circuits.
 #[derive(Debug)]
 pub(super) struct Common {
     pub(super) socket: Arc<dyn UdpSocket>,
-    /// The same socket, where it may use TCP.
+    /// The same socket as `socket`, if it supports the TCP fallback.
     pub(super) fallback: Option<Arc<OutboundSocket>>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) ipv6: bool,
     pub(super) schedule: Schedule,
     pub(super) events: mpsc::Sender<CircuitEvent>,
-    /// Some circuit has probed, moved, or changed its mind about a relay.
+    /// Notified when a circuit probes, moves, or changes its assessment of a relay.
     pub(super) paths_changed: Notify,
     pub(super) plain_lost: AtomicU64,
     pub(super) receive_errors: AtomicU64,
@@ -41,13 +41,13 @@ pub(super) struct Common {
     pub(super) unknown: AtomicU64,
     pub(super) queue_full: AtomicU64,
     pub(super) challenges: Mutex<RateLimit>,
-    /// Whether some address is blocked at this socket, so that packets need no lock to find out.
+    /// Whether any address is blocked. This flag lets packets skip the lock in the common case.
     pub(super) deaf: AtomicBool,
     pub(super) deaf_to: Mutex<Option<(SocketAddr, MonotonicTime)>>,
 }
 
 impl Common {
-    /// Sends one transmit of circuits, unless its destination is blocked: then it is lost silently, as in a network.
+    /// Sends one transmit. If the destination is blocked, the transmit is dropped silently, as in a network.
     pub(super) fn put(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if self.is_deaf_to(transmit.destination) { Ok(()) } else { send_in_pieces(&*self.socket, transmit) }
     }
@@ -65,7 +65,7 @@ impl Common {
         deaf_to.is_some_and(|(dead, _)| dead == canonical(address))
     }
 
-    /// Reports a relay's challenge, unless there are more than relays send.
+    /// Reports a relay's address challenge, unless challenges arrive faster than relays send them.
     pub(super) fn challenged(&self, from: SocketAddr, challenge: Challenge) {
         let now = self.clock.now();
         let mut challenges = self.challenges.lock().unwrap_or_else(PoisonError::into_inner);
@@ -78,7 +78,7 @@ impl Common {
         }
     }
 
-    /// Sends to a real address. Nothing but `WouldBlock` is an error.
+    /// Sends to a real address. The only error that it returns is `WouldBlock`.
     pub(super) fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let destination = for_family(transmit.destination, self.ipv6);
         let sent = self.put(&Transmit { destination, ..transmit.clone() });
@@ -100,7 +100,7 @@ impl Common {
     }
 }
 
-/// A token bucket per second.
+/// A rate limiter with a fixed one-second window.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RateLimit {
     second: u64,

@@ -1,11 +1,11 @@
-//! What a circuit's socket reads from its QUIC connection, and how it knows from that whether data is in flight.
+//! Reads frame counters from a circuit's QUIC connection, and uses them to determine whether data is in flight.
 
 use std::time::Duration;
 
-/// Frames of a connection since it began.
+/// The frame counters of a connection since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FrameCounts {
-    /// Frames sent that must be acknowledged.
+    /// Ack-eliciting frames sent.
     pub eliciting: u64,
     /// The PING frames among them.
     pub pings: u64,
@@ -13,14 +13,14 @@ pub struct FrameCounts {
     pub streams: u64,
 }
 
-/// What a circuit's socket reads from its connection. It may lock the connection, so the socket calls it only where it
-/// holds no lock of its own.
+/// The statistics that a circuit's socket reads from its connection. These methods may lock the connection, so the
+/// socket must not hold any of its own locks when it calls them.
 pub trait QuicCounters: Send + Sync {
-    /// The round trip that QUIC measures.
+    /// QUIC's round-trip time estimate.
     fn round_trip(&self) -> Duration;
-    /// The frames so far.
+    /// The current frame counters.
     fn frames(&self) -> FrameCounts;
-    /// Whether the connection is closed, so that nothing will come back.
+    /// Whether the connection is closed, in which case no acknowledgments will arrive.
     fn closed(&self) -> bool;
 }
 
@@ -63,20 +63,20 @@ impl QuicCounters for quinn::Connection {
     }
 }
 
-/// Confirms the congestion controller's feedback, which may take a bare acknowledgement for data.
+/// Cross-checks the congestion controller's feedback, which can mistake a pure acknowledgment for data.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     frames: FrameCounts,
-    /// The frames that were sent before everything was last acknowledged.
+    /// The frame counters from before the last time that everything was acknowledged.
     settled: Option<FrameCounts>,
     idle_count: u64,
 }
 
 impl InFlight {
-    /// Whether something waits for its acknowledgement. `frames` must be read before the feedback's two values.
+    /// Returns whether any data is awaiting acknowledgment. `frames` must be read before the two feedback values.
     ///
-    /// A lone keepalive does not count: its acknowledgement is delayed, which would start probes each time, and nobody
-    /// waits for it. It counts as soon as QUIC repeats it.
+    /// A lone keepalive does not count. Nothing waits for it, and its delayed acknowledgment would trigger probes every
+    /// time. It counts as soon as QUIC retransmits it.
     pub(super) fn update(&mut self, frames: Option<FrameCounts>, seems_in_flight: bool, idle_count: u64) -> bool {
         if idle_count != self.idle_count {
             self.idle_count = idle_count;
@@ -99,7 +99,8 @@ impl InFlight {
 mod tests {
     use super::*;
 
-    /// At each tick: eliciting frames, pings among them, the feedback's two values, and whether something is in flight.
+    /// Each tick lists the ack-eliciting frames, the pings among them, the two feedback values, and the expected
+    /// result.
     #[track_caller]
     fn play(ticks: &[(u64, u64, bool, u64, bool)]) {
         let mut in_flight = InFlight::default();

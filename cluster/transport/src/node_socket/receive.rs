@@ -1,4 +1,5 @@
-//! Receiving at a node's socket: strips headers in place, and separates buffers that mix circuits and plain QUIC.
+//! The receive path of a node's socket. It strips circuit headers in place, and splits buffers that mix circuits and
+//! plain QUIC.
 
 use std::{
     collections::VecDeque,
@@ -22,17 +23,17 @@ use crate::{
     packet::{self, HEADER_BYTES, Header, PacketType},
 };
 
-/// Buffers kept for the next mixed buffers.
+/// The maximum number of buffers to keep for reuse.
 const SPARE_BUFFERS_MAX: usize = 16;
 
-/// Datagrams that did not fit where they were received.
+/// Datagrams that had to be moved out of the buffer that they were received in.
 #[derive(Debug)]
 struct Waiting {
     data: Vec<u8>,
     meta: RecvMeta,
 }
 
-/// The state of receiving.
+/// The state of the receive path.
 #[derive(Default)]
 pub(super) struct Receiver {
     waiting: VecDeque<Waiting>,
@@ -48,7 +49,8 @@ impl fmt::Debug for Receiver {
 }
 
 impl Receiver {
-    /// Queues one datagram behind others of the same kind; false if there is no room.
+    /// Queues a datagram, and appends it to the previous entry if they are compatible. Returns false if the queue is
+    /// full.
     fn queue(&mut self, datagram: &[u8], stride: usize, meta: &RecvMeta, address: SocketAddr) -> bool {
         if self.datagrams >= SOCKET_QUEUE_DATAGRAMS {
             return false;
@@ -88,14 +90,14 @@ impl Receiver {
     }
 }
 
-/// The receiver of a segment: the length of its header, and the address that quinn sees.
+/// Where a segment belongs: the length of the header to strip, and the source address that quinn sees.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Owner {
     header_bytes: usize,
     address: SocketAddr,
 }
 
-/// The channel of the last segments, so that a run of them is looked up once.
+/// The channel of the previous segment, cached so that a run of segments needs only one lookup.
 struct Last {
     header: [u8; HEADER_BYTES],
     incoming: Incoming,
@@ -135,14 +137,14 @@ impl NodeSocket {
                 }
                 return Poll::Ready(Ok(count));
             }
-            // An error would end quinn's driver; a pause keeps a failing socket from spinning.
+            // Returning an error would stop quinn's driver. Pause instead, so that a failing socket does not spin.
             self.common.receive_errors.fetch_add(1, Ordering::Relaxed);
             let until = self.common.clock.now().saturating_add(SOCKET_RETRY);
             receiver.retry = Some(self.common.clock.sleep_until(until));
         }
     }
 
-    /// Leaves the data of the first segment's owner in the buffer and queues the rest.
+    /// Keeps the segments that have the same owner as the first segment in the buffer, and queues the rest.
     fn sort(&self, table: &Table, receiver: &mut Receiver, buffer: &mut [u8], meta: &mut RecvMeta) {
         if self.common.is_deaf_to(meta.addr) {
             meta.len = 0;
@@ -188,7 +190,7 @@ impl NodeSocket {
         }
     }
 
-    /// Finds the owner of a segment. Probes and their echoes are handled here and have none.
+    /// Returns the owner of a segment. Probes and echoes are handled here and have no owner.
     fn owner(&self, table: &Table, last: &mut Option<Last>, segment: &mut [u8], source: SocketAddr) -> Option<Owner> {
         if !segment.first().copied().is_some_and(packet::is_channel_packet) {
             return Some(Owner { header_bytes: 0, address: mapped(source) });

@@ -1,4 +1,4 @@
-//! Packets that meet a closed port: the relay's process is gone, and its host says so long before a silence could.
+//! Detects a dead relay process from ICMP port unreachable errors, which arrive long before a timeout would.
 
 use std::{
     net::SocketAddr,
@@ -14,19 +14,19 @@ use tokio::sync::mpsc;
 use super::{NodeSocket, Table, status::CircuitEvent};
 use crate::{network::UdpSocket, packet::Header, tcp_fallback::PathChange};
 
-/// Makes circuits leave a relay when an ICMP error says that its port is closed.
+/// Moves circuits away from a relay when an ICMP error reports that its port is closed.
 pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
     let refused = move |quoted: &[u8]| {
         let Some((socket, header)) = socket.upgrade().zip(Header::parse(quoted)) else { return };
         let Some(relay) = socket.write().redeem_icmp_token(ChannelToken(header.token)) else { return };
-        // A host sends few such errors, so one serves for all circuits.
+        // Hosts rate-limit these errors, so apply one error to all circuits.
         socket.tell_circuits(&Event::RelayDown { relay });
     };
     let Err(error) = udp.watch_refused(Box::new(refused)).await;
     tracing::warn!(%error, "cannot read ICMP errors, so only silence shows a dead relay");
 }
 
-/// The same where packets travel over TCP, by the addresses whose connection has ended. It also reports returns to UDP.
+/// The TCP fallback's equivalent of `watch`, which reacts to closed connections. It also reports returns to UDP.
 pub(super) async fn watch_tcp(mut changes: mpsc::Receiver<(SocketAddr, PathChange)>, socket: Weak<NodeSocket>) {
     while let Some(((address, change), socket)) = changes.recv().await.zip(socket.upgrade()) {
         match change {
@@ -47,9 +47,10 @@ pub(super) async fn watch_tcp(mut changes: mpsc::Receiver<(SocketAddr, PathChang
 }
 
 impl Table {
-    /// The relay that takes packets with this token. Anybody can send ICMP errors, but only somebody who has seen a
-    /// packet knows its token. One use spends all tokens of that relay: a relay that has really died comes back with
-    /// new ones.
+    /// Returns the relay that packets with this token are sent to.
+    ///
+    /// Anyone can send ICMP errors, but only someone who has seen a packet knows its token. One use invalidates all
+    /// tokens of that relay, because a relay that really died comes back with new tokens.
     fn redeem_icmp_token(&mut self, token: ChannelToken) -> Option<NodeId> {
         let &(_, relay) = self.icmp_tokens.range((token, NodeId(0))..=(token, NodeId(u64::MAX))).next()?;
         self.icmp_tokens.retain(|(_, other)| *other != relay);

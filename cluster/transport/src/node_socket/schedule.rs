@@ -1,4 +1,4 @@
-//! The next tick of each circuit.
+//! The timer queue that schedules the next tick of each circuit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 struct Times {
     due: BTreeSet<(MonotonicTime, u64)>,
     of: BTreeMap<u64, MonotonicTime>,
-    /// Until when the ticker sleeps.
+    /// The time until which the tick task is sleeping.
     sleeps: MonotonicTime,
 }
 
@@ -35,7 +35,7 @@ impl Schedule {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Schedules the circuit's next tick at `due`; with `only_earlier` only if that is earlier than the scheduled one.
+    /// Schedules a circuit's next tick at `due`. With `only_earlier`, an earlier scheduled tick is kept.
     pub(super) fn set(&self, index: u64, due: MonotonicTime, only_earlier: bool) {
         let mut times = self.lock();
         if let Some(old) = times.of.get(&index).copied() {
@@ -73,7 +73,7 @@ impl Schedule {
         }
     }
 
-    /// Takes out the circuits whose tick is due.
+    /// Removes and returns the circuits whose tick is due.
     pub(super) fn take_due(&self, now: MonotonicTime) -> Vec<u64> {
         let mut times = self.lock();
         let mut due = Vec::new();

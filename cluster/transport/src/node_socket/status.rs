@@ -7,13 +7,13 @@ use postroad_cluster::{
     relays::circuit::{ChannelStatus, MoveReason},
 };
 
-/// A circuit as one node names it. Ids are random numbers of the dialling node, so only peer and id together are
-/// unique.
+/// Identifies a circuit on one node. The dialing node picks the ID at random, so it is unique only together with the
+/// peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CircuitKey {
     /// The node at the other end.
     pub peer: NodeId,
-    /// The circuit's id, the same at both ends.
+    /// The circuit's ID, which is the same at both ends.
     pub circuit: CircuitId,
 }
 
@@ -23,21 +23,21 @@ pub struct CircuitSpec {
     pub key: CircuitKey,
     /// This node.
     pub me: NodeId,
-    /// The largest QUIC packet, without our header.
+    /// The maximum size of a QUIC packet, excluding our header.
     pub packet_bytes: u32,
 }
 
-/// A channel to add. `Debug` leaves out the tokens.
+/// A channel to add. `Debug` omits the tokens.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChannelSpec {
     pub relay: NodeId,
-    /// The relay's address, to which packets go and from which they must come.
+    /// The relay's address. Packets are sent to it and accepted only from it.
     pub address: SocketAddr,
     /// The token in packets from this node.
     pub token_out: u64,
     /// The token in packets for this node.
     pub token_in: u64,
-    /// Relays that share a failure domain with this one: after its death they are chosen last.
+    /// The relays that share a failure domain with this one. If this relay dies, they are chosen last.
     pub shares_domain_with: BTreeSet<NodeId>,
 }
 
@@ -51,16 +51,16 @@ impl fmt::Debug for ChannelSpec {
     }
 }
 
-/// A channel that carries a circuit, or could. `Debug` leaves out the token.
+/// A channel that is carrying a circuit or could carry it. `Debug` omits the token.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct UsableChannel {
     pub relay: NodeId,
     pub address: SocketAddr,
-    /// The token of the circuit's channel there.
+    /// The channel's token at the relay.
     pub token: u64,
-    /// The round trip to the peer over it.
+    /// The round-trip time to the peer over this channel.
     pub round_trip: Duration,
-    /// Whether it carries the circuit now.
+    /// Whether the channel currently carries the circuit.
     pub is_current: bool,
 }
 
@@ -70,25 +70,25 @@ impl fmt::Debug for UsableChannel {
     }
 }
 
-/// Why a request about a circuit was refused; nothing was changed.
+/// Why an operation on a circuit was rejected. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CircuitError {
     /// There is no such circuit.
     Unknown,
-    /// There is such a circuit already.
+    /// The circuit already exists.
     Taken,
-    /// The node has as many circuits as it may have.
+    /// The node already has the maximum number of circuits.
     TooMany,
-    /// The circuit has as many channels as it may have.
+    /// The circuit already has the maximum number of channels.
     TooManyChannels,
     /// Another channel has this incoming token.
     TokenTaken,
-    /// The relay has not proven itself, or carries the circuit already.
+    /// No probe has confirmed the relay, or it already carries the circuit.
     NoCandidate,
 }
 
 impl CircuitError {
-    /// A stable code.
+    /// The stable error code.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -120,75 +120,75 @@ impl std::error::Error for CircuitError {}
 /// What happened to a circuit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CircuitEvent {
-    /// It uses another relay.
+    /// The circuit switched to another relay.
     Moved {
         circuit: CircuitKey,
-        /// The relay before.
+        /// The previous relay.
         from: Option<NodeId>,
-        /// The relay now.
+        /// The new relay.
         to: NodeId,
         /// The path's generation.
         generation: Generation,
         reason: MoveReason,
-        /// Datagrams sent again.
+        /// The number of datagrams that were resent.
         replayed: usize,
     },
-    /// A relay has proven itself: a probe came back.
+    /// A probe through a relay succeeded, which confirms that the relay works.
     ChannelProven {
         circuit: CircuitKey,
         relay: NodeId,
-        /// There and back, relay and peer included.
+        /// The round-trip time to the peer through the relay.
         round_trip: Duration,
     },
-    /// A relay is no longer a candidate.
+    /// A relay stopped responding and is no longer a candidate.
     ChannelSilent { circuit: CircuitKey, relay: NodeId },
     /// No relay carries the circuit.
     NoRelay { circuit: CircuitKey },
-    /// Its flows go on after a stall.
+    /// The circuit's flows resumed after a stall.
     Stalled {
         circuit: CircuitKey,
-        /// Why it left, or lost, the relay before.
+        /// Why the circuit left or lost its previous relay.
         reason: MoveReason,
-        /// From the last acknowledgement before that to the first one after it.
+        /// The time between the last acknowledgment before the stall and the first one after it.
         duration: Duration,
     },
-    /// A relay checks whether this node is at the address that packets came from; the session with it must repeat the
-    /// challenge.
+    /// A relay is validating this node's new source address. The session with that relay must echo the challenge.
     Challenged {
-        /// The relay's address, in its own family's form.
+        /// The relay's address, in canonical form.
         from: SocketAddr,
         challenge: Challenge,
     },
-    /// Packets to this address travel over UDP again, so a relay there has to learn this node's new address.
+    /// Packets to this address use UDP again, so a relay at that address must learn this node's new address.
     ReturnedToUdp { address: SocketAddr },
-    /// The circuit's own relay came back, and the resend buffer was sent again.
+    /// The circuit's current relay came back, and the resend buffer was resent.
     Resumed {
         circuit: CircuitKey,
         relay: NodeId,
-        /// Datagrams sent again.
+        /// The number of datagrams that were resent.
         replayed: usize,
     },
 }
 
-/// What a circuit sent and received, in datagrams unless said otherwise.
+/// A circuit's traffic counters, in datagrams unless stated otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CircuitCounters {
     /// Sent for the first time.
     pub sent: u64,
-    /// Bytes of them, without our header.
+    /// Bytes sent, excluding our header.
     pub sent_bytes: u64,
     pub received: u64,
-    /// Bytes of them, without our header.
+    /// Bytes received, excluding our header.
     pub received_bytes: u64,
-    /// Sent again after a silence.
+    /// Resent after an outage.
     pub resent: u64,
-    /// Sent a second time over another relay during a silence.
+    /// Duplicated over another relay during an outage.
     pub duplicated: u64,
-    /// Dropped, since there was no relay or no room.
+    /// Dropped because there was no relay or no buffer space.
     pub dropped: u64,
     /// Claims of a newer path with an invalid MAC.
     pub forged: u64,
-    /// Sent while older ones waited to be sent again: never, since the peer drops what arrives too late.
+    /// Sent ahead of older datagrams that were waiting to be resent. This must stay 0, because the peer drops packets
+    /// that arrive too late.
     pub overtaken: u64,
 }
 
@@ -204,29 +204,29 @@ pub struct CircuitStatus {
     pub generation: Generation,
     /// Whether its connection is established.
     pub connected: bool,
-    /// Whether its relay is silent and there is no other.
+    /// Whether its relay is unresponsive and there is no alternative.
     pub stranded: bool,
     /// Moves so far.
     pub moves: u64,
-    /// Why it moved last.
+    /// The reason for the last move.
     pub reason: Option<MoveReason>,
-    /// The last choice with the measurements of that moment, for people: `n7: 4.1 ms, next n9 9.8 ms`.
+    /// A human-readable summary of the last relay choice and its measurements, such as `n7: 4.1 ms, next n9 9.8 ms`.
     pub choice: String,
     pub channels: Vec<ChannelStatus>,
     /// Its packet counters.
     pub counters: CircuitCounters,
 }
 
-/// Packets that a node's socket has lost.
+/// The drop and error counters of a node's socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SocketCounters {
-    /// Packets of unknown tokens, wrong sources or no known type.
+    /// Packets with an unknown token, a wrong source or an unknown type.
     pub unknown_packets: u64,
-    /// Sends that failed other than by a full socket.
+    /// Sends that failed for any reason other than a full socket.
     pub send_errors: u64,
     /// Receives that failed.
     pub receive_errors: u64,
-    /// Packets lost since a received buffer mixed more circuits than fit the queue.
+    /// Packets dropped because the queue for mixed receive buffers was full.
     pub queue_full: u64,
     /// Events that were not received in time.
     pub events_lost: u64,

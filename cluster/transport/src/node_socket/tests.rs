@@ -1,4 +1,4 @@
-//! Circuits' addresses, and how a circuit handles what its driver sends while the socket is full.
+//! Tests of circuit addresses, and of how a circuit handles its driver's sends while the socket is full.
 
 use std::{io::IoSliceMut, time::Duration};
 
@@ -33,7 +33,7 @@ impl Clock for TestClock {
     }
 }
 
-/// A socket with room for so many sends, which records every datagram.
+/// A socket that accepts a limited number of sends and records every datagram.
 #[derive(Debug, Default)]
 struct Narrow {
     room: AtomicU64,
@@ -46,7 +46,7 @@ impl Narrow {
         self.sent.lock().unwrap().clone()
     }
 
-    /// The numbers of the data packets that left, in order.
+    /// The numbers of the data packets that were sent, in order.
     fn numbers(&self) -> Vec<u64> {
         let sent = self.sent();
         let data = sent.iter().filter(|packet| Header::parse(packet).is_some_and(|header| circuit::is_data(&header)));
@@ -88,7 +88,7 @@ impl UdpSocket for Narrow {
     }
 }
 
-/// A circuit over one relay that has proven itself, on a socket that is full from now on.
+/// A circuit over one confirmed relay, on a socket that is full after setup.
 struct Bench {
     narrow: Arc<Narrow>,
     socket: Arc<NodeSocket>,
@@ -140,7 +140,7 @@ impl Bench {
         self.narrow.room.store(u64::MAX, Ordering::Release);
     }
 
-    /// What quinn does in one run: packets with these numbers, ten a transmit; refused ones are offered again later.
+    /// Simulates one run of quinn's driver, which sends these packets ten per transmit and retries rejected ones later.
     /// Returns the number of the first packet that was not accepted.
     fn drive(&self, numbers: std::ops::Range<u64>) -> u64 {
         batching::run_batched(|| {
@@ -180,7 +180,7 @@ async fn datagrams_of_one_driver_run_leave_in_few_sends() {
     bench.drain();
     assert_eq!(bench.drive(0..100), 100);
     assert_eq!(bench.narrow.numbers(), (0..100).collect::<Vec<_>>());
-    // 50 packets of 1,216 bytes are the most whole tens that fit into 65,507.
+    // With 1,216-byte packets, 50 is the largest multiple of ten that fits in 65,507 bytes.
     assert_eq!(bench.narrow.sends.load(Ordering::Acquire), 2);
 }
 
@@ -192,7 +192,7 @@ async fn datagrams_refused_by_a_full_socket_leave_as_soon_as_it_has_room() {
     assert_eq!(bench.drive(refused..200), refused, "quinn is told to wait as long as the socket is full");
     assert_eq!(bench.narrow.numbers(), []);
     bench.drain();
-    // No time passes: what was held back is not slowed down like what is sent again after a silence.
+    // No time passes, because batched datagrams are not paced like datagrams that are resent after an outage.
     assert_eq!(bench.drive(refused..200), 200);
     assert_eq!(bench.narrow.numbers(), (0..200).collect::<Vec<_>>(), "in order, nothing lost and nothing twice");
     let status = bench.socket.status(KEY).unwrap();
@@ -229,7 +229,8 @@ async fn held_back_datagrams_use_the_new_relay_when_the_old_one_is_lost() {
     assert!(tokens.iter().filter(|header| circuit::is_data(header)).all(|header| header.token == other.0 * 10));
 }
 
-// Such a node may dial a circuit with packets of this size, and gives up a relay over which its probes get no echo.
+// A node of an earlier release may dial a circuit with packets of this size, and abandons a relay if its probes get no
+// echo.
 #[tokio::test(start_paused = true)]
 async fn a_large_probe_of_an_earlier_release_is_echoed_whole() {
     let bench = Bench::new().await;
@@ -266,8 +267,9 @@ impl Entropy for NoEntropy {
     }
 }
 
-// A kernel joins at most one payload: with room for every segment of it, an endpoint had 134 MB of buffers, and the
-// first full batch waited until the kernel had cleared them. With less, joined packets are cut off.
+// The kernel coalesces at most one payload per buffer. With space for a payload per segment, an endpoint had 134 MB of
+// buffers, and the first full batch stalled while the kernel zeroed them. With less than one payload, coalesced packets
+// are truncated.
 #[tokio::test]
 async fn an_endpoint_has_room_for_one_payload_in_each_receive_buffer() {
     let bench = Bench::new().await;

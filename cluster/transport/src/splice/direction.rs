@@ -1,4 +1,5 @@
-//! One direction of a path: reads what is there, writes it at once, and holds only what the other side does not accept.
+//! One direction of a splice. It writes data as soon as it is read, and buffers only what the other side does not
+//! accept.
 
 use std::{
     cell::RefCell,
@@ -17,18 +18,18 @@ use crate::{
 };
 
 thread_local! {
-    /// Bytes between one socket and the other, within one poll.
+    /// The thread's copy buffer. It holds data only within a single poll.
     static COPIED: RefCell<Box<[u8]>> = RefCell::new(vec![0; SPLICE_COPY_BYTES].into_boxed_slice());
 }
 
 /// The side that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Broken {
-    /// The one that is read.
+    /// The side that is being read.
     Reading(io::ErrorKind),
-    /// The one that is written.
+    /// The side that is being written.
     Writing(io::ErrorKind),
-    /// The one that is written, when it was given the end of file.
+    /// The side that is being written, while it was being sent EOF.
     Ending(io::ErrorKind),
 }
 
@@ -36,51 +37,51 @@ fn writing(error: &io::Error) -> Broken {
     Broken::Writing(error.kind())
 }
 
-/// What was read and not written yet.
+/// The data that has been read but not written yet.
 enum Held {
     Nothing,
-    /// From `usize` on.
+    /// A buffer, and the offset of its first unwritten byte.
     Bytes(Vec<u8>, usize),
     Piped(Pipe),
-    /// The end of file, after which nothing follows.
+    /// EOF has been read but not forwarded yet.
     End,
     /// The end of file was forwarded.
     Ended,
 }
 
-/// What one direction of a path has read and not written.
+/// The data that one direction of a splice has read but not written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InTransit {
-    /// They are written before anything more is read.
+    /// The bytes to write before anything else is read.
     pub bytes: Vec<u8>,
-    /// Whether the end of file was forwarded. If it was only read, the socket reports it again.
+    /// Whether EOF has been forwarded. If it was only read, the socket reports it again.
     pub has_ended: bool,
 }
 
 /// One direction.
 pub(super) struct Direction {
-    /// What was written.
+    /// The number of bytes written.
     pub(super) bytes: u64,
     held: Held,
-    /// Reads in a row that filled the buffer.
+    /// The number of consecutive reads that filled the buffer.
     full_reads: u8,
-    /// Whether it uses a pipe however little there is to read.
+    /// Whether to use a pipe even for small reads.
     pub(super) is_bulk: bool,
 }
 
 impl Direction {
-    /// A direction that writes `first` before it reads.
+    /// Creates a direction that writes `first` before it reads.
     pub(super) fn new(first: Vec<u8>) -> Self {
         let held = if first.is_empty() { Held::Nothing } else { Held::Bytes(first, 0) };
         Self { bytes: 0, held, full_reads: 0, is_bulk: false }
     }
 
-    /// A direction that goes on where another was suspended.
+    /// Resumes a suspended direction.
     pub(super) fn resume(from: InTransit) -> Self {
         if from.has_ended { Self { held: Held::Ended, ..Self::new(Vec::new()) } } else { Self::new(from.bytes) }
     }
 
-    /// Takes out what it holds.
+    /// Removes and returns the buffered data.
     pub(super) fn suspend(&mut self) -> io::Result<InTransit> {
         let has_ended = self.is_ended();
         let bytes = match mem::replace(&mut self.held, Held::Nothing) {
@@ -106,8 +107,8 @@ impl Direction {
         matches!(self.held, Held::End | Held::Ended)
     }
 
-    /// Reads all that a failed connection has left, to learn now whether an end of file follows it. The connection
-    /// reports that end again once these bytes are written.
+    /// Reads all remaining data from a failed connection, to find out now whether it ends with EOF. The connection
+    /// reports that EOF again after this data has been written.
     pub(super) fn poll_read_rest(&mut self, context: &mut Context<'_>, read: &mut dyn TcpRead) -> Poll<io::Result<()>> {
         if self.has_read_end() {
             return Poll::Ready(Ok(()));
@@ -128,15 +129,15 @@ impl Direction {
         outcome
     }
 
-    /// Writes as many of the bytes that it holds as are taken at once.
+    /// Writes as much buffered data as `write` accepts without blocking.
     pub(super) fn offer(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) {
         if matches!(self.held, Held::Bytes(..)) {
-            // A reset follows either way.
+            // Errors do not matter, because a reset follows either way.
             let _ = self.give(context, write, false);
         }
     }
 
-    /// How many bytes it holds; `None` once the end of file was forwarded.
+    /// Returns the number of buffered bytes, or `None` once EOF has been forwarded.
     pub(super) fn unwritten(&self) -> Option<usize> {
         match &self.held {
             Held::Nothing | Held::End => Some(0),
@@ -146,13 +147,13 @@ impl Direction {
         }
     }
 
-    /// Whether it waits for something to read, and so notices if that side is reset.
+    /// Whether the direction is waiting to read, in which case it notices a reset of its source.
     pub(super) const fn is_reading(&self) -> bool {
         matches!(self.held, Held::Nothing)
     }
 
-    /// Moves bytes until there are none, the other side accepts none, or other paths must have their turn. With `last`
-    /// the other direction has ended, so that the path ends with this one.
+    /// Moves data until there is none left, the destination blocks, or it is time to yield to other splices. `last`
+    /// means that the other direction has ended, so the splice ends with this direction.
     pub(super) fn carry(
         &mut self,
         context: &mut Context<'_>,
@@ -171,7 +172,7 @@ impl Direction {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Err(broken)) => return Err(broken),
                 Poll::Ready(Ok(())) if self.bytes >= enough => {
-                    // Unlike a plain wake, this lets the runtime look for other sockets that are ready.
+                    // Unlike a plain wakeup, this lets the runtime poll other sockets first.
                     let _ = std::pin::pin!(tokio::task::yield_now()).poll(context);
                     return Ok(());
                 }
@@ -180,7 +181,7 @@ impl Direction {
         }
     }
 
-    /// Writes what is held.
+    /// Writes the buffered data.
     fn give(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite, last: bool) -> Poll<Result<(), Broken>> {
         let written = match &mut self.held {
             Held::Bytes(bytes, from) => {
@@ -214,7 +215,7 @@ impl Direction {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads what is there, and writes what can be written of it.
+    /// Reads the available data and writes as much of it as possible.
     fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -284,7 +285,7 @@ impl Direction {
     }
 }
 
-/// After a failed read: waits for something to read if there was just nothing yet.
+/// Handles a read error. For `WouldBlock`, waits until the connection is readable.
 fn wait_to_read(context: &mut Context<'_>, read: &mut dyn TcpRead, error: &io::Error) -> Poll<Result<(), Broken>> {
     if error.kind() != io::ErrorKind::WouldBlock {
         return Poll::Ready(Err(Broken::Reading(error.kind())));

@@ -1,5 +1,7 @@
-//! A path after one of its connections has failed: if that had ended cleanly before, the other gets all its bytes.
-//! If it was reset, the other gets as many as it takes at once, as it would over a plain connection.
+//! Finishes a splice after one of its connections has failed.
+//!
+//! If the failed connection had already sent EOF, the other connection receives all of its data. If it was reset, the
+//! other connection receives as much as it accepts without blocking, as it would over a direct connection.
 
 use std::{
     sync::Arc,
@@ -9,19 +11,19 @@ use std::{
 use super::{Side, Splice, SpliceEnd};
 use crate::delivery::Delivery;
 
-/// The failure of one connection. A suspended path forgets it, and meets it again when it goes on.
+/// The failure of one connection. Suspending a splice discards this state, and the failure is detected again on resume.
 pub(super) struct Failure {
     side: Side,
     end: SpliceEnd,
-    /// Whether the end of file of that side was found.
+    /// Whether EOF has been read from the failed side.
     has_ended: bool,
-    /// Whether a write has consumed the socket's reset, so that a read finds an end of file in its place.
+    /// Whether a write has consumed the socket's reset error, so that a read returns EOF instead.
     pub(super) is_reset: bool,
     delivery: Delivery,
 }
 
 impl Splice {
-    /// Gives up the direction towards `side`.
+    /// Abandons the direction toward `side`.
     pub(super) fn fail(&mut self, side: Side, end: SpliceEnd, is_reset: bool) {
         if let Some(watched) = self.watched.take() {
             self.shared.watch.leave(watched.place);
@@ -30,7 +32,7 @@ impl Splice {
         self.failure = Some(Box::new(Failure { side, end, has_ended: false, is_reset, delivery }));
     }
 
-    /// Ready with the path's end, and whether the remaining connection has got everything.
+    /// Resolves to how the splice ended, and whether the remaining connection received all data.
     pub(super) fn poll_failed(&mut self, context: &mut Context<'_>) -> Poll<(SpliceEnd, bool)> {
         let Self { legs: Some((client, node)), failure: Some(failure), up, down, shared, .. } = self else {
             return Poll::Pending;

@@ -1,4 +1,4 @@
-//! A path that stands still, as its two connections and plain data, so that another process can go on with it.
+//! Suspends a splice into its two connections and their buffered data, so that another process can resume it.
 
 use std::{
     io,
@@ -11,12 +11,12 @@ use super::{
 };
 use crate::network::TcpStream;
 
-/// A path that stands still. A path does not keep the addresses of its peers, so those are unspecified.
+/// A suspended splice. A splice does not store peer addresses, so the addresses of both connections are unspecified.
 #[derive(Debug)]
 pub struct Suspended {
-    /// The connection that was accepted.
+    /// The accepted connection.
     pub client: TcpStream,
-    /// The connection that was opened for it.
+    /// The outbound connection that was opened for the client.
     pub node: TcpStream,
     /// From the client to the node.
     pub up: InTransit,
@@ -25,7 +25,7 @@ pub struct Suspended {
 }
 
 impl Suspended {
-    /// Gives the path up, so that neither side takes that for an end of file.
+    /// Aborts the splice by resetting both connections, so that neither side mistakes it for EOF.
     pub fn reset(mut self) {
         self.client.write.reset();
         self.node.write.reset();
@@ -33,10 +33,11 @@ impl Suspended {
 }
 
 impl Splice {
-    /// Stops the path between two polls, and leaves both connections open.
+    /// Suspends the splice between two polls, and leaves both connections open.
     ///
     /// # Errors
-    /// When bytes cannot be read back from a pipe, or a side is known to be reset. Both connections are reset then.
+    /// Fails if data cannot be read back from a pipe, or if one side is known to be reset. Both connections are then
+    /// reset.
     pub fn suspend(mut self) -> io::Result<Suspended> {
         if self.failure.as_ref().is_some_and(|failure| failure.is_reset) {
             return Err(io::ErrorKind::ConnectionReset.into());
@@ -49,7 +50,7 @@ impl Splice {
 }
 
 impl Splicer {
-    /// Goes on with a path that was suspended, here or in another process.
+    /// Resumes a splice that was suspended in this process or in another.
     pub fn resume(&self, path: Suspended) -> Splice {
         let mut splice = self.splice(path.client, path.node, Vec::new());
         splice.up = Direction::resume(path.up);

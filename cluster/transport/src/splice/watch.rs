@@ -1,7 +1,7 @@
-//! The watch over paths that may have to be given up: one timer for all of them, and none while there are none.
+//! Checks splices for timeouts with one shared timer, which runs only while there are splices to check.
 //!
-//! A timer for each connection would make every short one more expensive. A path enters when it has sent bytes or is
-//! half closed, is woken at each check, and leaves when everything is acknowledged.
+//! A timer per connection would make every short connection more expensive. A splice registers when it has sent data or
+//! is half-closed, is woken at each check, and unregisters once all its data is acknowledged.
 
 use std::{
     sync::{
@@ -15,7 +15,7 @@ use std::{
 use postroad_cluster::limits::{SPLICE_CHECK_MAX, SPLICE_CHECK_MIN};
 use postroad_core::time::Clock;
 
-/// A path's place in the watch.
+/// A splice's slot in the watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place(usize);
 
@@ -32,7 +32,7 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct Places {
-    /// `None` where no path waits for the next check.
+    /// The waker for each slot, or `None` if no splice in that slot is waiting for the next check.
     wakers: Vec<Option<Waker>>,
     free: Vec<usize>,
     /// Whether the task that counts the checks is running.
@@ -56,7 +56,7 @@ impl TimeoutWatch {
         self.0.checks.load(Ordering::Relaxed)
     }
 
-    /// Takes a place; `waker` is woken at the next check. Returns the number of checks so far.
+    /// Registers `waker` for the next check. Returns its slot and the number of checks so far.
     pub(super) fn enter(&self, waker: Waker) -> (Place, u64) {
         let mut places = self.0.lock();
         let place = places.free.pop().unwrap_or(places.wakers.len());
@@ -73,14 +73,14 @@ impl TimeoutWatch {
         (Place(place), self.checks())
     }
 
-    /// Waits for the next check again.
+    /// Registers `waker` for the next check in an existing slot.
     pub(super) fn stay(&self, place: Place, waker: Waker) {
         let replaced = self.0.lock().wakers[place.0].replace(waker);
-        // A waker may own the last handle of a task, whose drop would leave its own place.
+        // Drop outside the lock. A waker may own the last handle to a task, and dropping that task releases its slot.
         drop(replaced);
     }
 
-    /// Gives the place up.
+    /// Releases the slot.
     pub(super) fn leave(&self, place: Place) {
         let mut places = self.0.lock();
         let removed = places.wakers[place.0].take();
@@ -101,7 +101,7 @@ impl Inner {
     }
 }
 
-/// Checks until no path is left.
+/// Runs periodic checks until no splice is registered.
 async fn run(watch: Weak<Inner>) {
     loop {
         let Some(timer) =

@@ -1,4 +1,5 @@
-//! From received buffers to sends: sorts segments by token, and sends packets to one destination together.
+//! The switch's forwarding path. It classifies received segments by token, and batches the packets for each
+//! destination.
 
 use std::io;
 
@@ -15,16 +16,16 @@ use crate::{
     packet::{self, HEADER_BYTES},
 };
 
-/// Destinations whose packets are gathered at the same time.
+/// The maximum number of destinations that can have an open batch at the same time.
 const ASSEMBLIES: usize = 8;
 
-/// Neighbouring segments of one buffer with the same destination.
+/// Adjacent segments of one buffer that have the same destination.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run {
     buffer: usize,
     start: usize,
     end: usize,
-    /// The destination; `None` is the relay's own endpoint.
+    /// The destination, or `None` for the relay's own endpoint.
     destination: Option<Destination>,
 }
 
@@ -82,7 +83,7 @@ pub(super) fn sort(
             }),
         };
         if let Some(destination) = destination {
-            // Two channels with one destination are one run: their tokens are per segment.
+            // Adjacent channels with the same destination can share a run, because each segment has its own token.
             match runs.last_mut() {
                 Some(last)
                     if last.buffer == buffer
@@ -99,7 +100,7 @@ pub(super) fn sort(
     }
 }
 
-/// Packets of equal stride that are gathered for one destination.
+/// A batch of equally sized packets for one destination.
 #[derive(Debug)]
 struct Assembly {
     destination: Destination,
@@ -108,7 +109,7 @@ struct Assembly {
     data: Vec<u8>,
 }
 
-/// Gathers and sends. Its buffers are allocated once.
+/// Batches and sends packets. Its buffers are allocated only once.
 #[derive(Debug)]
 pub(super) struct Assembler {
     open: Vec<Assembly>,
@@ -121,7 +122,7 @@ impl Assembler {
         Self { open: Vec::with_capacity(ASSEMBLIES), spare }
     }
 
-    /// Sends the runs of one batch, and hands the endpoint's over to it.
+    /// Forwards the runs of one receive batch, and queues the plain QUIC runs for the endpoint.
     pub(super) fn forward(
         &mut self,
         socket: &dyn UdpSocket,
@@ -158,7 +159,7 @@ impl Assembler {
             let place = self.open.iter().position(|assembly| assembly.destination == destination);
             let fits = place.is_some_and(|place| {
                 let assembly = &self.open[place];
-                // Only the last of a send may be shorter than the others, so a short one ends it.
+                // Only the last packet of a send may be shorter than the others, so a short packet ends the batch.
                 let same = assembly.stride == stride || (piece.len() < assembly.stride && piece.len() == stride);
                 let segments = assembly.data.len() / assembly.stride + piece.len().div_ceil(stride);
                 let bytes = assembly.data.len() + piece.len();
@@ -211,7 +212,7 @@ impl Assembler {
     }
 }
 
-/// Sends packets that fit one send. A full socket loses them.
+/// Sends packets that fit in one send. They are dropped if the socket is full.
 fn send(
     socket: &dyn UdpSocket,
     shared: &Shared,

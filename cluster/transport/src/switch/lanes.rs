@@ -1,5 +1,6 @@
-//! Lanes through this relay: it joins the connections of their two ends, and moves bytes that it cannot read. If one
-//! end is the relay's own node, that node gets the other end's connection, and the relay moves nothing.
+//! The relay's side of lanes. It joins the TCP connections from both ends and forwards data that it cannot decrypt.
+//!
+//! If one end is the relay's own node, that node is handed the other end's connection and nothing is forwarded.
 
 use std::{
     convert::Infallible,
@@ -24,14 +25,14 @@ use crate::{
     tcp_fallback::stream::{ArrivingLane, LANE_JOINED, LaneConnection, announce_joined},
 };
 
-/// How often tokens expire, and silent lanes are checked for whether their channel is still open.
+/// How often expired tokens are removed, and how often idle lanes check that their channel is still open.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 fn next_check(shared: &Shared) -> Timer {
     shared.clock.sleep_until(shared.clock.now().saturating_add(CHECK_INTERVAL))
 }
 
-/// Serves lanes until the switch ends.
+/// Serves lanes until the switch stops.
 pub(super) async fn serve(mut arriving: mpsc::Receiver<ArrivingLane>, shared: Arc<Shared>, network: Arc<dyn Network>) {
     let splicer = Splicer::new(network, Arc::clone(&shared.clock), SpliceTimeouts::default());
     let mut joined = JoinSet::new();
@@ -54,7 +55,7 @@ pub(super) async fn serve(mut arriving: mpsc::Receiver<ArrivingLane>, shared: Ar
     }
 }
 
-/// Keeps a lane until one of its ends has ended, or their channel has.
+/// Runs a lane until one of its ends or its channel is closed.
 async fn join(shared: Arc<Shared>, splicer: Splicer, admission: Admission, ends: [LaneConnection; 2]) -> Admission {
     let channel = admission.channel;
     let mut path = pin!(carry(&shared, splicer, channel, ends));
@@ -68,7 +69,7 @@ async fn join(shared: Arc<Shared>, splicer: Splicer, admission: Admission, ends:
     admission
 }
 
-/// Connects the sender with the receiver, and completes when one of them has ended. Dropping it ends the lane.
+/// Connects the sender to the receiver, and completes when either is done. Dropping the future closes the lane.
 async fn carry(shared: &Arc<Shared>, splicer: Splicer, channel: ChannelToken, ends: [LaneConnection; 2]) {
     match ends {
         [LaneConnection::Tcp(sender), LaneConnection::Tcp(receiver)] => {
@@ -99,7 +100,8 @@ async fn lend(shared: &Arc<Shared>, channel: ChannelToken, tcp: TcpStream, node:
     }
 }
 
-/// Counts one direction of a lane as its channel, holds it to that channel's rate, and fails once the channel is closed.
+/// Meters one direction of a lane. It counts the bytes toward the lane's channel, enforces that channel's rate limit,
+/// and fails once the channel is closed.
 struct Meter {
     shared: Arc<Shared>,
     channel: ChannelToken,
@@ -111,7 +113,7 @@ impl Meter {
         Self { shared: Arc::clone(shared), channel, pause: None }
     }
 
-    /// Ready once the rate allows further bytes.
+    /// Returns `Ready` once the rate limit allows more bytes.
     fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
@@ -130,11 +132,12 @@ impl Meter {
     }
 }
 
-/// What an end of a lane sends to the relay.
+/// Meters the data that a lane end sends to the relay.
 struct MeteredRead {
     read: Box<dyn TcpRead>,
     meter: Meter,
-    /// Present while the relay's own node reads. It closes when the relay ends the lane, and tells the relay of a drop.
+    /// Set while the relay's own node is the reader. The channel closes when the relay ends the lane, and tells the
+    /// relay when this reader is dropped.
     lent: Option<mpsc::Receiver<Infallible>>,
 }
 
@@ -168,7 +171,7 @@ impl TcpRead for MeteredRead {
     }
 }
 
-/// What the relay's own node sends to the other end of a lane.
+/// Meters the data that the relay's own node sends to the other end of a lane.
 struct MeteredWrite {
     write: Box<dyn TcpWrite>,
     meter: Meter,

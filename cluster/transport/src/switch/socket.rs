@@ -1,4 +1,5 @@
-//! The socket of a relay's own endpoint: it reads QUIC packets from the switch, and writes to the real socket.
+//! The socket of a relay's own endpoint. It receives QUIC packets from the switch and sends directly on the real
+//! socket.
 
 use std::{
     io::{self, IoSliceMut},
@@ -33,7 +34,7 @@ impl SwitchSocket {
         Self { socket, waiters: Arc::default(), queue: DatagramQueue::default() }
     }
 
-    /// Packets handed to the endpoint, and those lost because it did not read in time.
+    /// Returns the numbers of packets passed to the endpoint and of packets dropped because it did not read in time.
     pub(super) fn counters(&self) -> (u64, u64) {
         self.queue.counters()
     }
@@ -43,7 +44,7 @@ impl SwitchSocket {
         self.queue.put(data, meta);
     }
 
-    /// Wakes the endpoint if something waits for it.
+    /// Wakes the endpoint if any packets are queued.
     pub(super) fn wake(&self) {
         self.queue.wake();
     }
@@ -59,7 +60,7 @@ impl AsyncUdpSocket for SwitchSocket {
         self.waiters.note(&sent);
         match sent {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
-            // Any other error would end quinn's driver; QUIC handles the loss.
+            // Any other error would stop quinn's driver, so ignore it and let QUIC recover the loss.
             _ => Ok(()),
         }
     }
@@ -82,7 +83,7 @@ impl AsyncUdpSocket for SwitchSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        // More than quinn ever uses; the send splits what the host cannot take at once.
+        // This is more than quinn ever uses. Sends that are too large for the host are split.
         10
     }
 

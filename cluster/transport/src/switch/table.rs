@@ -1,4 +1,4 @@
-//! Sessions and channels of a switch: which session may send with which token, and to which destination.
+//! The switch's forwarding table, which records which session may send with each token and where the packets go.
 
 use std::{
     collections::BTreeMap,
@@ -38,7 +38,7 @@ impl Bucket {
     }
 }
 
-/// An address that was challenged.
+/// An address that has been sent a challenge but is not validated yet.
 #[derive(Clone, Copy, Debug)]
 struct Unproven {
     address: SocketAddr,
@@ -51,7 +51,8 @@ struct Unproven {
 pub(super) struct Destination {
     /// The address to send to, in the form of the socket's family.
     pub(super) address: SocketAddr,
-    /// The address of this host that the session has dialled. Its node, and every NAT before it, takes packets from no other.
+    /// The local IP address that the session dialed. The node, and any NAT in front of it, accepts packets only from
+    /// this address.
     pub(super) dialled: Option<IpAddr>,
 }
 
@@ -60,14 +61,14 @@ struct Session {
     destination: Destination,
     /// The address that packets come from, in canonical form.
     source: SocketAddr,
-    /// The address before the last move, and until when it is valid.
+    /// The address before the last migration, and the time until which it is still accepted.
     previous: Option<(SocketAddr, MonotonicTime)>,
-    /// An address that packets came from lately and that is not proven.
+    /// A recent source address that has not been validated.
     unproven: Option<Unproven>,
     ends: MonotonicTime,
     bucket: Bucket,
-    /// When its lanes' bytes so far would have been sent at the allowed rate. Lanes do not use the bucket, or they
-    /// would make the session lose packets.
+    /// When the lane bytes so far would have finished sending at the allowed rate. Lanes do not use the token bucket,
+    /// because they would drain it and make the session lose packets.
     lanes_busy_until: MonotonicTime,
     channels: usize,
     counters: SessionCounters,
@@ -149,7 +150,7 @@ impl Table {
         }
     }
 
-    /// Whether a challenge is to be sent to a session's new address, and how it gets there.
+    /// Returns the destination and the challenge if one should be sent to a session's new address.
     pub(super) fn check_session_address(
         &mut self,
         session: SwitchSession,
@@ -163,7 +164,7 @@ impl Table {
             session.unproven = None;
             return None;
         }
-        // A session whose address keeps changing gets no more challenges than another.
+        // Rate-limit challenges per session, even if its address keeps changing.
         if session.unproven.is_some_and(|unproven| now.duration_since(unproven.sent) < CHALLENGE_INTERVAL) {
             return None;
         }
@@ -201,7 +202,7 @@ impl Table {
         self.forget_routes(|gone| gone == session);
     }
 
-    /// Removes what has exceeded its linger time.
+    /// Removes the sessions whose linger time has passed.
     fn purge(&mut self, now: MonotonicTime) {
         let before = self.sessions.len();
         self.sessions.retain(|_, session| session.ends > now);
@@ -251,7 +252,7 @@ impl Table {
         self.routes.get_mut(&token).map(|route| route.muted = muted).is_some()
     }
 
-    /// Whether `packets` with `token` from `source` may pass, and their destination. Counts them either way.
+    /// Returns the destination if `packets` with `token` from `source` may pass. The packets are counted either way.
     pub(super) fn admit(
         &mut self,
         token: u64,
@@ -303,7 +304,8 @@ impl Table {
         (self.sessions.get(&from)?.ends > now).then_some(from)
     }
 
-    /// Counts what a lane beside that channel has carried, and returns when it may go on; nothing if the channel is closed.
+    /// Counts bytes that a lane of this channel has carried. Returns when the lane may continue, or `None` if the
+    /// channel is closed.
     pub(super) fn count_lane(&mut self, token: u64, bytes: u64, now: MonotonicTime) -> Option<MonotonicTime> {
         let from = self.sender(token, now)?;
         let to = self.routes.get(&token)?.channel.to;

@@ -1,5 +1,7 @@
-//! The socket of a relay or control node, which takes packets over UDP and over TCP. Each TCP connection has an address of its own
-//! in a range that is never routed, so that whoever answers it needs to know nothing of that.
+//! The socket of a relay or control node, which accepts packets over both UDP and TCP.
+//!
+//! Each TCP connection gets a synthetic address from a range that is never routed, so code that replies to it does not
+//! need to know about TCP.
 
 use std::{
     collections::BTreeMap,
@@ -35,13 +37,13 @@ use crate::{
     network::{Network, TcpListener, TcpStream, UdpSocket},
 };
 
-/// Connections for lanes that were accepted and not looked at yet: that takes microseconds.
+/// The queue size for accepted lane connections. Each one is processed within microseconds.
 const ARRIVING_LANES_MAX: usize = 64;
 
-/// How long nothing is accepted after an error.
+/// How long to pause accepting after an error.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 
-/// A UDP socket that also takes packets over TCP, on the same port.
+/// A UDP socket that also accepts packets over TCP on the same port.
 pub(crate) struct ListeningSocket {
     shared: Arc<Shared>,
     listener: JoinHandle<()>,
@@ -51,10 +53,10 @@ struct Shared {
     udp: Arc<dyn UdpSocket>,
     clock: Arc<dyn Clock>,
     received: DatagramQueue,
-    /// Which of the two is read first, in turn, so that neither starves the other.
+    /// Whether TCP is read before UDP. It alternates so that neither starves the other.
     tcp_first: AtomicBool,
     streams: Mutex<Streams>,
-    /// Gets the connections for lanes.
+    /// Passes lane connections to the switch.
     lanes: mpsc::Sender<ArrivingLane>,
 }
 
@@ -62,13 +64,13 @@ struct Shared {
 struct Streams {
     last: u64,
     open: BTreeMap<u64, Stream>,
-    /// Why nothing is accepted over TCP.
+    /// Why listening on TCP failed, if it did.
     failure: Option<String>,
 }
 
 impl Streams {
-    /// Records that a connection belongs to `node`. If the node then has too many, its oldest ones count as strangers'
-    /// again.
+    /// Records that a connection belongs to `node`. If the node then has too many, its oldest connections are treated
+    /// as unauthenticated again.
     fn prove(&mut self, number: u64, node: NodeId) {
         let Some(stream) = self.open.get_mut(&number).filter(|stream| stream.member.is_none()) else { return };
         stream.member = Some(node);
@@ -87,13 +89,13 @@ impl Streams {
 struct Stream {
     host: IpAddr,
     outbox: Arc<Outbox>,
-    /// The node of the cluster that has proved itself over it.
+    /// The cluster node that has authenticated over this connection.
     member: Option<NodeId>,
     /// Notified when this connection must close to make room for another.
     evicted: Arc<Notify>,
 }
 
-/// Removes a connection from the list when it ends, whatever ends it.
+/// Removes a connection from the list when it ends for any reason.
 struct Listed {
     shared: Arc<Shared>,
     number: u64,
@@ -105,12 +107,12 @@ impl Drop for Listed {
     }
 }
 
-/// What a relay accepts over TCP.
+/// The status of a relay's TCP fallback listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TcpStatus {
-    /// Nodes whose packets come that way.
+    /// The number of connections that carry packets over TCP.
     pub streams: usize,
-    /// Why none can, if so.
+    /// Why listening on TCP failed, if it did.
     pub failure: Option<String>,
 }
 
@@ -127,7 +129,8 @@ impl Drop for ListeningSocket {
 }
 
 impl ListeningSocket {
-    /// Over `udp`, within a tokio runtime. Connections for lanes come out of the receiver.
+    /// Wraps `udp`, and returns the socket with a receiver for lane connections. This must be called within a tokio
+    /// runtime.
     pub(crate) fn new(
         udp: Arc<dyn UdpSocket>,
         network: Arc<dyn Network>,
@@ -146,7 +149,7 @@ impl ListeningSocket {
         (Self { shared, listener }, arriving)
     }
 
-    /// A node of the cluster has proved itself from this address.
+    /// Reports that a cluster node has authenticated from this address.
     pub(crate) fn member_at(&self, node: NodeId, address: SocketAddr) {
         if let Some(number) = number_of(TCP_PEERS, address) {
             self.shared.streams().prove(number, node);
@@ -170,7 +173,7 @@ impl Shared {
     }
 
     async fn pass_lane(&self, lane: ArrivingLane) {
-        // An error means that the switch has ended.
+        // An error means that the switch has stopped.
         let _ = self.lanes.send(lane).await;
     }
 
@@ -178,8 +181,8 @@ impl Shared {
         self.clock.sleep_until(self.clock.now().saturating_add(duration))
     }
 
-    /// Admits a connection from this host. If there are too many, it evicts the oldest one on which no node has proved
-    /// itself. Returns `None` if there is no such connection.
+    /// Admits a connection from `host`. At the connection limit, it evicts the oldest unauthenticated connection, or
+    /// returns `None` if there is none.
     fn admit(self: &Arc<Self>, host: IpAddr) -> Option<(Listed, Arc<Outbox>, Arc<Notify>)> {
         let mut streams = self.streams();
         let own = streams.open.values().filter(|stream| stream.host == host).count();
@@ -200,7 +203,7 @@ impl Shared {
     }
 }
 
-/// Listens on TCP for as long as the socket is there.
+/// Listens on TCP for the lifetime of the socket.
 async fn listen(shared: Arc<Shared>, network: Arc<dyn Network>) {
     loop {
         let opened = shared.udp.local_address().and_then(|address| network.tcp_listen_for_nodes(address));
@@ -227,7 +230,7 @@ async fn accept(shared: &Arc<Shared>, listener: &dyn TcpListener) {
             Some(_) = serving.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok(tcp) => _ = serving.spawn(serve(Arc::clone(shared), tcp)),
-                // Too many open files, for instance. Connections that there are go on.
+                // For example, too many open files. Existing connections are unaffected.
                 Err(error) => {
                     tracing::warn!(%error, "no connection accepted for packets over TCP");
                     shared.sleep(ACCEPT_PAUSE).await;
@@ -254,8 +257,9 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
         let address = numbered(TCP_PEERS, listed.number);
         let heard = AtomicBool::default();
         tracing::debug!(%peer, %address, "packets of a node come over TCP, as if from this address");
-        // A connection that begins here may go on over UDP, and QUIC keeps answering from its first packet's address.
-        // A loopback address is that of a proxy on this host, and no node is reached from there.
+        // A connection that starts here may continue over UDP, and QUIC keeps replying from the address that received
+        // its first packet. A loopback address means a proxy on this host, and no node can be reached from that
+        // address.
         let dst_ip = tcp.write.local_ip().filter(|ip| !ip.to_canonical().is_loopback());
         let mut packets = 0;
         let received = |data: &[u8], stride| {
@@ -276,7 +280,8 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
     }
 }
 
-/// What counts as one host: whoever has an IPv6 address has 2^64 of them.
+/// Returns the key for per-host limits. IPv6 addresses are grouped by /64, because one host typically has the whole
+/// prefix.
 fn host_of(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
@@ -284,7 +289,7 @@ fn host_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Completes once nothing was heard for a while, or if no node of the cluster has proved itself by then.
+/// Completes when the connection has been idle for a whole interval, or is unauthenticated at the end of one.
 async fn unneeded(listed: &Listed, heard: &AtomicBool) {
     loop {
         listed.shared.sleep(TCP_STREAM_IDLE_MAX).await;
@@ -301,7 +306,7 @@ impl UdpSocket for ListeningSocket {
             return self.shared.udp.try_send(transmit);
         };
         let outbox = self.shared.streams().open.get(&number).map(|stream| Arc::clone(&stream.outbox));
-        // What is sent to a connection that has ended is lost.
+        // Packets for a closed connection are dropped.
         if let Some(outbox) = outbox {
             outbox.put(transmit);
         }
@@ -326,7 +331,7 @@ impl UdpSocket for ListeningSocket {
         }
         if let Poll::Ready(received) = shared.udp.poll_receive(context, buffers, meta) {
             let count = received.as_ref().map_or(0, |count| *count);
-            // Nobody may pose as one of the connections.
+            // Drop UDP packets that spoof the synthetic address of a TCP connection.
             let forged = meta[..count].iter_mut().filter(|meta| number_of(TCP_PEERS, meta.addr).is_some());
             for meta in forged {
                 meta.len = 0;

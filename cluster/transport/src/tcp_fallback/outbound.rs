@@ -1,4 +1,4 @@
-//! The socket of a node, which finds out for each address whether UDP gets through.
+//! A node's socket, which detects for each address whether UDP works and falls back to TCP if it does not.
 
 use std::{
     collections::BTreeMap,
@@ -34,18 +34,18 @@ use crate::{
     packet::{self, VersionProbe},
 };
 
-/// The longest beginning of a connection that is kept to be sent again.
+/// The maximum size of the handshake packets that are kept for resending.
 const BEGINNING_BYTES_MAX: usize = 4 << 10;
 
-/// What circuits and sessions must know of the way to an address.
+/// A change in the route to an address that circuits and sessions must know about.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PathChange {
-    /// Its connection for packets has ended.
+    /// The TCP connection to the address was closed.
     Disconnected,
     ReturnedToUdp,
 }
 
-/// A UDP socket that reaches an address over TCP while UDP does not.
+/// A UDP socket that falls back to TCP for any address that UDP cannot reach.
 pub(crate) struct OutboundSocket {
     shared: Arc<Shared>,
     ticker: JoinHandle<()>,
@@ -59,10 +59,10 @@ struct Shared {
     runtime: Handle,
     received: DatagramQueue,
     changes: mpsc::Sender<(SocketAddr, PathChange)>,
-    /// Which of the two is read first, in turn, so that neither starves the other.
+    /// Whether TCP is read before UDP. It alternates so that neither starves the other.
     tcp_first: AtomicBool,
     peers: Mutex<BTreeMap<SocketAddr, Peer>>,
-    /// Some address needs ticks.
+    /// Notified when an address needs ticks.
     ticks_needed: Notify,
 }
 
@@ -70,19 +70,20 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Peer {
     fallback: TcpFallback,
-    /// Counts the connections to it, so that the end of an old one says nothing of the present one.
+    /// Numbers the connections to this address, so that events from an old connection are ignored.
     attempt: u64,
     task: Option<Connecting>,
     outbox: Option<Arc<Outbox>>,
-    /// It stays the same until it is answered, which may take longer than until it is sent again.
+    /// The current probe. It is reused until it is answered, because the response may take longer than the retry
+    /// interval.
     probe: Option<VersionProbe>,
-    /// What the log has said last: whether packets travel over TCP.
+    /// Whether the last log message reported that packets use TCP.
     is_logged_as_tcp: bool,
-    /// The packets of a QUIC handshake that were sent last, kept to be sent again, and the length of each.
+    /// The most recently sent QUIC handshake packets, kept for resending, and their segment size.
     beginning: (Vec<u8>, usize),
 }
 
-/// The task of a connection, which ends with this.
+/// The task of a TCP connection, which is aborted on drop.
 #[derive(Debug)]
 struct Connecting(AbortHandle);
 
@@ -101,13 +102,13 @@ impl fmt::Debug for OutboundSocket {
 impl Drop for OutboundSocket {
     fn drop(&mut self) {
         self.ticker.abort();
-        // Their tasks hold what is shared.
+        // Abort the connection tasks, which would otherwise keep the shared state alive.
         self.shared.peers().clear();
     }
 }
 
 impl OutboundSocket {
-    /// Over `udp`, within a tokio runtime.
+    /// Wraps `udp`. This must be called within a tokio runtime.
     pub(crate) fn new(
         udp: Arc<dyn UdpSocket>,
         network: Arc<dyn Network>,
@@ -131,8 +132,8 @@ impl OutboundSocket {
         Self { ticker: tokio::spawn(tick(Arc::clone(&shared))), shared }
     }
 
-    /// Starts to test whether UDP reaches an address, even if packets arrive from there. It may have failed for
-    /// `silence`.
+    /// Starts testing whether UDP reaches `address`, even if packets are arriving from it. UDP may already have been
+    /// failing for `silence`.
     pub(crate) fn suspect(&self, address: SocketAddr, silence: Duration) {
         let shared = &self.shared;
         let address = canonical(address);
@@ -141,7 +142,7 @@ impl OutboundSocket {
         }
     }
 
-    /// Since when packets to an address travel over TCP, if they do.
+    /// Returns when packets to `address` switched to TCP, or `None` if they use UDP.
     pub(crate) fn blocked_since(&self, address: SocketAddr) -> Option<MonotonicTime> {
         self.shared.peers().get(&canonical(address))?.fallback.blocked_since()
     }
@@ -178,7 +179,7 @@ impl Shared {
                 peer.outbox = None;
             }
             Effect::Reconnect => {
-                // If the queue is full, the circuits notice the silence instead.
+                // If the queue is full, the circuits detect the outage by timeout instead.
                 let _ = self.changes.try_send((address, PathChange::Disconnected));
                 self.carry_out(address, peer, Effect::Connect);
             }
@@ -201,7 +202,7 @@ impl Shared {
             Effect::Probe => {
                 let contents = &peer.probe.get_or_insert_with(|| VersionProbe(self.entropy.next_u64())).packet();
                 let destination = for_family(address, self.is_ipv6());
-                // One that is lost is repeated.
+                // A lost probe is retried.
                 let _ =
                     self.udp.try_send(&Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None });
             }
@@ -212,7 +213,7 @@ impl Shared {
         self.udp.local_address().is_ok_and(|address| address.is_ipv6())
     }
 
-    /// Tells what has happened to the connection number `attempt`; false if it is not the present one.
+    /// Reports an event on the connection numbered `attempt`. Returns false if that is not the current connection.
     fn tell(self: &Arc<Self>, address: SocketAddr, attempt: u64, event: Event, outbox: Option<&Arc<Outbox>>) -> bool {
         let mut peers = self.peers();
         let Some(peer) = peers.get_mut(&address).filter(|peer| peer.attempt == attempt) else { return false };
@@ -223,7 +224,7 @@ impl Shared {
         true
     }
 
-    /// Takes note of who has answered over UDP.
+    /// Records which addresses have responded over UDP.
     fn note_received(self: &Arc<Self>, buffers: &[IoSliceMut<'_>], meta: &[RecvMeta]) {
         let now = self.clock.now();
         let mut peers = self.peers();
@@ -238,7 +239,7 @@ impl Shared {
     }
 }
 
-/// Ticks for as long as some address needs that, and sleeps otherwise.
+/// Ticks while any address needs it, and sleeps otherwise.
 async fn tick(shared: Arc<Shared>) {
     loop {
         shared.ticks_needed.notified().await;
@@ -254,7 +255,7 @@ async fn tick(shared: Arc<Shared>) {
     }
 }
 
-/// Carries packets to and from an address over TCP, until that ends.
+/// Carries packets to and from `address` over TCP until the connection closes.
 async fn connect(shared: Arc<Shared>, address: SocketAddr, attempt: u64) {
     if let Some(tcp) = open(&shared, address).await {
         let outbox = Arc::new(Outbox::default());

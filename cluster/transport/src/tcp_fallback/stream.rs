@@ -1,4 +1,4 @@
-//! Packets on a TCP connection, each behind its length in two bytes.
+//! Packet framing on a TCP connection. Each packet is preceded by its length in two bytes.
 
 use std::{
     future::poll_fn,
@@ -18,13 +18,13 @@ use crate::{
     packet::HEADER_BYTES,
 };
 
-/// What the dialling end of a connection for packets sends first.
+/// The preamble that a client sends on a connection for packets.
 const FOR_PACKETS: [u8; 16] = *b"postroad packets";
 
-/// The same of one for a lane. Its token follows.
+/// The preamble that a client sends on a connection for a lane, followed by the lane's token.
 pub const FOR_LANE: [u8; 16] = *b"postroad lane v1";
 
-/// What a relay sends to the receiver of a lane before anything of its sender.
+/// The byte that a relay sends to a lane's receiver before any data from the sender.
 pub(crate) const LANE_JOINED: u8 = 1;
 
 /// What a connection is for.
@@ -46,24 +46,24 @@ pub(crate) struct ArrivingLane {
 #[derive(Debug)]
 pub(crate) enum LaneConnection {
     Tcp(TcpStream),
-    /// The end is the relay's own node, which waits here for the connection of the other end.
+    /// The end is the relay's own node, which receives the other end's connection through this channel.
     Own(oneshot::Sender<TcpStream>),
 }
 
-/// The length before each packet.
+/// The size of the length prefix.
 const LENGTH_BYTES: usize = 2;
 
-/// The buffer of a connection.
+/// The size of a connection's read buffer.
 const READ_BYTES: usize = 32 << 10;
 
-/// Bytes that are no packet: the other end speaks something else.
+/// The data is not a valid packet, so the other end is using a different protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// The first packet in what has been read; nothing while it is not complete.
+/// Returns the first packet in `bytes`, or `None` if it is incomplete.
 ///
 /// # Errors
-/// If its length is none that packets have.
+/// Fails if the length is not a valid packet length.
 pub fn first_packet(bytes: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     match usize::from(u16::from_be_bytes(*length)) {
@@ -72,7 +72,7 @@ pub fn first_packet(bytes: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     }
 }
 
-/// What waits to be written to a connection.
+/// The framed packets that are waiting to be written to a connection.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     waiting: Mutex<Vec<u8>>,
@@ -84,7 +84,7 @@ impl Outbox {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the packets of a transmit. What there is no room for is lost.
+    /// Queues the packets of a transmit. Packets that do not fit are dropped.
     pub(super) fn put(&self, transmit: &Transmit<'_>) {
         let stride = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut waiting = self.lock();
@@ -102,7 +102,7 @@ impl Outbox {
         self.filled.notify_one();
     }
 
-    /// Waits until there is something, and takes all of it in exchange for an empty buffer.
+    /// Waits for queued data, and swaps it with the `empty` buffer.
     async fn take(&self, empty: &mut Vec<u8>) {
         loop {
             {
@@ -116,7 +116,7 @@ impl Outbox {
     }
 }
 
-/// Neighbouring packets of one length, which are handed over together, as a kernel does it.
+/// Consecutive packets of equal length, which are delivered together as with the kernel's GRO.
 #[derive(Default)]
 struct Batch {
     data: Vec<u8>,
@@ -142,30 +142,30 @@ impl Batch {
     }
 }
 
-/// Says that a connection is for packets.
+/// Sends the preamble for a packet connection.
 pub(super) async fn greet(write: &mut dyn TcpWrite) -> io::Result<()> {
     write_all(write, &FOR_PACKETS).await
 }
 
-/// Says that a connection is one end of a lane.
+/// Sends the preamble and token for one end of a lane.
 ///
 /// # Errors
-/// Those of the connection.
+/// Any error from the connection.
 pub async fn greet_for_lane(write: &mut dyn TcpWrite, token: LaneToken) -> io::Result<()> {
     write_all(write, &[&FOR_LANE[..], &token.0.to_be_bytes()].concat()).await
 }
 
-/// Tells the receiver of a lane that it is joined with its sender.
+/// Tells a lane's receiver that its sender is connected.
 pub(crate) async fn announce_joined(write: &mut dyn TcpWrite) -> io::Result<()> {
     write_all(write, &[LANE_JOINED]).await
 }
 
-/// Whether the relay has joined the receiver of a lane with its sender.
+/// Waits for the relay to connect a lane's receiver to its sender, and returns whether it did.
 pub async fn is_joined(read: &mut dyn TcpRead) -> bool {
     read_exact(read).await == Some([LANE_JOINED])
 }
 
-/// What the other end says that the connection is for; nothing if it says something unknown, or ends.
+/// Reads the connection's preamble. Returns `None` if the preamble is unknown or the connection closes.
 pub async fn purpose(read: &mut dyn TcpRead) -> Option<Purpose> {
     match read_exact(read).await? {
         FOR_PACKETS => Some(Purpose::Packets),
@@ -174,7 +174,7 @@ pub async fn purpose(read: &mut dyn TcpRead) -> Option<Purpose> {
     }
 }
 
-/// The next bytes, and no more; nothing if the connection ends before.
+/// Reads exactly `N` bytes. Returns `None` if the connection closes first.
 async fn read_exact<const N: usize>(read: &mut dyn TcpRead) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     let mut count = 0;
@@ -190,8 +190,8 @@ async fn read_exact<const N: usize>(read: &mut dyn TcpRead) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// Carries packets both ways until the connection ends. `received` gets equal packets and their length; only the last of them
-/// may be shorter.
+/// Carries packets in both directions until the connection closes. `received` is called with a batch of equally sized
+/// packets and their size. Only the last packet of a batch may be shorter.
 pub(super) async fn carry(mut tcp: TcpStream, outbox: &Outbox, received: impl FnMut(&[u8], usize)) {
     tokio::select! {
         biased;
@@ -226,7 +226,7 @@ async fn read_packets(read: &mut dyn TcpRead, mut received: impl FnMut(&[u8], us
         }
         batch.flush(&mut received);
         buffer.drain(..taken);
-        // All connections share one queue, which is emptied meanwhile.
+        // All connections share one queue, so yield to let the reader drain it.
         tokio::task::yield_now().await;
     }
 }
@@ -261,7 +261,7 @@ mod tests {
         outbox.put(&Transmit { destination, ecn: None, contents, segment_size, src_ip: None });
     }
 
-    /// What comes out of these bytes.
+    /// Returns the batches that these bytes are parsed into.
     fn received(mut bytes: &[u8]) -> Vec<(Vec<u8>, usize)> {
         let (mut found, mut batch) = (Vec::new(), Batch::default());
         let mut take = |data: &[u8], stride| found.push((data.to_vec(), stride));

@@ -6,7 +6,7 @@ use postroad_cluster::id::Role;
 use postroad_core::level::Level;
 use postroad_trust::{PeerIdentity, TrustError};
 
-/// The protocol of a connection, as both ends agreed inside TLS (ALPN).
+/// The protocol of a connection, as negotiated through TLS ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
     /// From any node with a certificate to a control node: reports, snapshots, Raft.
@@ -15,9 +15,10 @@ pub enum Protocol {
     Relay,
     /// From a node to a node: a circuit.
     Flow,
-    /// From a joiner with a token and no certificate to a control node.
+    /// From a joining host, which has a token but no certificate, to a control node.
     Join,
-    /// From a node that reaches no control node to a relay, which may know one; and from a restored control node.
+    /// From a node that cannot reach a control node to a relay, which may know one. A restored control node also uses
+    /// it.
     Directory,
 }
 
@@ -25,13 +26,13 @@ impl Protocol {
     /// Every protocol, in order.
     pub const ALL: [Self; 5] = [Self::Control, Self::Relay, Self::Flow, Self::Join, Self::Directory];
 
-    /// Its name inside TLS at level 1.
+    /// The ALPN name at format level 1.
     #[must_use]
     pub const fn alpn(self) -> &'static [u8] {
         self.as_str().as_bytes()
     }
 
-    /// Its name as text.
+    /// The protocol's name as a string.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -43,13 +44,13 @@ impl Protocol {
         }
     }
 
-    /// Its names inside TLS for a node that `reads` up to that format level, the highest first. The listener chooses the first
-    /// that both ends have, and an older one ignores those that it does not know.
+    /// Returns the ALPN names for all format levels up to `reads`, highest first. The server picks the first name that
+    /// both ends support, and an older server ignores names that it does not know.
     pub(crate) fn alpns(self, reads: Level) -> impl Iterator<Item = Vec<u8>> {
         reads.and_below().map(move |level| format!("{}{level}", self.stem()).into_bytes())
     }
 
-    /// The protocol and the level of a name inside TLS.
+    /// Parses an ALPN name into a protocol and a format level.
     #[must_use]
     pub fn from_alpn(alpn: &[u8]) -> Option<(Self, Level)> {
         let alpn = std::str::from_utf8(alpn).ok()?;
@@ -61,7 +62,7 @@ impl Protocol {
         self.as_str().trim_end_matches('1')
     }
 
-    /// Whether this peer may be the end that was dialled.
+    /// Checks that `peer` may be the server for this protocol.
     ///
     /// # Errors
     /// [`TrustError::RoleMissing`].
@@ -73,7 +74,8 @@ impl Protocol {
         }
     }
 
-    /// Whether this peer may be the end that dials. Joiners have no certificate, and a peer that has one must not join.
+    /// Checks that `peer` may be the client for this protocol. The join protocol requires no role, because joining
+    /// hosts have no certificate.
     ///
     /// # Errors
     /// [`TrustError::RoleMissing`].
@@ -85,7 +87,7 @@ impl Protocol {
     }
 }
 
-/// Relays and control nodes are nodes too; an operator's certificate is not a node's.
+/// Checks that `peer` is a node. Relays and control nodes count as nodes, but operators do not.
 fn require_node(peer: &PeerIdentity) -> Result<(), TrustError> {
     if peer.roles.contains(&Role::Relay) || peer.roles.contains(&Role::Control) {
         return Ok(());
@@ -131,7 +133,7 @@ mod tests {
         assert_eq!(Protocol::from_alpn(b"h3"), None);
     }
 
-    // A relay cannot pose as a control node, an operator is not a node.
+    // A relay cannot impersonate a control node, and an operator is not a node.
     #[test]
     fn each_protocol_has_its_roles() {
         use Protocol::{Control, Directory, Flow, Join, Relay};

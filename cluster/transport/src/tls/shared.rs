@@ -1,4 +1,5 @@
-//! This node's certificate and its trust: shared by every connection, replaced as a whole while they run.
+//! This node's certificate and trust anchors. All connections share them, and they can be replaced atomically at run
+//! time.
 
 use std::{
     fmt,
@@ -14,14 +15,14 @@ use rustls::{
 };
 use tokio::sync::Notify;
 
-/// This node's trust anchors: the authorities and revocations of a newer snapshot apply to new handshakes, and to open
-/// connections, as soon as it is here.
+/// This node's trust anchors. The authorities and revocations in a new snapshot apply immediately, to both new
+/// handshakes and open connections.
 pub type SharedTrust = Shared<Anchors>;
 
-/// This node's certificate: a renewed one is shown in new handshakes and proven in open connections.
+/// This node's certificate. A renewed certificate is presented in new handshakes and also sent on open connections.
 pub type SharedIdentity = Shared<Identity>;
 
-/// A value with many readers that is replaced as a whole. Clones are the same value.
+/// A value with many readers that is replaced atomically. Clones share the same value.
 pub struct Shared<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
@@ -35,18 +36,18 @@ impl<T> Shared<T> {
         Self(Arc::new(Inner { value: RwLock::new(Arc::new(value)), changed: Notify::new() }))
     }
 
-    /// The value as of now.
+    /// Returns the current value.
     pub fn current(&self) -> Arc<T> {
         Arc::clone(&self.0.value.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Replaces the value and wakes the tasks that wait for that.
+    /// Replaces the value and wakes the tasks that are waiting for a change.
     pub fn replace(&self, value: T) {
         *self.0.value.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(value);
         self.0.changed.notify_waiters();
     }
 
-    /// Completes when the value is replaced after this call, however late it is polled.
+    /// Completes when the value is replaced after this call, even if the future is first polled later.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + '_
     where
         T: Send + Sync,
@@ -77,11 +78,13 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// An identity from a chain (DER, leaf first, then its issuer) and its key. One of the authorities must have issued
-    /// it, whatever the time is: an expired certificate is accepted here, and its peers refuse it.
+    /// Creates an identity from a DER chain (the leaf, then its issuer) and its key.
+    ///
+    /// One of the authorities must have issued the chain, but the current time is not checked. An expired certificate
+    /// is accepted here and rejected by peers.
     ///
     /// # Errors
-    /// Those of [`Anchors::verify_chain`], and [`TrustError::CertificateMalformed`] when the key is another.
+    /// Any error of [`Anchors::verify_chain`], or [`TrustError::CertificateMalformed`] if the key does not match.
     pub fn new(chain: Vec<Vec<u8>>, key: SigningKey, anchors: &Anchors) -> Result<Self, TrustError> {
         let links: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
         let peer = read_identity(&links)?;
@@ -113,7 +116,8 @@ impl Identity {
         Arc::clone(&self.certified)
     }
 
-    /// With the authority's certificate, which joiners compare with their fingerprint: TLS leaves it out otherwise.
+    /// Returns the chain including the authority's certificate, which TLS normally omits. Joining hosts compare it with
+    /// their fingerprint.
     pub(super) fn with_authority(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.with_authority)
     }
@@ -125,7 +129,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// The authority that a chain ends at, checked at the time when the chain becomes valid.
+/// Returns the authority at the root of a chain. The chain is verified as of the start of its validity period.
 fn authority_of(chain: &[&[u8]], described: &PeerIdentity, anchors: &Anchors) -> Result<Vec<u8>, TrustError> {
     let mut refusal =
         TrustError::CertificateForeign { found: described.cluster.clone(), expected: anchors.cluster.clone() };

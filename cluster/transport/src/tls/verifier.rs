@@ -1,4 +1,5 @@
-//! The checks inside a handshake: the peer's chain by this node's trust, or by a joiner's fingerprint.
+//! Verifies a peer's chain during a handshake, against this node's trust anchors or, when joining, against a
+//! fingerprint.
 
 use std::{fmt, sync::PoisonError};
 
@@ -15,7 +16,7 @@ use rustls::{
 
 use super::{SharedTrust, VerifierOutput};
 
-/// A refusal as the peer reads it: the code, then the message.
+/// Formats a rejection for the peer: the code, followed by the message.
 fn refuse(error: &TrustError) -> Error {
     Error::General(format!("{}: {error}", error.code()))
 }
@@ -28,7 +29,7 @@ fn links<'a>(leaf: &'a CertificateDer<'_>, rest: &'a [CertificateDer<'_>]) -> Ve
     std::iter::once(leaf.as_ref()).chain(rest.iter().map(AsRef::as_ref)).collect()
 }
 
-/// Checks that the peer has the key of its certificate; Ed25519 and nothing else.
+/// Verifies that the peer holds the private key of its certificate. Only Ed25519 is accepted.
 fn check_signature(
     algorithms: &WebPkiSupportedAlgorithms,
     message: &[u8],
@@ -41,7 +42,7 @@ fn check_signature(
     verify_tls13_signature(message, certificate, signed, algorithms)
 }
 
-/// The handling of signatures that both kinds of verifier share.
+/// The signature verification methods that both verifiers share.
 macro_rules! ed25519_only {
     () => {
         fn verify_tls12_signature(
@@ -68,7 +69,7 @@ macro_rules! ed25519_only {
     };
 }
 
-/// Accepts any peer that this node trusts; its role is checked when its protocol is known.
+/// Accepts any peer that this node trusts. The peer's role is checked later, once the protocol is known.
 pub(crate) struct PeerVerifier {
     trust: SharedTrust,
     algorithms: WebPkiSupportedAlgorithms,
@@ -76,7 +77,7 @@ pub(crate) struct PeerVerifier {
 }
 
 impl PeerVerifier {
-    /// A verifier that stores its refusal in `refusal`, if there is one.
+    /// Creates a verifier that stores its error in `refusal`, if that is given.
     pub(crate) fn new(trust: SharedTrust, refusal: Option<VerifierOutput<TrustError>>) -> Self {
         Self { trust, algorithms: ring::default_provider().signature_verification_algorithms, refusal }
     }
@@ -133,16 +134,16 @@ impl ClientCertVerifier for PeerVerifier {
     ed25519_only!();
 }
 
-/// The result of a joiner's handshake.
+/// The result of verifying a seed during a join.
 #[derive(Debug)]
 pub(crate) enum SeedVerification {
-    /// A control node of the cluster with that fingerprint; trust in its authority.
+    /// The peer is a control node of the expected cluster. Holds the trust anchors for its authority.
     Trusted(Anchors),
-    /// Another peer, with the fingerprint of the authority that it showed.
+    /// The peer was rejected. `shown` is the fingerprint of the authority that it presented.
     Refused { error: TrustError, shown: Option<Fingerprint> },
 }
 
-/// Accepts only a control node whose authority has the joiner's fingerprint.
+/// Accepts only a control node whose authority matches the expected fingerprint.
 pub(crate) struct JoinVerifier {
     fingerprint: Fingerprint,
     cluster: Option<Name>,
@@ -178,7 +179,8 @@ impl ServerCertVerifier for JoinVerifier {
             Ok((_, anchors)) => (SeedVerification::Trusted(anchors), Ok(ServerCertVerified::assertion())),
             Err(error) => {
                 let refused = refuse(&error);
-                // The authority comes third; the certificates before it mean nothing to people.
+                // The authority is the third certificate. The fingerprints of the first two would mean nothing to a
+                // user.
                 let shown = chain.get(2).map(|der| Fingerprint::of(der));
                 (SeedVerification::Refused { error, shown }, Err(refused))
             }

@@ -1,4 +1,4 @@
-//! Circuits over relays that die: two node sockets with quinn, over switches, on a network in memory.
+//! Tests of circuits whose relays die. Two node sockets run quinn through switches on an in-memory network.
 
 use std::time::Duration;
 
@@ -73,8 +73,8 @@ async fn with_20_ms_of_round_trip_the_stall_stays_under_300_ms() {
     assert!(arrivals.stall(killed) < Duration::from_millis(200), "{:?}", arrivals.stall(killed));
 }
 
-// Data in flight fills the window that a move resets: with data both ways, neither end's acknowledgements got through
-// until QUIC's own probes.
+// A move resets the congestion window, which the data in flight already fills. With traffic in both directions, that
+// could block both ends' acknowledgments until QUIC's own probes fire.
 #[tokio::test(start_paused = true)]
 async fn with_data_both_ways_the_stall_is_no_longer() {
     for (planned, limit_ms) in [(false, 120), (true, 20)] {
@@ -102,7 +102,7 @@ async fn with_data_both_ways_the_stall_is_no_longer() {
     }
 }
 
-/// Sends 100 bytes there and back every 2 ms for `duration`, and returns the longest wait for an answer.
+/// Echoes 100 bytes every 2 ms for `duration`, and returns the longest wait for a reply.
 async fn ping_pong(circuit: &TestCircuit, duration: Duration) -> Duration {
     let [one, other] = circuit.connections.clone();
     tokio::spawn(async move {
@@ -161,7 +161,7 @@ async fn loss_and_jitter_move_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn one_way_black_holes_are_left_by_both_ends() {
-    // Each of the four one-way paths of the relay in use, with data in each direction.
+    // Break each of the four one-way paths through the current relay, with data in each direction.
     for hole in 0..4 {
         for from in [0, 1] {
             let mut world = World::new(2, Duration::from_millis(1));
@@ -285,7 +285,7 @@ async fn a_draining_relay_is_left_by_both_ends() {
     world.nodes[1].socket.channel_set_draining(world.key(1, circuit.id), relay, true).unwrap();
     pause(50).await;
     assert_ne!(world.relay(circuit.id), relay);
-    // The lower id would go back only if that were nearer.
+    // The node with the lower ID would move back only if the old relay were closer.
     pause(30_000).await;
     assert_ne!(world.relay(circuit.id), relay);
 }
@@ -330,7 +330,7 @@ async fn idle_circuits_stay_open_and_leave_dead_relays() {
     let place = world.place(world.relay(circuit.id));
     assert_eq!(place, 0);
     world.kill_relay(place);
-    // These nodes have no sessions, which would tell sooner, so the next keepalive does.
+    // These nodes have no sessions, which would detect the failure sooner, so the next keepalive detects it.
     pause(11_000).await;
     assert_eq!(world.relay(circuit.id), NodeId(12));
     pause(600_000).await;
@@ -352,7 +352,7 @@ async fn an_address_of_a_removed_circuit_is_silent() {
     assert!(!world.nodes[0].socket.circuit_remove(key));
     assert_eq!(world.nodes[0].socket.circuit_of(address), None);
     assert_eq!(world.nodes[0].socket.status(key), Err(CircuitError::Unknown));
-    // The connection's driver runs later than that, and its last packet still leaves.
+    // The connection's driver runs after that, and its last packet is still sent.
     let closed = tokio::time::timeout(Duration::from_millis(50), circuit.connections[1].closed()).await;
     assert!(closed.expect("the peer hears it").to_string().contains("the last word"));
 }
@@ -368,7 +368,7 @@ async fn garbage_and_forged_moves_change_nothing() {
     assert_ne!(Some(channel.relay), before.relay);
     let node = world.nodes[1].address;
     for round in 0..200_u64 {
-        // A malicious relay: with the right token and address, a newer path, and no key for its MAC.
+        // A malicious relay announces a newer path. It has the right token and address, but not the key for the MAC.
         let header = Header {
             packet_type: [PacketType::Data, PacketType::Probe, PacketType::Echo][round as usize % 3],
             flags: 1,
@@ -379,7 +379,7 @@ async fn garbage_and_forged_moves_change_nothing() {
         for length in [0, 1, 15, 16, 17, 1_000] {
             world.fabric.inject(channel.address, node, [&header.encode()[..], &vec![round as u8; length]].concat());
         }
-        // Packets from strangers, and bytes that are no packet at all.
+        // Packets from unknown senders, and bytes that are not a packet at all.
         world.fabric.inject("10.0.9.9:1".parse().unwrap(), node, header.encode().to_vec());
         world.fabric.inject(channel.address, node, vec![round as u8; round as usize % 40]);
         pause(2).await;
@@ -396,7 +396,7 @@ async fn a_relay_cannot_answer_probes_in_the_peers_name() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     pause(1_500).await;
-    // The path to the peer is dead, and the relay answers itself.
+    // The path to the peer is dead, and the relay answers the probes itself.
     let (relay, place) = (world.relays[1].id, 1);
     world.fabric.change(world.relays[place].address, world.nodes[1].address, |direction| direction.dead = true);
     let channel = world.specs.iter().find(|(end, spec)| *end == 0 && spec.relay == relay).unwrap().1.clone();
@@ -417,7 +417,7 @@ async fn a_relay_cannot_answer_probes_in_the_peers_name() {
     assert!(!channel.candidate, "{channel:?}");
 }
 
-/// Counters that call the socket back, as a connection that is just sending holds its lock and asks for the circuit's.
+/// Counters that call back into the socket, like a sending connection that holds its own lock and takes the circuit's.
 struct AsksBack(std::sync::Weak<NodeSocket>, CircuitKey, std::sync::Arc<std::sync::atomic::AtomicUsize>);
 
 impl AsksBack {
@@ -448,8 +448,8 @@ impl QuicCounters for AsksBack {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a deadlock stops its thread, and the test must outlive it")]
 fn the_connection_is_asked_where_the_circuit_holds_no_lock() {
-    // A connection calls the socket under its own lock, so the other order would be a deadlock; on one thread it is
-    // one.
+    // A connection calls the socket while it holds its own lock, so the opposite lock order would deadlock. On a single
+    // thread, that deadlock is certain.
     let (done, finished) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();

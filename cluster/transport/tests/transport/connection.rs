@@ -1,5 +1,5 @@
-//! Open connections: requests with deadlines and bounds, renewed and revoked certificates, and the same packets for the
-//! same seed.
+//! Tests of open connections: request deadlines and limits, certificate renewal and revocation, and deterministic
+//! packets for a given random seed.
 
 use std::{
     future::pending,
@@ -37,7 +37,7 @@ struct Pair {
     taken: Connection,
 }
 
-/// Nobody pings on this connection, so it has the keepalives of a control connection.
+/// This connection has no pings, so it uses the keepalives of a control connection.
 async fn pair(seed: u64) -> Pair {
     let world = World::new(seed);
     let relay = world.node(1, &[Role::Relay, Role::Control], &[Protocol::Relay, Protocol::Control]);
@@ -51,7 +51,7 @@ fn ping(sequence: u64) -> NodeRequest {
     NodeRequest::Ping { sequence }
 }
 
-/// Serves pings on `connection`: even ones are answered, odd ones never.
+/// Serves pings on `connection`, but responds only to the even ones.
 fn serve_even(connection: &Connection) {
     let connection = connection.clone();
     tokio::spawn(async move {
@@ -102,7 +102,7 @@ fn an_unanswered_call_ends_at_its_deadline_at_both_ends() {
         let wait = Duration::from_millis(700);
         let error = pair.dialled.call::<_, NodeResponse>(&ping(1), wait).await.unwrap_err();
         assert_eq!(error.code(), "TIMED_OUT", "{error}");
-        // Timers are 1 ms wide.
+        // Timers have a resolution of 1 ms.
         assert!((wait..=wait + Duration::from_millis(1)).contains(&begin.elapsed()), "{:?}", begin.elapsed());
         let text = error.to_string();
         assert!(text.starts_with("sent n1 (fra) a session request of a node: no answer within 700 ms"), "{text}");
@@ -172,7 +172,7 @@ fn requests_past_the_servers_bound_wait_unread() {
                 })
                 .await
         });
-        // A peer that ignores its own bound: raw streams, each with a whole request.
+        // A peer that ignores its own limit by opening raw streams, each with a complete request.
         let mut streams = Vec::new();
         for _ in 0..CALLS_PER_PEER_MAX + 20 {
             let (mut send, receive) = pair.dialled.quinn().open_bi().await.unwrap();
@@ -221,7 +221,7 @@ fn garbage_ends_its_own_stream_and_nothing_else() {
             settle().await;
             assert_eq!(pair.taken.counts().malformed, number as u64 + 1, "{bytes:?}");
         }
-        // An answer of another kind is the caller's error alone, and a request of another kind is malformed at the
+        // A response of the wrong type is an error only for the caller. A request of the wrong type is malformed at the
         // server.
         let error = pair.dialled.call::<_, RelayResponse>(&ping(2), Duration::from_secs(1)).await.unwrap_err();
         assert_eq!(error.code(), "MALFORMED", "{error}");
@@ -293,7 +293,7 @@ fn a_close_says_why_and_ends_waiting_calls() {
     });
 }
 
-// A dead host is dropped after about 5 s, one that only has nothing to send is not.
+// A dead host is dropped after about 5 s, but an idle host is not.
 #[test]
 fn a_silent_host_is_dropped_and_a_quiet_one_kept() {
     paused(|| async {
@@ -303,7 +303,7 @@ fn a_silent_host_is_dropped_and_a_quiet_one_kept() {
         let begin = tokio::time::Instant::now();
         pair.world.fabric.cut(pair.node.address);
         assert_eq!(pair.taken.closed().await.code, "SILENT");
-        // The timeout of 5 s runs from the last packet, which came up to a second before.
+        // The 5 s timeout runs from the last packet, which arrived up to a second earlier.
         assert!((3_900..=5_100).contains(&begin.elapsed().as_millis()), "{:?}", begin.elapsed());
         assert_eq!(pair.dialled.closed().await.code, "SILENT");
     });
@@ -323,7 +323,7 @@ fn the_last_handle_closes_the_connection() {
     });
 }
 
-// A peer that restarted without its state reports that at once, since its secret outlived it.
+// A peer that restarted without its state resets the connection immediately, because its secret survived the restart.
 #[test]
 fn a_restarted_relay_is_noticed_at_once() {
     paused(|| async {
@@ -341,7 +341,7 @@ fn a_restarted_relay_is_noticed_at_once() {
     });
 }
 
-/// A transport with few packets, so that virtual days pass quickly.
+/// A transport that sends few packets, so that virtual days pass quickly.
 fn drowsy() -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     config
@@ -353,7 +353,7 @@ fn drowsy() -> Arc<TransportConfig> {
 
 const HOUR: Duration = Duration::from_hours(1);
 
-/// A relay whose certificate is valid for 192 h and a node whose one is valid for 96 h.
+/// A relay whose certificate is valid for 192 h, and a node whose certificate is valid for 96 h.
 async fn drowsy_pair(seed: u64) -> Pair {
     let world = World::new(seed);
     let mine = world.identity(1, &[Role::Relay], CERTIFICATE_LIFETIME * 2);
@@ -364,7 +364,7 @@ async fn drowsy_pair(seed: u64) -> Pair {
     Pair { world, relay, node, dialled, taken }
 }
 
-// A connection stays open through renewals, for 200 hours with certificates of 96.
+// Renewals keep a connection open for 200 hours, although each certificate is valid for only 96.
 #[test]
 fn renewed_certificates_keep_a_connection_open() {
     paused(|| async {
@@ -400,7 +400,7 @@ fn without_renewal_a_connection_closes_at_the_expiry() {
     });
 }
 
-// A wall clock that jumps ends no connection: the expiry was fixed on the monotonic clock.
+// A wall clock jump closes no connection, because the expiry is tracked on the monotonic clock.
 #[test]
 fn a_jump_of_the_wall_clock_ends_nothing() {
     paused(|| async {
@@ -416,7 +416,7 @@ fn a_jump_of_the_wall_clock_ends_nothing() {
 fn a_renewal_that_is_not_trusted_yet_counts_later() {
     paused(|| async {
         let pair = drowsy_pair(16).await;
-        // By another authority of the cluster, of which the relay hears later.
+        // The certificate comes from another authority of the cluster, which the relay learns about later.
         let next = World::named("prod", 99, pair.world.fabric.clone());
         pair.node.identity.replace(next.identity(2, &[Role::Node], 192 * HOUR));
         tokio::time::sleep(50 * HOUR).await;
@@ -440,7 +440,7 @@ fn a_renewal_for_another_node_closes_the_connection() {
     });
 }
 
-// A revocation ends open connections, at once and at both ends, and leaves others alone.
+// A revocation closes the affected connections immediately at both ends, and leaves other connections open.
 #[test]
 fn a_revocation_closes_open_connections_at_once() {
     paused(|| async {

@@ -1,4 +1,4 @@
-//! Flows: TCP connections in memory, forwarded over a circuit whose relays die.
+//! Tests of flows, which forward in-memory TCP connections over a circuit whose relays die.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -50,7 +50,7 @@ fn kill_relay_in_use(world: &mut World, circuit: &TestCircuit) {
 
 #[tokio::test(start_paused = true)]
 async fn half_closes_carry_the_other_direction_whole() {
-    // Who closes first, with and without a relay that dies.
+    // Vary which end closes first, and whether a relay dies.
     for first in [0, 1] {
         for kill in [false, true] {
             let (mut world, circuit) = world().await;
@@ -133,13 +133,13 @@ async fn a_reset_arrives_as_a_reset() {
     }
 }
 
-/// Has an application write 8 MiB, or until that fails.
+/// Makes an application write 8 MiB, or less if a write fails.
 fn answer(end: &Tcp) {
     let end = end.clone();
     tokio::spawn(async move { end.write_all(&vec![7; 8 * MIB]).await });
 }
 
-// The largest size is more than the stream's window, so its end of file is still in the sender's socket.
+// The largest size exceeds the stream's window, so its EOF is still in the sender's socket.
 #[tokio::test(start_paused = true)]
 async fn a_direction_that_has_ended_is_delivered_after_its_sender_is_gone() {
     for (sender, length) in [(0, 100), (1, MIB), (0, 6 * MIB)] {
@@ -182,7 +182,7 @@ async fn a_direction_that_has_arrived_whole_outlasts_its_circuit() {
     assert!(ends[1].read_all().await.unwrap() == pattern(0, MIB));
 }
 
-// With an answer under way a write takes the socket's error, and a read would then see an end of file.
+// While a response is in flight, a write consumes the socket's error, and a read would then see EOF.
 #[tokio::test(start_paused = true)]
 async fn a_reset_behind_unread_bytes_arrives_at_once_and_as_a_reset() {
     for length in [100, 6 * MIB] {
@@ -221,7 +221,7 @@ async fn a_reader_that_never_takes_the_rest_is_reset_after_half_an_hour() {
 
 #[tokio::test(start_paused = true)]
 async fn a_circuit_that_ends_resets_both_sockets() {
-    // An end by a reset, never by a clean close.
+    // The connection must end with a reset, never with a clean close.
     let (world, circuit) = world().await;
     let Flow { ends, pumps, .. } = open(&world, &circuit).await;
     ends[0].write_all(b"half a message").await.unwrap();
@@ -270,8 +270,8 @@ async fn a_slow_reader_stops_no_other_flow() {
     blocked.abort();
 }
 
-// What an application sends before its flow is admitted is forwarded at once; if that attempt fails it is
-// sent again, complete and once, also after its end.
+// Data that an application sends before its flow is admitted is forwarded immediately. If that attempt fails, the data
+// is resent completely and exactly once, even after the application has sent EOF.
 #[tokio::test(start_paused = true)]
 async fn early_data_is_sent_again_complete() {
     for (length, ends) in [(0, false), (100, true), (16 << 10, false), (300_000, true)] {

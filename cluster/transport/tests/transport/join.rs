@@ -1,4 +1,5 @@
-//! Joining with a token: dead seeds, wrong fingerprints, refused tokens, and which answers a joiner accepts.
+//! Tests of joining with a token: dead seed addresses, wrong fingerprints, rejected tokens, and which responses a
+//! client accepts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +40,7 @@ enum Behaviour {
     Leaderless,
     /// Never decides.
     Slow,
-    /// Welcomes with a certificate for another key.
+    /// Accepts the join, but issues a certificate for a different key.
     WrongKey,
 }
 
@@ -172,7 +173,7 @@ fn address(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
-// The command's token, seeds and fingerprint are enough, and the result is a certificate that works.
+// The token, seed addresses and fingerprint from the join command are enough to get a working certificate.
 #[test]
 fn a_joiner_becomes_a_node_past_dead_seeds() {
     paused(|| async {
@@ -190,7 +191,7 @@ fn a_joiner_becomes_a_node_past_dead_seeds() {
         let answered =
             JoinOutcome::Answered { subject: JoinSubject::Token(secret.id()), refused: None, received: true };
         assert_eq!(*control.answers.lock().unwrap(), [answered]);
-        // The certificate allows what a node may do.
+        // The certificate lets the host act as a node.
         let identity = Identity::new(joined.chain, key, &world.anchors()).unwrap();
         let relay = world.node(2, &[Role::Relay], &[Protocol::Relay]);
         let node = world.node_with(50, identity, &[], transport::listener());
@@ -199,7 +200,7 @@ fn a_joiner_becomes_a_node_past_dead_seeds() {
     });
 }
 
-// One use; the same key again gets the same answer, another key does not.
+// A token is single-use. A retry with the same key gets the same response, but a different key is rejected.
 #[test]
 fn a_used_token_is_valid_only_for_its_own_key() {
     paused(|| async {
@@ -219,7 +220,7 @@ fn a_used_token_is_valid_only_for_its_own_key() {
     });
 }
 
-// A node that was off for longer than its certificate lasts comes back by its key alone.
+// A node that was offline past its certificate's expiry can come back with only its key.
 #[test]
 fn a_node_gets_a_new_certificate_for_its_own_key_only() {
     paused(|| async {
@@ -259,7 +260,7 @@ fn unknown_tokens_and_false_proofs_commit_nothing() {
         let unknown = JoinSecret::generate(&*world.entropy);
         let error = join(joining(&world, "10.0.7.1:1", &seeds, &unknown).options).await.unwrap_err();
         assert_eq!(error.code(), "TOKEN_UNKNOWN", "{error}");
-        // Another token's proof under this one's number is invalid.
+        // A proof for a different token is invalid under this token's ID.
         let victim = control.token();
         let verifier = control.tokens.lock().unwrap().remove(&victim.id()).unwrap();
         control.tokens.lock().unwrap().insert(unknown.id(), verifier);
@@ -365,7 +366,7 @@ fn a_welcome_that_does_not_match_is_refused() {
     });
 }
 
-// Anybody may connect: what a stranger sends fills no memory before its request was checked.
+// Anyone can connect, so an unauthenticated peer must not be able to use much memory before its request is checked.
 #[test]
 fn a_stranger_sends_little_before_it_is_checked() {
     paused(|| async {
@@ -383,7 +384,7 @@ fn a_stranger_sends_little_before_it_is_checked() {
     });
 }
 
-// A node with a certificate that speaks the joiners' protocol, and a joiner that sends no request: both cost a bounded
+// A node with a certificate that uses the join protocol, and a client that sends no request, both cost only a bounded
 // wait.
 #[test]
 fn a_joiner_without_a_request_is_disconnected() {
@@ -392,11 +393,11 @@ fn a_joiner_without_a_request_is_disconnected() {
         let control = Control::start(&world, 1, Behaviour::Honest);
         let node = world.node(2, &[Role::Node], &[]);
         let expect = ExpectedPeer { node: None, role: Role::Control };
-        // It waits for a confirmation, which joiners never get.
+        // The node waits for a confirmation, which join connections never get.
         let error = node.endpoint.connect(control.node.address, Protocol::Join, expect, transport::control()).await;
         assert!(error.is_err());
         tokio::time::sleep(2 * HANDSHAKE_TIMEOUT).await;
-        // The second attempt is for networks that let the first one's answer through to nobody.
+        // The second attempt exists for networks that drop the response to the first.
         assert_eq!(*control.answers.lock().unwrap(), [JoinOutcome::Nothing, JoinOutcome::Nothing]);
     });
 }

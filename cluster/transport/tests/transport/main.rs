@@ -1,4 +1,4 @@
-//! The transport over a network in memory.
+//! Integration tests of the transport on an in-memory network.
 
 mod circuit;
 mod connection;

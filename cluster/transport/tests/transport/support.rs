@@ -1,4 +1,4 @@
-//! A small network in memory under tokio's paused clock, and two nodes with relays on it.
+//! The test harness for circuits: an in-memory network on tokio's paused clock, with two nodes and their relays.
 #![allow(unreachable_pub, reason = "only this test program has the module")]
 
 pub mod quic;
@@ -56,7 +56,7 @@ impl Clock for TestClock {
 pub struct Direction {
     pub delay: Duration,
     pub jitter: Duration,
-    /// Of 10,000 datagrams.
+    /// Lost datagrams per 10,000.
     pub loss: u64,
     pub dead: bool,
 }
@@ -148,7 +148,7 @@ impl Fabric {
         }
     }
 
-    /// Sends and the datagrams in them.
+    /// Returns the numbers of sends and of datagrams.
     pub fn sends(&self) -> (u64, u64) {
         let net = self.lock();
         (net.sends, net.datagrams)
@@ -206,7 +206,7 @@ impl UdpSocket for FabricSocket {
         let inbox = net.inboxes.get_mut(&self.address).unwrap();
         let mut count = 0;
         while count < buffers.len() {
-            // Neighbours of one source and size arrive in one buffer.
+            // Consecutive datagrams with the same source and size arrive in one buffer.
             let (mut length, mut stride, mut source) = (0, 0, None);
             while let Some(next) = inbox.arriving.first_entry().filter(|next| next.key().0 <= now) {
                 let (from, datagram) = next.get();
@@ -350,7 +350,7 @@ impl World {
         self.fabric.revive(relay.address);
     }
 
-    /// The relay dies as by SIGKILL, with its table.
+    /// Kills the relay as SIGKILL would, which loses its forwarding table.
     pub fn kill_relay(&mut self, place: usize) {
         self.fabric.kill(self.relays[place].address);
         self.relays[place].switch = None;
@@ -375,7 +375,7 @@ impl World {
         relays[0]
     }
 
-    /// Opens the channel of a circuit through a relay at all three.
+    /// Opens a circuit's channel at the relay and at both nodes.
     pub fn open_channel(&mut self, id: CircuitId, place: usize) {
         let token = |number: u64| number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let first = self.next_token;
@@ -442,12 +442,12 @@ impl World {
     }
 }
 
-/// Bytes whose values show their position.
+/// Returns bytes whose values depend on their position.
 pub fn pattern(start: usize, length: usize) -> Vec<u8> {
     (start..start + length).map(|place| (place ^ (place >> 8) ^ (place >> 16).wrapping_mul(31)) as u8).collect()
 }
 
-/// When bytes arrived, and whether they were the right ones.
+/// Records when bytes arrived and whether they were correct.
 pub struct Arrivals {
     pub total: usize,
     pub times: Vec<Instant>,
@@ -460,7 +460,7 @@ impl Arrivals {
     }
 }
 
-/// Sends `total` bytes, `chunk` each 2 ms, over a new stream of `circuit` from `from` to the other end.
+/// Sends `total` bytes over a new stream of `circuit` from the end `from`, at `chunk` bytes every 2 ms.
 pub fn transfer(circuit: &TestCircuit, from: usize, total: usize, chunk: usize) -> tokio::task::JoinHandle<Arrivals> {
     let (sender, receiver) = (circuit.connections[from].clone(), circuit.connections[1 - from].clone());
     tokio::spawn(async move {

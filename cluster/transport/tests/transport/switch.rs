@@ -1,4 +1,4 @@
-//! The packet switch against strangers, mixed buffers and a full socket.
+//! Tests of the packet switch with unknown senders, mixed buffers and a full socket.
 
 use std::{future::poll_fn, io::IoSliceMut, net::SocketAddr, sync::Arc, time::Duration};
 

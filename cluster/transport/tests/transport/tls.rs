@@ -1,4 +1,4 @@
-//! Which peers get a connection: every kind of wrong certificate is refused, and both ends learn why.
+//! Tests that every kind of invalid certificate is rejected, and that both ends learn the reason.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +47,7 @@ fn two_nodes_of_one_cluster_connect() {
     });
 }
 
-// Each of these is refused, and the dialler reads the listener's reason.
+// Each of these is rejected, and the client receives the server's reason.
 #[test]
 fn a_dialler_with_a_bad_certificate_reads_why() {
     paused(|| async {
@@ -90,7 +90,8 @@ fn expired_and_early_certificates_are_refused_at_both_ends() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let error = dial(&node, &relay, Protocol::Relay, RELAY).await.unwrap_err();
         assert_eq!(error.code(), "CERTIFICATE_EXPIRED", "{error}");
-        // The other way round: the dialler finds the listener's certificate expired, and the listener reads that.
+        // In the other direction, the client finds that the server's certificate has expired, and the server receives
+        // the reason.
         let error =
             dial(&relay, &node, Protocol::Flow, ExpectedPeer { node: None, role: Role::Node }).await.unwrap_err();
         assert_eq!(error.code(), "CERTIFICATE_EXPIRED", "{error}");
@@ -103,7 +104,7 @@ fn expired_and_early_certificates_are_refused_at_both_ends() {
     });
 }
 
-// A relay cannot pose as a control node.
+// A relay cannot impersonate a control node.
 #[test]
 fn a_listener_without_the_role_is_refused_and_reads_why() {
     paused(|| async {
@@ -136,7 +137,7 @@ fn an_absent_certificate_is_refused_with_the_reason() {
     });
 }
 
-// After a re-enrolment the old node is refused, while the new one is accepted.
+// After a re-enrollment, the old node is rejected and the new node is accepted.
 #[test]
 fn newer_trust_and_certificates_take_effect_at_once() {
     paused(|| async {
@@ -181,14 +182,14 @@ fn without_an_answer_the_wait_is_bounded() {
         world.fabric.cut(relay.address);
         let begin = tokio::time::Instant::now();
         let error = dial(&node, &relay, Protocol::Relay, RELAY).await.unwrap_err();
-        // Whichever is shorter: the session's idle timeout or the handshake's bound.
+        // The session's idle timeout or the handshake timeout applies, whichever is shorter.
         assert!(["TIMED_OUT", "SILENT"].contains(&error.code()), "{error}");
         assert!(begin.elapsed() <= HANDSHAKE_TIMEOUT);
         assert!(error.to_string().contains("10.0.0.1:9443"), "{error}");
     });
 }
 
-// In a flood of first packets addresses must be proven, and honest diallers still get through.
+// During a flood of Initial packets, clients must validate their addresses, and legitimate clients still get through.
 #[test]
 fn half_open_handshakes_are_bounded() {
     paused(|| async {
@@ -205,7 +206,7 @@ fn half_open_handshakes_are_bounded() {
     });
 }
 
-// Such are the late packets of a handshake that was given up. The header of one in four decrypts to a valid one.
+// Late packets from an abandoned handshake look like this. One in four decrypts to a valid header.
 #[test]
 fn a_first_packet_that_does_not_decrypt_begins_no_handshake() {
     paused(|| async {
@@ -222,7 +223,7 @@ fn a_first_packet_that_does_not_decrypt_begins_no_handshake() {
     });
 }
 
-/// A client that is not ours: no certificate, any protocol, no check of the server.
+/// A third-party client that has no certificate, offers any protocol and does not verify the server.
 mod bare {
     use rustls::{
         DigitallySignedStruct, Error, SignatureScheme,
@@ -289,7 +290,7 @@ mod bare {
         quinn::Endpoint::new_with_abstract_socket(config, None, socket, Arc::new(quinn::TokioRuntime)).unwrap()
     }
 
-    /// Dials without certificate and returns what the connection ends with.
+    /// Dials without a certificate and returns the close reason.
     pub(super) async fn dial(world: &World, to: &Node, alpn: &[u8]) -> String {
         let endpoint = endpoint(world, "10.0.9.1:1");
         let error = match endpoint.connect_with(config(alpn), to.address, "x").unwrap().await {
@@ -302,13 +303,13 @@ mod bare {
         }
     }
 
-    /// Begins handshakes whose answers never arrive, so that they stay half open.
+    /// Starts handshakes whose responses never arrive, so that they stay half-open.
     pub(super) fn flood(world: &World, to: &Node, number: usize) -> (quinn::Endpoint, Vec<quinn::Connecting>) {
         let endpoint = endpoint(world, "10.0.9.2:1");
         let begun = (0..number).map(|_| endpoint.connect_with(config(b"postroad-relay/1"), to.address, "x").unwrap());
         let begun = begun.collect();
         let (fabric, address) = (world.fabric.clone(), "10.0.9.2:1".parse().unwrap());
-        // Its packets are on their way at 0 ms and arrive at 5 ms; the answers arrive at 10 ms.
+        // The packets are sent at 0 ms and arrive at 5 ms. The responses arrive at 10 ms.
         tokio::spawn(async move {
             tokio::time::sleep(std::time::Duration::from_millis(7)).await;
             fabric.cut(address);

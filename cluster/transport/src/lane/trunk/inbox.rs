@@ -1,4 +1,4 @@
-//! The pieces of one flow that wait for its application, and the windows that bound them.
+//! Queues the trunk pieces of one flow until its application reads them, and enforces the windows that limit them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,29 +18,30 @@ use postroad_cluster::{
 };
 use tokio::sync::Notify;
 
-/// One flow end's share of the trunks: its window for sending pieces, and the pieces that it has received. It outlasts
-/// each single trunk.
+/// The trunk state of one end of a flow: its send window and the pieces that it has received. It outlives any single
+/// trunk.
 #[derive(Debug, Default)]
 pub struct FlowPieces {
-    /// The weight of the pieces that this end has sent, and of those that the other end's application has taken.
+    /// The total weight of the pieces that this end has sent, and of those that the remote application has consumed.
     sent: AtomicU64,
     taken_by_peer: AtomicU64,
-    /// Whether the inbox holds anything, so that other flows take no lock.
+    /// Whether the inbox holds any pieces, so that flows without pieces can skip the lock.
     has_pieces: AtomicBool,
-    /// Boxed, since most flows get no piece.
+    /// Boxed, because most flows never receive a piece.
     inbox: Mutex<Option<Box<Inbox>>>,
 }
 
 #[derive(Debug)]
 struct Inbox {
     parts: VecDeque<Part>,
-    /// The weight of the pieces that have arrived, of those that were taken, and of those that the sender knows as taken.
+    /// The total weight of the pieces that have arrived, that were consumed, and that were reported to the sender as
+    /// consumed.
     arrived: u64,
     taken: u64,
     told: u64,
     /// Where the last part ends.
     end: u64,
-    /// The notices of the newest trunk, and the number of the flow.
+    /// The notice queue of the newest trunk, and the flow's stream ID.
     notices: (Arc<Notices>, u64),
 }
 
@@ -55,7 +56,7 @@ impl FlowPieces {
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the other end has room for a piece of so many bytes.
+    /// Whether the other end's window has space for a piece of `bytes`.
     pub(crate) fn has_window_for(&self, bytes: usize) -> bool {
         let held = self.sent.load(Ordering::Relaxed).saturating_sub(self.taken_by_peer.load(Ordering::Relaxed));
         held + Piece::weight(bytes) <= TRUNK_FLOW_WINDOW_BYTES
@@ -69,7 +70,7 @@ impl FlowPieces {
         self.taken_by_peer.fetch_max(weight, Ordering::Relaxed);
     }
 
-    /// Adds a whole piece.
+    /// Adds a complete piece.
     pub(super) fn put(&self, piece: Piece, bytes: Bytes, notices: &Arc<Notices>) -> Result<(), Violation> {
         let mut inbox = self.lock();
         let notices = (Arc::clone(notices), piece.flow);
@@ -95,7 +96,7 @@ impl FlowPieces {
         self.lock().as_ref()?.parts.front().map(|part| part.offset)
     }
 
-    /// Takes the pieces that follow each other from this offset on. An empty one is the end of file.
+    /// Removes and returns the contiguous pieces that start at `offset`. An empty piece means EOF.
     pub(crate) fn take(&self, mut offset: u64) -> Vec<Bytes> {
         let mut inbox = self.lock();
         let mut taken = Vec::new();
@@ -110,7 +111,7 @@ impl FlowPieces {
         taken
     }
 
-    /// The application has taken pieces of this weight. The sender learns of it twice for each window.
+    /// Records that the application consumed pieces of this weight. The sender is notified twice per window.
     pub(crate) fn note_taken(&self, weight: u64) {
         let mut inbox = self.lock();
         let Some(inbox) = inbox.as_mut() else { return };
@@ -122,8 +123,8 @@ impl FlowPieces {
         }
     }
 
-    /// Repeats on a new trunk how much the application has taken. The last trunk's notice may be lost, and the sender's
-    /// window would then stay full.
+    /// Repeats on a new trunk how much the application has consumed. The previous trunk's notice may have been lost,
+    /// which would leave the sender's window full.
     pub(super) fn tell_again(&self, notices: &Arc<Notices>) {
         if let Some(inbox) = self.lock().as_mut() {
             inbox.notices.0 = Arc::clone(notices);
@@ -132,7 +133,7 @@ impl FlowPieces {
     }
 }
 
-/// What the receiver of one trunk has yet to say.
+/// The notices that the receiver of a trunk still has to send.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
     unsent: Mutex<Unsent>,
@@ -143,7 +144,8 @@ pub(super) struct Notices {
 #[derive(Debug, Default)]
 struct Unsent {
     arrived: u64,
-    /// By flow. A newer notice replaces an older one, so nothing piles up for a sender that reads none.
+    /// The consumed weight per flow. A newer notice replaces an older one, so nothing accumulates if the sender stops
+    /// reading.
     taken: BTreeMap<u64, u64>,
     is_last: bool,
     is_changed: bool,
@@ -181,7 +183,7 @@ impl Notices {
         self.changed.notified().await;
     }
 
-    /// The encoded notices, and whether no others will follow.
+    /// Takes the encoded notices, and returns whether they are the last ones.
     pub(super) fn take(&self) -> (Vec<u8>, bool) {
         let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
         unsent.is_changed = false;

@@ -1,4 +1,4 @@
-//! The pieces that flows have given to a trunk, and how far they have come.
+//! Queues the pieces that flows send on a trunk, and tracks their progress.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,23 +16,24 @@ use postroad_cluster::{
 
 use crate::network::TcpRead;
 
-/// The sending end of one trunk, for its flows.
+/// The sending end of a trunk, as its flows see it.
 #[derive(Debug, Default)]
 pub struct Outbox(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     queue: VecDeque<Bytes>,
-    /// The bytes of all pieces so far.
+    /// The total bytes of all pieces queued so far.
     pushed: u64,
-    /// Those that have left the queue.
+    /// The bytes that have left the queue.
     read: Progress,
     arrived: Progress,
     is_closed: bool,
     lane: Option<Waker>,
 }
 
-/// An offset of the trunk that grows, and the flows that wait for it. Each waits for another offset.
+/// An increasing trunk offset, and the flows that are waiting for it to reach a given value. Each flow waits for a
+/// different value.
 #[derive(Debug, Default)]
 struct Progress {
     offset: u64,
@@ -61,7 +62,7 @@ impl Outbox {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a piece, and returns where it ends in the trunk; nothing if the trunk takes no more.
+    /// Queues a piece and returns its end offset in the trunk, or `None` if the trunk is closed.
     pub(crate) fn push(&self, flow: u64, offset: u64, bytes: &Bytes) -> Option<u64> {
         let mut state = self.lock();
         if state.is_closed {
@@ -76,7 +77,7 @@ impl Outbox {
         Some(state.pushed)
     }
 
-    /// Completes once little is queued before this end of a piece. A flow waits for that before it reads on.
+    /// Waits until only a little data is queued before the offset `end`. A flow waits for this before its next read.
     pub(crate) async fn has_room_after(&self, end: u64) {
         poll_fn(|context| self.lock().read.poll(context, end.saturating_sub(TRUNK_QUEUE_BYTES))).await;
     }
@@ -104,7 +105,7 @@ impl Outbox {
         state.arrived.offset == state.pushed
     }
 
-    /// Takes no more pieces, and returns what the lane has not read.
+    /// Stops accepting pieces, and returns the data that the lane has not read.
     pub(super) fn close(&self) -> Vec<Bytes> {
         let state = &mut *self.lock();
         state.is_closed = true;
@@ -112,7 +113,7 @@ impl Outbox {
         state.queue.drain(..).filter(|bytes| !bytes.is_empty()).collect()
     }
 
-    /// Lets all flows go on. Unless all pieces have arrived, their circuit must be closed before.
+    /// Unblocks all flows. If any piece has not arrived, the caller must close the circuit first.
     pub fn release(&self) {
         self.close();
         self.lock().arrived.advance(u64::MAX);
@@ -139,7 +140,8 @@ impl TcpRead for Pieces {
             self.gave_way = false;
             return Poll::Pending;
         }
-        // tokio runs the lane right after the flow that woke it. The other flows that are ready should fill the same record.
+        // tokio runs the lane right after the flow that woke it. Yield once, so that other ready flows can add to the
+        // same record.
         if !std::mem::replace(&mut self.gave_way, true) {
             let _ = std::pin::pin!(tokio::task::yield_now()).poll(context);
             return Poll::Pending;
@@ -182,7 +184,7 @@ mod tests {
         }
     }
 
-    /// Checks that a future waits until `cause` has run, which wakes it.
+    /// Asserts that a future is pending until `cause` runs and wakes it.
     #[track_caller]
     fn waits_for(future: impl Future, cause: impl FnOnce()) {
         let (mut future, woken) = (pin!(future), Arc::new(Woken::default()));
@@ -193,7 +195,7 @@ mod tests {
         assert!(future.poll(&mut Context::from_waker(&waker)).is_ready());
     }
 
-    /// What the lane gets in one read of at most so many bytes.
+    /// Returns the result of one read of at most `bytes` by the lane.
     fn read(outbox: &Arc<Outbox>, bytes: usize) -> Vec<u8> {
         let mut buffer = vec![0; bytes];
         let count = Pieces::new(outbox).try_read(&mut buffer).unwrap_or(0);
@@ -220,7 +222,7 @@ mod tests {
         let outbox = Arc::new(Outbox::default());
         let (mut lane, large) = (Pieces::new(&outbox), Bytes::from(vec![0; TRUNK_QUEUE_BYTES as usize]));
         let mut end = None;
-        // It gives way to other flows once.
+        // The lane yields to other flows once.
         let readable = poll_fn(|context| {
             let _ = lane.poll_readable(context);
             lane.poll_readable(context)

@@ -1,4 +1,5 @@
-//! The application of a trunk's lane at its receiver: gives each piece to its flow, and never waits.
+//! Demultiplexes a trunk at the receiver. It acts as the lane's application, hands each piece to its flow and never
+//! blocks.
 
 use std::{
     io::{self, IoSlice},
@@ -17,7 +18,7 @@ use crate::{lane::LaneOutlet, network::TcpWrite};
 pub(super) struct Sorter {
     flows: Arc<dyn TrunkFlows>,
     notices: Arc<Notices>,
-    /// What has come of the next piece: its head, and its bytes.
+    /// The partially received header and payload of the next piece.
     head: Vec<u8>,
     bytes: Vec<u8>,
 }
@@ -53,7 +54,7 @@ impl Sorter {
     }
 }
 
-/// Moves bytes from `more` until `buffer` has so many.
+/// Moves bytes from `more` to `buffer` until `buffer` has `length` bytes.
 fn fill(buffer: &mut Vec<u8>, length: usize, more: &mut &[u8]) {
     let missing = length - buffer.len();
     let (taken, rest) = more.split_at(missing.min(more.len()));

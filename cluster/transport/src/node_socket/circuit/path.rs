@@ -1,4 +1,5 @@
-//! The part of a circuit under its lock: effects of its behavior, headers, resending, probes and claims.
+//! The lock-protected part of a circuit: its behavior's effects, packet headers, resending, probes and the peer's path
+//! claims.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -22,7 +23,7 @@ use crate::{
     resend_buffer::{Entry, ResendBuffer},
 };
 
-/// The interval of resending while something waits to be sent.
+/// The pacing interval while datagrams are waiting to be resent.
 const PUMP: Duration = Duration::from_millis(1);
 
 /// A channel's address and tokens.
@@ -45,7 +46,7 @@ impl ChannelRoute {
 /// Channels by relay.
 type Wires = BTreeMap<NodeId, ChannelRoute>;
 
-/// Destination and header of data.
+/// The destination and header for data packets.
 #[derive(Clone, Copy)]
 struct Outgoing {
     address: SocketAddr,
@@ -61,10 +62,10 @@ pub(super) struct Inner {
     pub(super) channels: Wires,
     pub(super) key: Option<PathKey>,
     pub(super) resend_buffer: ResendBuffer,
-    /// Datagrams that wait for more while a driver runs.
+    /// The datagrams that are being batched while a driver runs.
     held: Option<Entry>,
     pub(super) counters: CircuitCounters,
-    /// When a packet was last sent that is larger than those of a session.
+    /// When the last packet larger than a session's packets was sent.
     pub(super) large_packet_sent: Option<MonotonicTime>,
     pub(super) reason: Option<MoveReason>,
     pub(super) choice: String,
@@ -127,7 +128,7 @@ impl Inner {
         let mut effects = std::mem::take(&mut self.effects);
         self.circuit.set_grace(self.common.clock.grace());
         self.circuit.on(now, event, &mut effects);
-        // Headers first: an effect may send.
+        // Update the headers first, because an effect may send packets.
         self.rewrite_paths();
         if !effects.is_empty() {
             self.common.paths_changed.notify_waiters();
@@ -149,7 +150,7 @@ impl Inner {
         Some(Outgoing { address: wire.address, header: self.header(PacketType::Data, relay, path)?.encode() })
     }
 
-    /// The header of a packet over `relay`, which claims `path` if that is the relay's.
+    /// Builds the header for a packet over `relay`. The header announces `path` if that path uses the relay.
     fn header(&self, packet_type: PacketType, relay: NodeId, path: Path) -> Option<Header> {
         let token = self.channels.get(&relay)?.token_out;
         let plain = Header { packet_type, flags: 0, generation: 0, mac: [0; 4], token };
@@ -212,7 +213,7 @@ impl Inner {
         }
     }
 
-    /// Sends the resend buffer again, and starts at once.
+    /// Rewinds the resend buffer and starts resending immediately. Returns the number of datagrams to resend.
     fn resend(&mut self, now: MonotonicTime) -> usize {
         self.line_up();
         let replayed = self.resend_buffer.rewind(self.feedback.largest_acknowledged());
@@ -222,8 +223,8 @@ impl Inner {
         replayed
     }
 
-    /// Sends what waits, as much as the time since the last call allows: spread over a round trip, so that a slow path
-    /// is not flooded.
+    /// Sends as many waiting datagrams as the time since the last call allows. They are paced over one round trip, so
+    /// that a slow path is not flooded.
     pub(super) fn pump(&mut self, now: MonotonicTime) {
         let Some(main) = self.main else { return };
         if !self.resend_buffer.has_pending() || self.hold > now {
@@ -248,7 +249,7 @@ impl Inner {
         }
     }
 
-    /// Sends new datagrams; with `hold` they may wait for more, until [`Inner::flush`]. Only a full socket is an error.
+    /// Sends new datagrams. With `hold`, they may be batched until [`Inner::flush`]. Fails only if the socket is full.
     pub(super) fn send(
         &mut self,
         now: MonotonicTime,
@@ -268,7 +269,7 @@ impl Inner {
                 return Ok(());
             }
             if let Err(error) = self.flush(now) {
-                // quinn sends all of it again.
+                // Undo the partial fill, because quinn will retry the whole transmit.
                 if let Some(held) = &mut self.held {
                     held.empty_to(level);
                 }
@@ -285,7 +286,8 @@ impl Inner {
             }
             if let Err(error) = self.flush(now) {
                 self.withdraw();
-                // After a first part the rest is lost, as on any network: quinn would send all of it again.
+                // If a part was already sent, drop the rest as a network would. An error would make quinn resend all of
+                // it.
                 return if begun { Ok(()) } else { Err(error) };
             }
             if rest.contents.is_empty() {
@@ -294,14 +296,14 @@ impl Inner {
         }
     }
 
-    /// Drops what is held back, since quinn is told that it was not sent.
+    /// Drops the batched datagrams, because quinn is being told that they were not sent.
     fn withdraw(&mut self) {
         if let Some(entry) = self.held.take() {
             self.resend_buffer.give_back(entry.data);
         }
     }
 
-    /// Sends what is held back. Only a full socket is an error; then it stays held back.
+    /// Sends the batched datagrams. Fails only if the socket is full, in which case they stay batched.
     pub(super) fn flush(&mut self, now: MonotonicTime) -> io::Result<()> {
         let Some(entry) = self.held.take() else { return Ok(()) };
         self.put(now, entry).map_err(|(entry, error)| {
@@ -310,12 +312,12 @@ impl Inner {
         })
     }
 
-    /// Whether something waits for the socket or behind what is sent again.
+    /// Whether any datagrams are waiting for the socket or to be resent.
     pub(super) fn waits(&self) -> bool {
         self.held.is_some() || self.resend_buffer.has_pending()
     }
 
-    /// Sends datagrams, or lets them wait behind those that are sent again. Only a full socket is an error.
+    /// Sends datagrams, or queues them behind those that are being resent. Fails only if the socket is full.
     fn put(&mut self, now: MonotonicTime, mut entry: Entry) -> Result<(), (Entry, io::Error)> {
         let Some(main) = self.main else {
             self.counters.dropped += entry.datagrams() as u64;
@@ -339,7 +341,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Counts datagrams as sent and puts them into the resend buffer, and sends a copy over the second path.
+    /// Counts datagrams as sent, adds them to the resend buffer, and duplicates them over the second path if there is
+    /// one.
     fn keep(&mut self, mut entry: Entry, waits: bool) {
         let datagrams = entry.datagrams();
         self.counters.sent += datagrams as u64;
@@ -360,16 +363,17 @@ impl Inner {
         self.scratch.extend_from_slice(&header.encode());
         self.scratch.extend_from_slice(&sequence.to_le_bytes());
         self.scratch.resize(HEADER_BYTES + (bytes as usize).max(PROBE_BODY_BYTES), 0);
-        // A full socket loses it, as the network may.
+        // If the socket is full, the probe is lost, as it could be in the network.
         let _ = self.common.put(&single(address, &self.scratch));
         if self.circuit.has_no_relay() && self.key.is_some() {
             self.resend_newest(relay, address);
         }
     }
 
-    /// Sends the newest datagram again: a peer that has restarted cannot answer probes by the circuit's key, but QUIC
-    /// answers unknown packets by a reset, so that the circuit is dialled again instead of waiting for a dead
-    /// connection.
+    /// Resends the newest datagram to detect a restarted peer.
+    ///
+    /// Such a peer no longer has the circuit's key and cannot answer probes, but QUIC responds to an unknown packet
+    /// with a stateless reset. The circuit is then redialed instead of waiting on a dead connection.
     fn resend_newest(&mut self, relay: NodeId, address: SocketAddr) {
         let Some(header) = self.header(PacketType::Data, relay, self.circuit.path()) else { return };
         let Some(packet) = self.resend_buffer.newest() else { return };
@@ -394,7 +398,7 @@ impl Inner {
         let _ = self.common.put(&single(wire.address, packet));
     }
 
-    /// The sequence of an echo; once there is a key, only if the peer itself has answered.
+    /// Returns the sequence number of an echo. Once the circuit has a key, the echo must be authenticated by the peer.
     pub(super) fn echo(&self, relay: NodeId, packet: &[u8]) -> Option<u64> {
         let body: &[u8; PROBE_BODY_BYTES] = packet.get(HEADER_BYTES..)?.first_chunk()?;
         let (sequence, tag) = body.split_at(8);
@@ -403,13 +407,13 @@ impl Inner {
         self.key.as_ref().is_none_or(holds).then_some(sequence)
     }
 
-    /// The path that the peer claims by a header, if it differs from ours and may be followed.
+    /// Returns the path that the peer claims in a header, if it differs from ours and should be followed.
     pub(super) fn claim(&mut self, now: MonotonicTime, relay: NodeId, header: &Header, max: u32) -> Option<Path> {
         let after_silence = header.flags & FLAG_RESEND != 0;
         let present = self.circuit.path();
         let Some(key) = &self.key else {
-            // Before there is a key the other end's data shows its relay, be it a handshake or a circuit from before
-            // this end's restart.
+            // Without a key, follow the relay that the peer's data arrives on. The data is either a handshake or
+            // belongs to a circuit from before this node restarted.
             let data = header.packet_type == PacketType::Data;
             return data.then_some(Path { relay: Some(relay), generation: Generation(0), after_silence: false });
         };

@@ -1,5 +1,5 @@
-//! Shared by the tests of connections: a cluster with its authority, seeded entropy, a clock on tokio's paused time,
-//! and sockets in memory whose packets are recorded.
+//! The test harness for connections: a cluster with its authority, seeded entropy, a clock on tokio's paused time, and
+//! in-memory sockets whose packets are recorded.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -99,7 +99,7 @@ pub(crate) type Packet = (u64, SocketAddr, SocketAddr, usize);
 struct Inbox {
     packets: VecDeque<(SocketAddr, Vec<u8>)>,
     waker: Option<Waker>,
-    /// The current socket of this address: an older one is a process that was killed.
+    /// Identifies the current socket at this address. Older sockets belong to processes that were killed.
     incarnation: u64,
 }
 
@@ -240,7 +240,7 @@ pub(crate) struct World {
     pub(crate) fabric: Fabric,
 }
 
-/// A node of the world with its endpoint.
+/// A test node with its endpoint.
 pub(crate) struct Node {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) identity: SharedIdentity,
@@ -267,7 +267,7 @@ impl World {
         Anchors::of_authority(self.authority.cluster().clone(), self.authority.certificate().to_vec())
     }
 
-    /// A certificate of `node` for a new key, from now on.
+    /// Issues a certificate for `node` with a new key, valid from now.
     pub(crate) fn identity(&self, node: u64, roles: &[Role], lifetime: Duration) -> Identity {
         let key = SigningKey::generate(&*self.entropy);
         let subject = Subject { node: NodeId(node), roles: roles.iter().copied().collect(), lifetime };
@@ -277,7 +277,7 @@ impl World {
         Identity::new(chain, key, &self.anchors()).unwrap()
     }
 
-    /// The issuing key of a control node, which alone gives it that role.
+    /// Returns a control node's own issuer, which is the only issuer that can give it the `control` role.
     fn issuer_of(&self, node: u64) -> Issuer {
         let key = SigningKey::generate(&*self.entropy);
         let certificate = self.authority.certify_issuer(key.public(), NodeId(node), WALL, &*self.entropy).unwrap();
@@ -314,7 +314,7 @@ impl World {
     }
 }
 
-/// The next connection of a checked peer.
+/// Accepts the next connection from a verified peer.
 pub(crate) async fn accept(node: &Node) -> postroad_transport::connection::Connection {
     match node.endpoint.accept().await {
         Some(InboundPeer::Peer(connection)) => connection,

@@ -1,4 +1,4 @@
-//! TCP connections in memory, which an application can end, reset or leave.
+//! In-memory TCP connections that a test application can close, reset or abandon.
 
 use std::{
     collections::VecDeque,
@@ -61,7 +61,7 @@ impl Tcp {
         }
     }
 
-    /// Leaves these bytes in the peer's socket, perhaps with an end of file, and then resets the connection as Linux does.
+    /// Leaves `bytes` in the peer's socket, optionally followed by EOF, and then resets the connection as Linux does.
     pub(crate) fn leave(&self, bytes: Vec<u8>, has_ended: bool) {
         let (mut incoming, mut outgoing) = (lock(&self.incoming), lock(&self.outgoing));
         outgoing.bytes.extend(bytes);
