@@ -1,4 +1,4 @@
-//! Addresses as users write them: `host:port` to connect to, and `ip:port` to listen on.
+//! Parses and validates the addresses that users write: `host:port` to connect to, and `ip:port` to listen on.
 
 pub mod targets;
 
@@ -10,11 +10,10 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-/// The host and the port of `host:port`. The host is lower case, without the brackets of IPv6, so that equal hosts
-/// compare equal.
+/// Splits `host:port`. The host is lowercased and IPv6 brackets are removed, so that equal hosts compare equal.
 ///
 /// # Errors
-/// `ADDRESS_INVALID` with what is wrong, where `what` says whose address it is.
+/// `ADDRESS_INVALID`. `what` names the address in the error message.
 pub fn host_and_port(what: &str, text: &str) -> Result<(String, u16), Refusal> {
     let refuse = |why: &str| {
         let shown: String = text.chars().take(80).collect();
@@ -44,7 +43,8 @@ pub fn host_and_port(what: &str, text: &str) -> Result<(String, u16), Refusal> {
     }
 }
 
-/// A name with letters, digits, `-` and `_` in labels of 1 to 63; one of digits and dots alone is a broken address.
+/// Whether `host` consists of labels of 1 to 63 letters, digits, `-` and `_`. A name with only digits and dots is
+/// rejected as a malformed IP address.
 pub(crate) fn is_dns_name(host: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
@@ -63,20 +63,20 @@ pub fn localhost_port(text: &str) -> Option<u16> {
     port.parse().ok().filter(|port| is_plain && *port > 0)
 }
 
-/// All addresses on which a consumer listens: that of [`listen_address`], and for `localhost` then `::1`, which a host may
-/// lack.
+/// Returns all addresses that a consumer listens on: the result of [`listen_address`], followed by `::1` for
+/// `localhost`. A host may not have `::1`.
 ///
 /// # Errors
-/// As [`listen_address`].
+/// See [`listen_address`].
 pub fn listen_addresses(text: &str) -> Result<impl Iterator<Item = SocketAddr> + use<>, Refusal> {
     let second = localhost_port(text).map(|port| SocketAddr::from((Ipv6Addr::LOCALHOST, port)));
     Ok([listen_address(text)?].into_iter().chain(second))
 }
 
-/// The address on which a consumer listens on any host.
+/// Returns a consumer's primary listen address, which it binds on every host.
 ///
 /// # Errors
-/// `ADDRESS_INVALID` if it is neither `ip:port` nor `localhost:port`.
+/// `ADDRESS_INVALID` if `text` is neither `ip:port` nor `localhost:port`.
 pub fn listen_address(text: &str) -> Result<SocketAddr, Refusal> {
     match localhost_port(text).map_or_else(|| text.parse(), |port| Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))) {
         Ok(address) if address.port() > 0 && !address.ip().is_multicast() => Ok(address),
@@ -94,21 +94,20 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, Refusal> {
     }
 }
 
-/// Whether two sockets of one host could not both listen there.
+/// Whether two sockets on the same host would conflict if they listened on these addresses.
 #[must_use]
 pub fn listeners_conflict(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
-/// Refuses an address at which `node` accepts connections already. `taken` are its present ones: what kind of thing each is
-/// for, its name, and the address.
+/// Rejects an address that `node` already listens on. `taken` lists the current listeners as (kind, name, address).
 pub(crate) fn listener_free<'a>(
     node: &str,
     address: SocketAddr,
     taken: impl Iterator<Item = (&'static str, &'a Name, &'a String)>,
 ) -> Result<(), Refusal> {
     for (kind, name, listen) in taken {
-        // Nearly all have another port, which takes much less time to read than a whole address.
+        // Most listeners use a different port, and parsing the port is much cheaper than parsing the whole address.
         let port = listen.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         if port.is_some_and(|port| port != address.port()) {
             continue;

@@ -1,12 +1,12 @@
-//! Alerts: the control node that leads notifies people of each new problem and of its end.
+//! Alerts: the leader sends a notification when a problem starts and when it is resolved.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | problems, and the alert messages that people get of them | [`message`] |
-//! | what the cluster has agreed on: the open alerts, and the alert messages that wait | [`record`] |
-//! | how that changes | `rules` |
-//! | what the leader sends, when, and through which integration | [`notifier`] |
-//! | every bound of it and its reason | [`limits`] |
+//! | Problems and alert messages | [`message`] |
+//! | Replicated state: open alerts and pending messages | [`record`] |
+//! | Changes to that state | `rules` |
+//! | What the leader sends, when, and through which integration | [`notifier`] |
+//! | Limits and their rationale | [`limits`] |
 
 use std::collections::BTreeSet;
 
@@ -30,16 +30,16 @@ pub mod notifier;
 pub mod record;
 mod rules;
 
-/// Alerts as a capability of the cluster.
+/// The alert capability.
 #[derive(Clone, Copy, Debug)]
 pub struct Alert;
 
-/// What changes the records; all of it is proposed by the leader.
+/// A change to the alert records. Only the leader proposes these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlertAction {
-    /// People are to be notified of these problems, which are new or worse, the worst first.
+    /// Opens alerts for new or worsened problems, ordered most severe first.
     Begin { problems: Vec<Problem> },
-    /// People are to be notified that these problems have ended.
+    /// Resolves alerts.
     End {
         /// Their keys in [`AlertRecords::open`].
         keys: Vec<String>,
@@ -49,14 +49,14 @@ pub enum AlertAction {
         /// The alert message.
         #[serde(rename = "notification")]
         message: Version,
-        /// The node that has sent it.
+        /// The node that sent it.
         by: NodeId,
-        /// Whether some integration has given it up.
+        /// Whether any integration gave up on it.
         is_lost: bool,
     },
 }
 
-/// What a node sees of the alerts: nothing, since only control nodes notify people.
+/// A node's view of the alerts. It is empty because only control nodes send notifications.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertView {}
 
@@ -64,10 +64,10 @@ impl Message for AlertView {
     const NAME: &'static str = "view of alerts";
 }
 
-/// What a control node reports of its alerts.
+/// A control node's report on its alert configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertReport {
-    /// The integrations that are configured there.
+    /// The integrations configured on that node.
     pub integrations: BTreeSet<Integration>,
 }
 
@@ -106,7 +106,7 @@ impl Capability for Alert {
         rules::check(records, cluster)
     }
 
-    /// Alerts never block a removal. A record may go on naming the number of the node that delivered its message.
+    /// Alerts never block a removal. A record may keep the ID of the removed node that delivered its message.
     fn check_removal(_records: &AlertRecords, _node: NodeId, _name: &Name) -> Result<(), Refusal> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The signed archive of a release: its name, what it says of its program, and how versions compare.
+//! Signed release archives: their IDs, their metadata, and version ordering.
 
 use core::{cmp::Ordering, fmt, str::FromStr};
 
@@ -11,7 +11,7 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-/// A SHA-256. It is written in hexadecimal digits, as `sha256sum` prints it.
+/// A SHA-256 hash, formatted in hexadecimal like the output of `sha256sum`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Digest(pub [u8; 32]);
 
@@ -54,21 +54,21 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// What an archive says of its program. It is a JSON file inside the archive, so the signature covers it.
+/// The metadata of the binary in an archive. It is a JSON file inside the archive, so the signature covers it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
-    /// What the program announces: `0.4.0`, or `0.4.0+1a2b3c4` with its commit.
+    /// The version that the binary reports: `0.4.0`, or `0.4.0+1a2b3c4` with its commit.
     pub version: String,
-    /// The highest format level that the program reads.
+    /// The highest format level that the binary can read.
     pub level: Level,
-    /// The processor, as Rust names it: `x86_64`, `aarch64`.
+    /// The CPU architecture, as Rust names it: `x86_64`, `aarch64`.
     pub architecture: String,
     pub program_bytes: u64,
     pub program_sha256: Digest,
 }
 
 impl Description {
-    /// What is wrong with it, as a clause.
+    /// Returns a clause that describes what is invalid, if anything.
     #[must_use]
     pub fn defect(&self) -> Option<String> {
         let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || letter == b'_';
@@ -87,22 +87,22 @@ impl Description {
     }
 }
 
-/// All that a node needs to fetch and verify the archive of one architecture. A node believes none of it until it has
-/// checked the file against its own keys.
+/// Everything that a node needs to fetch and verify the archive for one architecture. A node trusts none of it until it
+/// has verified the file against its own keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archive {
-    /// The hash of the file, by which nodes ask for it.
+    /// The file's hash, which nodes use to request it.
     pub id: Digest,
     pub bytes: u64,
     /// The text of the `.minisig` file.
     pub signature: String,
-    /// The id of the key that has signed, in 16 hexadecimal digits as minisign shows it.
+    /// The ID of the signing key, in 16 hexadecimal digits as minisign shows it.
     pub key: String,
     pub description: Description,
 }
 
 impl Archive {
-    /// Checks the bounds of what enters the log.
+    /// Validates the fields before they enter the log.
     ///
     /// # Errors
     /// `RELEASE_DAMAGED`.
@@ -120,14 +120,14 @@ impl Archive {
     }
 }
 
-/// Refuses a file that is not a whole archive of a release; `defect` is a clause about it.
+/// The error for a file that is not an intact release archive. `defect` is a clause that describes the problem.
 #[must_use]
 pub fn damaged(defect: &str) -> Refusal {
     let hint = "Copy the archive again, or build it again with .ci/package";
     Refusal::new(code::RELEASE_DAMAGED, format!("the archive is unusable: {defect}"), hint)
 }
 
-/// Refuses an archive that `key` has signed, on a node that trusts only the keys with the ids `trusted`.
+/// The error for an archive signed by `key`, on a node that trusts only the key IDs in `trusted`.
 #[must_use]
 pub fn unknown_key(key: &str, trusted: impl IntoIterator<Item = String>) -> Refusal {
     let trusted = Some(some(trusted)).filter(|ids| !ids.is_empty());
@@ -138,7 +138,7 @@ pub fn unknown_key(key: &str, trusted: impl IntoIterator<Item = String>) -> Refu
     Refusal::new(code::RELEASE_KEY_UNKNOWN, message, hint)
 }
 
-/// A control node's answer to the request for a part of an archive.
+/// A control node's response to a request for part of an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchivePart {
     /// The control node has the whole archive, which has `total` bytes.
@@ -147,7 +147,8 @@ pub enum ArchivePart {
     Missing { received: u64 },
 }
 
-/// A version, ordered as Semantic Versioning says. The commit after a `+` is left out, since commits have no order.
+/// A version, ordered according to Semantic Versioning. The commit after a `+` is ignored because commits have no
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReleaseVersion {
     pub major: u64,
@@ -156,7 +157,7 @@ pub struct ReleaseVersion {
     pre_release: Vec<Identifier>,
 }
 
-/// A part of `rc.1`. Numbers come before words.
+/// A pre-release identifier, such as either part of `rc.1`. Numbers sort before words.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
     Number(u64),

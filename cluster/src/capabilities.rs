@@ -1,13 +1,13 @@
-//! The list of the cluster's capabilities. A new one is a line in it.
+//! The list of the cluster's capabilities. To add a capability, add a line to the list.
 //!
-//! Macros read the list where something is made of every capability: `state.rs`, `snapshot.rs`, `report.rs`,
-//! `state/capability.rs` and this file. In each of them `$( … )+` is written once a line. Of the line
+//! Macros generate per-capability code from the list in `state.rs`, `snapshot.rs`, `report.rs`,
+//! `state/capability.rs` and this file. Each `$( … )+` expands once per line. From the line
 //!
 //! ```text
 //! balancers: balancer::Balancer,
 //! ```
 //!
-//! they make
+//! they generate
 //!
 //! ```text
 //! pub struct ClusterState     { …  pub balancers: <Balancer as Capability>::Records,  … }
@@ -16,14 +16,14 @@
 //! pub enum   CapabilityAction { …  Balancer(<Balancer as Capability>::Action),          }
 //! ```
 //!
-//! and the calls of `Balancer::apply`, `view`, `check` and `check_removal`. The list also demands the trait in
-//! `state/hooks.rs` of each, so that no capability is missing from a forced removal, a backup or a restore.
+//! and the calls to `Balancer::apply`, `view`, `check` and `check_removal`. Each capability must also implement the
+//! trait in `state/hooks.rs`, so that none is missed by a forced removal, a backup or a restore.
 
 use serde::{Deserialize, Serialize};
 
 use crate::capability::Capability;
 
-/// Hands the list to the macro `$then`. Its order is the order of encoding: new ones go to the end, none is taken out.
+/// Passes the list to the macro `$then`. The order defines the encoding, so append new entries and never remove any.
 macro_rules! capabilities {
     ($then:ident) => {
         $then! {

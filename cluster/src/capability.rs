@@ -1,6 +1,7 @@
-//! The interface of a capability: its parts of the agreed state, of snapshots and of reports, and its rules.
+//! The interface that each capability implements: its part of the replicated state, snapshots and reports, and its
+//! rules.
 //!
-//! A capability depends on this file only, and not on the commands, states, snapshots or reports that list it.
+//! A capability depends only on this file, not on the commands, states, snapshots or reports that include it.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,21 +15,21 @@ use crate::{
     setting::SettingInfo,
 };
 
-/// A capability of the cluster. Which there are is said in `capabilities.rs`.
+/// A capability of the cluster. `capabilities.rs` lists all of them.
 pub trait Capability {
-    /// What the cluster agrees on of it. Equal records have equal bytes, so maps are ordered.
+    /// The capability's replicated state. Maps are ordered so that equal records encode to equal bytes.
     type Records;
-    /// What a node sees of the records, in its snapshot.
+    /// The part of the records that a node receives in its snapshot.
     type View;
-    /// What a node reports of it to the leader.
+    /// The capability's part of a node's report to the leader.
     type Report;
-    /// What changes the records: an enum that only grows, since the position of each variant is its number in the log.
+    /// A change to the records. The enum is append-only, because a variant's position is its number in the log.
     type Action;
 
-    /// Applies the action that `entry` carries. The same records and action give the same result everywhere.
+    /// Applies the action that `entry` carries. The result must be deterministic.
     ///
     /// # Errors
-    /// Why it is refused; the records are as they were then.
+    /// Returns the reason for rejecting the action. The records are then unchanged.
     fn apply(
         records: &mut Self::Records,
         entry: Entry,
@@ -36,43 +37,43 @@ pub trait Capability {
         cluster: &dyn ClusterInfo,
     ) -> Result<Applied, Refusal>;
 
-    /// What `node` sees of the records: all that it needs, and nothing that concerns others alone.
+    /// Builds the view for `node`: everything that it needs, and nothing that concerns only other nodes.
     fn view(records: &Self::Records, node: NodeId, cluster: &dyn ClusterInfo) -> Self::View;
 
-    /// Whether nothing in the records contradicts anything else in the state.
+    /// Checks that the records are consistent with the rest of the state.
     ///
     /// # Errors
-    /// The first contradiction, for people.
+    /// A description of the first inconsistency.
     fn check(records: &Self::Records, cluster: &dyn ClusterInfo) -> Result<(), String>;
 
-    /// Whether the records can do without a node, which is called `name`.
+    /// Checks that the node called `name` can be removed.
     ///
     /// # Errors
-    /// What needs the node, and how to change that.
+    /// Describes what depends on the node and how to remove the dependency.
     fn check_removal(records: &Self::Records, node: NodeId, name: &Name) -> Result<(), Refusal>;
 }
 
 /// The committed entry that carries an action.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
-    /// The version of the state that it makes.
+    /// The state version that the entry produces.
     pub version: Version,
-    /// Its time, which never goes back.
+    /// The entry's timestamp, which never decreases.
     pub at: WallTime,
 }
 
-/// What came of an action that was not refused.
+/// The result of an accepted action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// The records are already as they should be.
+    /// The records were already in the requested state.
     Unchanged,
     /// The records were changed.
     Changed {
         /// The audit line, if there is one.
         audit: Option<String>,
     },
-    /// The records were changed by something that the cluster found out itself. Such lines may fill only a share of the
-    /// audit, so that they do not push out what people did.
+    /// The records were changed because of something that the cluster detected itself. Such lines may fill only part of
+    /// the audit log, so that they do not displace operator actions.
     Found {
         /// The audit line.
         audit: String,
@@ -80,40 +81,40 @@ pub enum Applied {
 }
 
 impl Applied {
-    /// A change with its line of the audit.
+    /// A change with an audit line.
     pub(crate) const fn audited(line: String) -> Self {
         Self::Changed { audit: Some(line) }
     }
 }
 
-/// What a capability may ask of the rest of the agreed state.
+/// A capability's read-only access to the rest of the replicated state.
 pub trait ClusterInfo {
     /// The version of the state.
     fn version(&self) -> Version;
 
-    /// Whether the cluster is at a format level. A rule that a level has changed asks this, so that control nodes of every
-    /// release compute the same state.
+    /// Checks that the cluster has reached a format level. Rules that changed with a level call this, so that control
+    /// nodes of every release compute the same state.
     ///
     /// # Errors
     /// `LEVEL_TOO_LOW`.
     fn check_level(&self, needed: Level) -> Result<(), Refusal>;
 
-    /// The name of a node; nothing if there is none.
+    /// The name of a node, or `None` if the node does not exist.
     fn node_name(&self, node: NodeId) -> Option<&Name>;
 
-    /// Whether there is such a node with that role.
+    /// Checks that the node exists and has the role.
     ///
     /// # Errors
     /// `NODE_UNKNOWN` or `ROLE_MISSING`.
     fn check_role(&self, node: NodeId, role: Role) -> Result<(), Refusal>;
 
-    /// Whether a node accepts no connections at this address yet.
+    /// Checks that the node does not already listen on this address.
     ///
     /// # Errors
     /// `LISTEN_TAKEN`.
     fn check_listener(&self, node: NodeId, address: SocketAddr) -> Result<(), Refusal>;
 
-    /// The port of the target of a link that people have added; nothing if no link has that name.
+    /// The target port of a user-defined link, or `None` if no link has that name.
     fn link_port(&self, link: &Name) -> Option<u16>;
 
     /// Whether the node is a relay that is being drained.
@@ -131,26 +132,26 @@ pub trait ClusterInfo {
         false
     }
 
-    /// Whether the leader has recorded that this relay no longer reports.
+    /// Whether the leader has recorded that this relay stopped reporting.
     #[doc(hidden)]
     fn is_offline(&self, _relay: NodeId) -> bool {
         false
     }
 
-    /// Whether the node is only a record that waits for a new host. It is false below format level 4, whose rules count
-    /// such a record like any node.
+    /// Whether the node is only a placeholder that waits for a new host. Always false below format level 4, where such
+    /// a record counts like any other node.
     #[doc(hidden)]
     fn is_vacant(&self, _node: NodeId) -> bool {
         false
     }
 
-    /// Whether the cluster has gone on from a backup since that version.
+    /// Whether the cluster has been restored from a backup since that version.
     #[doc(hidden)]
     fn is_restored_since(&self, _version: Version) -> bool {
         false
     }
 
-    /// Every node with its failure domain, in the order of their numbers.
+    /// Every node and its failure domain, ordered by ID.
     fn domains(&self) -> Vec<(NodeId, &FailureDomain)>;
 
     /// The value of a setting.
@@ -172,17 +173,17 @@ pub trait ClusterInfo {
 #[doc(hidden)]
 pub type IngressNames = BTreeMap<String, BTreeMap<NodeId, bool>>;
 
-/// The hosts of `https://` addresses, in lower case. `*` stands for every name.
+/// The host names of `https://` addresses, in lowercase. `*` matches every name.
 pub type SecureHosts = BTreeMap<String, SecureHost>;
 
-/// Who serves a host name with TLS.
+/// The nodes and workloads that serve a host name over TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecureHost {
     pub nodes: BTreeSet<NodeId>,
     pub workloads: BTreeSet<Name>,
 }
 
-/// Says what is `broken` unless the condition holds.
+/// Returns the error from `broken` unless the condition holds.
 pub(crate) fn holds(condition: bool, broken: impl FnOnce() -> String) -> Result<(), String> {
     if condition { Ok(()) } else { Err(broken()) }
 }

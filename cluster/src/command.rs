@@ -1,4 +1,4 @@
-//! What may enter the log: commands, their actions and their outcomes.
+//! The entries of the Raft log: commands, their actions and their outcomes.
 
 pub mod evidence;
 mod level;
@@ -21,23 +21,23 @@ use crate::{
     setting::Setting,
 };
 
-/// Verifies a join token's proof. It is as sensitive as the token's secret, so nothing that people read shows it.
+/// Verifies a join token's proof. It is as sensitive as the token's secret, so all human-readable output hides it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VerifierBytes(pub [u8; 32]);
 
 hidden!(VerifierBytes as [u8; 32]);
 
-/// An entry of the log. It carries its time and its author, because `apply` may read nothing else.
+/// A log entry. It carries its time and its author because `apply` may not read anything else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The proposer's wall clock; `apply` never lets the state's time go back.
     pub at: WallTime,
-    /// The node that proposed it, for the audit.
+    /// The node that proposed the command, for the audit log.
     pub proposer: NodeId,
     /// If set, the command applies only while the state is at this version. The proposer may have read an outdated
     /// state.
     pub expected: Option<Version>,
-    /// What is to change.
+    /// The requested change.
     pub action: Action,
 }
 
@@ -52,7 +52,7 @@ impl Message for Command {
 /// What a command changes. New variants go at the end, because the position of a variant is its number in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// The first entry: the cluster, its authority and its first node, number 1.
+    /// The first entry. Creates the cluster, its authority (the root CA) and its first node, which gets ID 1.
     ClusterInit {
         cluster: Name,
         /// The authority's certificate, DER.
@@ -65,9 +65,9 @@ pub enum Action {
         #[serde(default, with = "Since::<2>")]
         level: Level,
     },
-    /// Allows one join.
+    /// Creates a one-time join token.
     TokenCreate {
-        /// The token's public number.
+        /// The token's public ID.
         token: TokenId,
         /// Verifies the joiner's proof that it has the token.
         verifier: VerifierBytes,
@@ -77,20 +77,20 @@ pub enum Action {
     },
     /// Revokes an unused token.
     TokenRevoke { token: TokenId },
-    /// Uses a token. The same token with the same key gets the same node again.
+    /// Enrolls a node with a token. Repeating this with the same token and key returns the same node.
     Enrol {
         token: TokenId,
-        /// Who joins.
+        /// The joining node.
         enrolment: Enrolment,
     },
     /// A node changed its own description: its advertised address or its failure domain.
     NodeUpdate {
         node: NodeId,
-        /// The address that participants reach.
+        /// The address at which other nodes reach it.
         advertised: Option<String>,
         domain: FailureDomain,
     },
-    /// Removes a node for good and revokes its certificates.
+    /// Permanently removes a node and revokes its certificates.
     NodeRemove { node: NodeId },
     /// Gives a control node the right to issue certificates and to sign snapshots.
     IssuerAdd {
@@ -105,13 +105,13 @@ pub enum Action {
         relay: NodeId,
         /// Whether the relay counts as capacity.
         ready: bool,
-        /// The reason, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// Creates a link.
     LinkAdd {
         name: Name,
-        /// What it connects.
+        /// The link's endpoints.
         link: LinkSpec,
     },
     /// Changes a link's target address; its route gets a new generation.
@@ -122,7 +122,7 @@ pub enum Action {
     },
     /// Deletes a link and revokes its route.
     LinkRemove { link: LinkId },
-    /// Sets one setting of the whole cluster.
+    /// Changes a cluster-wide setting.
     SettingSet {
         /// The setting with its value, already within bounds.
         setting: Setting,
@@ -132,7 +132,7 @@ pub enum Action {
     /// Takes a relay out of service or returns it.
     RelayDrain {
         relay: NodeId,
-        /// Whether it is to drain.
+        /// True to drain the relay, false to return it to service.
         draining: bool,
     },
     /// Ends a drain early: the relay disconnects whatever it still carries.
@@ -148,12 +148,13 @@ pub enum Action {
         name: Name,
         /// The complete new specification.
         spec: BalancerSpec,
-        /// The version that the proposer edited. If it is outdated, the change is refused, since it could undo another.
+        /// The version that the proposer edited. If it is outdated, the change is rejected, because it could undo a
+        /// concurrent change.
         changed: Version,
     },
     /// Removes a database balancer from the cluster; the nodes that run it stop it.
     BalancerRemove { name: Name },
-    /// An audit line: what somebody is about to do at the proposing node's console.
+    /// Records in the audit log what a user is about to do in the proposing node's console.
     AuditNote {
         /// The name of their console token.
         who: Name,
@@ -161,31 +162,32 @@ pub enum Action {
         what: String,
         reason: String,
     },
-    /// An audit line by the leader: a drain has timed out and the relay cuts what is left.
+    /// Records in the audit log that a drain timed out and the relay is dropping the remaining traffic. Proposed by the
+    /// leader.
     AuditDrainEnded {
         relay: NodeId,
-        /// The entry that began the drain.
+        /// The entry that started the drain.
         began: Version,
-        /// Circuits that it still carried.
+        /// The number of circuits that the relay still carried.
         circuits: u64,
-        /// Flows on them.
+        /// The number of flows on those circuits.
         flows: u64,
     },
-    /// Sets over how many relays a link's new connections are spread (RP-10).
+    /// Sets the number of relays across which a link's new connections are spread (RP-10).
     LinkSpread { link: LinkId, spread: u8 },
-    /// An audit line: a drain has timed out, and no leader had a report of what its relay carried.
+    /// Records in the audit log that a drain timed out and no leader had a report of the relay's remaining traffic.
     AuditDrainUnreported {
         relay: NodeId,
-        /// The entry that began the drain.
+        /// The entry that started the drain.
         began: Version,
     },
     /// Changes the part of the state that belongs to one capability.
     Capability(CapabilityAction),
     /// Sets the cluster's time back to the leader's, after a clock that ran ahead has been corrected.
     TimeReset,
-    /// Allows one join, and only under this name.
+    /// Creates a one-time join token that is valid only for this node name.
     TokenCreateFor {
-        /// The token's public number.
+        /// The token's public ID.
         token: TokenId,
         /// Verifies the joiner's proof that it has the token.
         verifier: VerifierBytes,
@@ -195,27 +197,27 @@ pub enum Action {
         /// The joiner's name.
         name: Name,
     },
-    /// Raises the highest epochs of database nodes, as a node that runs the balancer has seen them.
+    /// Raises the highest known epochs of database nodes, as observed by a node that runs the balancer.
     DatabaseEpochs { balancer: Name, epochs: KnownEpochs },
     /// Raises the format level by one. It is the first entry that is written at the new level.
     LevelRaise {
         level: Level,
-        /// The proposer knows that every node up to this number reads that level.
+        /// The proposer has confirmed that every node up to this ID can read that level.
         last_node: NodeId,
     },
     /// Changes a link. Its route gets a new generation only if the target changes.
     LinkSet { link: LinkId, change: LinkChange },
-    /// The leader has not heard a remote relay for a while, or hears it again.
+    /// Records that a remote relay has stopped or resumed reporting to the leader.
     RelayOffline {
         relay: NodeId,
-        /// When the relay's last policy ends, or `None` once the relay is back.
+        /// When the relay's last policy expires, or `None` once the relay is back.
         policy_ends: Option<WallTime>,
     },
-    /// An audit line by a relay: it has run on its last policy for this period (RP-29).
+    /// Records in the audit log that a relay ran on a stale policy during this period (RP-29). Proposed by that relay.
     AuditStalePolicy { relay: NodeId, from: WallTime, to: WallTime },
     /// Removes a node even if something depends on it.
     NodeRemoveForced { node: NodeId },
-    /// Allows one host to take the place of a node, with a new key.
+    /// Creates a re-enrollment token, which lets one host take over a node's identity with a new key.
     TokenCreateAgain {
         token: TokenId,
         /// Verifies the joiner's proof that it has the token.
@@ -227,24 +229,24 @@ pub enum Action {
     },
     /// Adds to a restored state what a node's snapshot from before the restore proves.
     RestoreEvidence(Box<evidence::Evidence>),
-    /// An operator has read the report of a restore, which had this number of findings.
+    /// An operator has acknowledged the restore report, which had this number of findings.
     RestoreAccept { findings: u64 },
-    /// An audit line by a control node: it has refused a snapshot that falsely revokes control nodes (RP-51).
+    /// Records in the audit log that a control node rejected a snapshot that falsely revokes control nodes (RP-51).
     AuditKeysPinned { signer: Option<NodeId> },
     /// Records that most nodes cannot reach a relay although some can, or that they reach it again (RP-18).
     RelayVerdict { relay: NodeId, is_unreachable: bool },
-    /// Gives a node another role, with those that it implies.
+    /// Changes a node's role, including the roles that it implies.
     #[doc(hidden)]
     NodeRole {
         node: NodeId,
         role: Role,
-        /// Its new address; without one it keeps the present one.
+        /// The new address. `None` keeps the current address.
         advertised: Option<String>,
     },
-    /// An audit line by a control node: what it is about to do for a deploy key.
+    /// Records in the audit log what a control node is about to do for a deploy key.
     #[doc(hidden)]
     AuditKeyUse { key: Name, what: String },
-    /// An audit line by a control node: who has sent it a request over ssh. The name is the one that the sender gave.
+    /// Records in the audit log who sent a control node a request over ssh. The name is the one that the sender gave.
     #[doc(hidden)]
     AuditSshUse { user: String, what: String },
     /// An operator declares that the hosts of these nodes are off, so that nothing waits for their replicas.
@@ -326,11 +328,11 @@ pub fn highest_role(roles: &BTreeSet<Role>) -> Role {
 /// A joining node's description of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolment {
-    /// The name that people use; unique.
+    /// The unique, human-readable name.
     pub name: Name,
     /// The public key of its certificate.
     pub public: PublicKeyBytes,
-    /// `host:port` that participants reach; needed for the roles control and relay.
+    /// The `host:port` at which other nodes reach it. Required for the control and relay roles.
     pub advertised: Option<String>,
     pub domain: FailureDomain,
 }
@@ -346,7 +348,7 @@ pub struct IssuerRecord {
     pub snapshot_key_signature: Vec<u8>,
 }
 
-/// What a link connects.
+/// The endpoints and spread of a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSpec {
     /// The nodes that listen, each with its local address.
@@ -359,17 +361,17 @@ pub struct LinkSpec {
     pub spread: u8,
 }
 
-/// A change of a link. It names only what changes, so that two operators do not undo each other.
+/// A partial update of a link. It lists only what changes, so that two operators do not undo each other's edits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkChange {
-    /// Nodes that begin to listen, or listen on another address.
+    /// Nodes that start listening, or move to another address.
     pub add: BTreeMap<NodeId, String>,
     /// Nodes that lose their access.
     pub remove: BTreeSet<NodeId>,
     pub target: Option<NodeId>,
     pub target_address: Option<String>,
     pub spread: Option<u8>,
-    /// Whether an overloaded relay refuses the link last (RP-20).
+    /// Whether an overloaded relay rejects this link last (RP-20).
     pub reserved: Option<bool>,
 }
 
@@ -396,19 +398,19 @@ pub enum Outcome {
     Done { version: Version },
     /// A node has joined.
     Enrolled {
-        /// Its number.
+        /// The node's ID.
         node: NodeId,
         /// The roles of its certificate.
         roles: BTreeSet<Role>,
     },
     /// A link was created.
     LinkAdded {
-        /// Its number.
+        /// The link's ID.
         link: LinkId,
         /// The generation of its route.
         generation: Generation,
     },
-    /// The command was refused, and changed nothing.
+    /// The command was rejected and changed nothing.
     Refused(Refusal),
 }
 
@@ -417,7 +419,7 @@ impl Message for Outcome {
 }
 
 impl Outcome {
-    /// The refusal, if the command was refused.
+    /// The error, if the command was rejected.
     #[must_use]
     pub const fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -449,7 +451,7 @@ mod tests {
             roles: BTreeSet::from([Role::Node]),
             expires: WallTime(1),
         };
-        // Neither in logs nor in the JSON of journals and states.
+        // The secret appears neither in logs nor in the JSON of journals and states.
         assert!(!format!("{action:?}").contains("77"));
     }
 }

@@ -1,7 +1,7 @@
-//! The shapes of earlier format levels. They are frozen: a change here breaks stored data and older nodes.
+//! Frozen type definitions of earlier format levels. Changing them breaks stored data and older nodes.
 //!
-//! A live type whose shape has changed derives its own encoding with `#[serde(remote = "Self")]` and has a line in the table
-//! below. See `docs/design/format-levels.md`.
+//! A live type whose shape has changed derives its own encoding with `#[serde(remote = "Self")]` and has a line in the
+//! table below. See `docs/design/format-levels.md`.
 
 pub mod v0;
 mod v1;

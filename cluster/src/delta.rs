@@ -1,17 +1,18 @@
-//! Deltas: the bytes of a message, written as its differences from the previous message.
+//! Delta encoding of a message against the previous message.
 //!
-//! The sender cuts each message into chunks at places that the content itself decides, so that an insertion changes only
-//! the chunks around it (content-defined chunking, Muthitacharoen, Chen and Mazières 2001). It remembers only the hashes
-//! of the chunks, and knows nothing of the message's shape.
+//! The sender splits each message into chunks at boundaries that depend on the content, so that an insertion changes
+//! only the chunks around it (content-defined chunking, Muthitacharoen, Chen and Mazières 2001). It stores only the
+//! hashes of the chunks, and does not depend on the message's structure.
 
 use postroad_core::collect::StableSort;
 use serde::{Deserialize, Serialize};
 
-/// A message, for a receiver that has the previous one.
+/// A message, encoded for a receiver that has the previous message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delta {
     pieces: Vec<Piece>,
-    /// The hash of the whole message. It finds a wrong previous message, and is no protection against a forger.
+    /// The hash of the complete message. It detects a mismatched previous message, but does not protect against
+    /// forgery.
     hash: u64,
 }
 
@@ -26,7 +27,8 @@ enum Piece {
 }
 
 impl Delta {
-    /// The message. There is none if the sender had another previous message in mind, or if it exceeds `bytes_max`.
+    /// Reconstructs the message. Returns `None` if the delta is based on a different previous message, or if the result
+    /// exceeds `bytes_max`.
     #[must_use]
     pub fn apply(&self, previous: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
         let mut message = Vec::new();
@@ -44,12 +46,12 @@ impl Delta {
     }
 }
 
-/// What a sender remembers of its previous message.
+/// The sender's record of its previous message.
 #[derive(Clone, Debug)]
 pub struct DeltaEncoder {
-    /// A chunk ends with a chance of one in 2 to this power at each byte.
+    /// Each byte ends a chunk with a probability of 2^-`bits`.
     bits: u32,
-    /// The hash and the place of each chunk, in the order of the hashes.
+    /// The hash and offset of each chunk, sorted by hash.
     chunks: Vec<(u64, u32)>,
 }
 
@@ -71,7 +73,7 @@ impl DeltaEncoder {
         self.chunks.clear();
     }
 
-    /// The delta from the previous message to this one, which then is the previous one.
+    /// Encodes `message` against the previous message, and makes it the base for the next delta.
     pub fn encode(&mut self, message: &[u8]) -> Delta {
         let mut pieces = Vec::new();
         let mut chunks = Vec::new();

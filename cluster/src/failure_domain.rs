@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Name;
 
-/// The failure domain of a node, as its operator configured it; nothing is guessed.
+/// The failure domain of a node, as configured by its operator. Nothing is inferred.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FailureDomain {
     /// The physical host.
@@ -17,7 +17,7 @@ pub struct FailureDomain {
     pub power: Option<Name>,
     /// The uplink, firewall and route.
     pub network: Option<Name>,
-    /// Country or provider; groups votes and is no failure domain.
+    /// The country or provider. It groups votes, but is not a failure domain.
     pub zone: Option<Name>,
 }
 
@@ -26,9 +26,9 @@ pub struct FailureDomain {
 pub enum Independence {
     /// All three names are given on both sides and differ.
     Independent,
-    /// They share these: the kind and the name of each.
+    /// The parts that they share, as (kind, name).
     Shares(Vec<(&'static str, Name)>),
-    /// Nothing shared is known, but these names are missing on a side.
+    /// They are not known to share anything, but these names are missing on at least one side.
     Unconfirmed(Vec<&'static str>),
 }
 
@@ -37,7 +37,7 @@ impl FailureDomain {
         [("host", self.host.as_ref()), ("power", self.power.as_ref()), ("network", self.network.as_ref())]
     }
 
-    /// The same, with the names of `other` where this has none.
+    /// Fills in the missing names from `other`.
     #[must_use]
     pub fn or(self, other: &Self) -> Self {
         Self {
@@ -48,7 +48,7 @@ impl FailureDomain {
         }
     }
 
-    /// Whether two nodes would survive each other's failures (RP-3): only if all three names are given and differ.
+    /// Whether two nodes fail independently (RP-3), which requires that all three names are set and differ.
     #[must_use]
     pub fn independence(&self, other: &Self) -> Independence {
         let mut shared = Vec::new();
@@ -114,8 +114,8 @@ impl fmt::Display for Independence {
     }
 }
 
-/// The largest number of domains of which every two are independent, taken greedily in the given order. Exact
-/// search is exponential; the order is by node id, so that every node counts the same.
+/// Counts pairwise independent domains, chosen greedily in the given order because an exact search is exponential. The
+/// order is by node ID, so that every node gets the same count.
 #[must_use]
 pub fn independent_count<'a>(domains: impl IntoIterator<Item = &'a FailureDomain>) -> usize {
     let mut chosen: Vec<&FailureDomain> = Vec::new();
@@ -127,17 +127,17 @@ pub fn independent_count<'a>(domains: impl IntoIterator<Item = &'a FailureDomain
     chosen.len()
 }
 
-/// Where a failure domain belongs among others.
+/// The group membership of a failure domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// The number of its group. Domains are in one group if they share a host, power or network, directly or through
-    /// others. It is `None` if one of the three names is missing, because then nobody knows what fails together with
-    /// it.
+    /// The domain's group. Domains are in the same group if they share a host, power supply or network, directly or
+    /// transitively. `None` if one of the three names is missing, because it is then unknown what fails together with
+    /// the domain.
     pub group: Option<usize>,
-    /// The groups that have a name in common with it, its own among them.
+    /// The groups that share a name with this domain, including its own group.
     pub related: BTreeSet<usize>,
-    /// Whether this domain is the only connection between others that would be independent without it. Nodes name their
-    /// own domains, so such a domain merges no groups and is a group of its own.
+    /// Whether this domain is the only connection between otherwise independent domains. Because nodes declare their
+    /// own domains, such a domain does not merge groups, and forms its own group instead.
     pub is_link: bool,
 }
 
@@ -162,7 +162,7 @@ pub fn groups(domains: &[&FailureDomain]) -> Vec<Membership> {
     domains.iter().zip(&shared.firsts).map(membership).collect()
 }
 
-/// The names that several failure domains have in common. Equal domains count as the first of them.
+/// The names shared by several failure domains. Equal domains are represented by the first of them.
 struct SharedNames {
     /// For each domain, the first one that is equal to it.
     firsts: Vec<usize>,
@@ -212,7 +212,7 @@ impl SharedNames {
         (0..lower.len()).map(|name| lowest(&lower, name)).collect()
     }
 
-    /// Whether the others that share its names are joined by nothing else.
+    /// Whether this domain is the only connection between the domains that share its names.
     fn is_link(&self, domain: usize) -> bool {
         let names = &self.of[domain];
         if names.len() < 2 {
@@ -266,7 +266,7 @@ mod tests {
         assert_ne!(found[4], found[0]);
     }
 
-    // A node that says that it shares one name with each of three others, in whatever place it is listed.
+    // A node claims to share one name with each of three other nodes. Its position in the list must not matter.
     #[test]
     fn no_single_domain_makes_others_dependent() {
         let honest = [domain("h1", "p1", "n1"), domain("h2", "p2", "n2"), domain("h3", "p3", "n3")];

@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
-/// Counts each duration in the first bucket whose bound it does not exceed. The caller passes the bounds, and always
-/// the same ones.
+/// Counts each duration in the first bucket whose bound it does not exceed. The caller must pass the same bounds to
+/// every call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Histogram {
-    /// By the position of the bound; the last one counts what is beyond all of them.
+    /// One count per bound, plus a final overflow bucket.
     counts: Vec<u64>,
-    /// All durations together.
+    /// The sum of all durations.
     sum: Duration,
 }
 
 impl Histogram {
-    /// Counts one more.
+    /// Records a duration.
     pub fn record(&mut self, bounds_ms: &[u64], duration: Duration) {
         self.counts.resize(bounds_ms.len() + 1, 0);
         let is_within = |bound: &u64| duration <= Duration::from_millis(*bound);
@@ -25,19 +25,19 @@ impl Histogram {
         self.sum = self.sum.saturating_add(duration);
     }
 
-    /// How many there are.
+    /// The number of recorded durations.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// All of them together.
+    /// The sum of all recorded durations.
     #[must_use]
     pub const fn sum(&self) -> Duration {
         self.sum
     }
 
-    /// How many are within each bound, in milliseconds.
+    /// The cumulative count for each bound, in milliseconds.
     #[must_use]
     pub fn within_ms(&self, bounds_ms: &[u64]) -> BTreeMap<u64, u64> {
         let counts = self.counts.iter().scan(0, |total, count| {
@@ -47,7 +47,8 @@ impl Histogram {
         bounds_ms.iter().copied().zip(counts).collect_map()
     }
 
-    /// The lowest bound that half of them are within; nothing where they are beyond all bounds, or none.
+    /// The lowest bound that covers half of the durations. `None` if the histogram is empty or the median exceeds all
+    /// bounds.
     #[must_use]
     pub fn median_ms(&self, bounds_ms: &[u64]) -> Option<u64> {
         let half = self.count().div_ceil(2).max(1);

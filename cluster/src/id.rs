@@ -1,4 +1,4 @@
-//! Identifiers: every number and name that crosses a wire or enters the log.
+//! The IDs and names that are sent between nodes or stored in the log.
 
 use core::{fmt, str::FromStr};
 
@@ -48,23 +48,23 @@ macro_rules! number_id {
     };
 }
 
-number_id!(/// A node, numbered by the log and never reused; the same number in the Raft group.
+number_id!(/// A node's ID, which is also its Raft ID. The log assigns it and never reuses it.
     NodeId, "n");
 number_id!(/// A link.
     LinkId, "link-");
-number_id!(/// A circuit of a pair of nodes, chosen by the dialling node.
+number_id!(/// A circuit between two nodes. The dialing node chooses the ID.
     CircuitId, "circuit-");
 number_id!(/// A tunnel, chosen by the consumer node; unique within its pair of nodes.
     TunnelId, "tunnel-");
 number_id!(/// A one-time join token, by the first bytes of its secret's hash.
     TokenId, "token-");
-number_id!(/// A generation of something that is replaced by newer ones: a session, an endpoint, a path.
+number_id!(/// The version counter of a session, an endpoint or a path. A higher value supersedes a lower one.
     Generation, "g");
 number_id!(/// A version of a snapshot: the index of the committed entry that made it.
     Version, "v");
 number_id!(/// The key of one version of a secret. The number is random, so it says nothing about key or value.
     SecretKeyId, "key-");
-number_id!(/// One of the services and ports that the addresses of a workload name.
+number_id!(/// A service and port that one of a workload's addresses refers to.
     #[doc(hidden)]
     BackendId, "backend-");
 
@@ -73,26 +73,26 @@ impl BackendId {
     pub const MAIN: Self = Self(0);
 }
 
-/// The token of a channel: it authorizes packets from its session's address to be forwarded. It crosses the wire as a
-/// number; `Debug` and every form that people read hide it.
+/// A channel's token, which authorizes the relay to forward packets from the session's address. It is sent as a number,
+/// but `Debug` and all other human-readable output hide it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChannelToken(pub u64);
 
 hidden!(ChannelToken as u64);
 
-/// What one end of a lane shows its relay, once.
+/// The one-time token that an end of a lane presents to its relay.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LaneToken(pub u64);
 
 hidden!(LaneToken as u64);
 
-/// What a relay sends to a new address of a session's node; by repeating it the node proves that it receives there.
+/// The value that a relay sends to a node's new address. By echoing it, the node proves that it receives packets there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Challenge(pub u64);
 
 hidden!(Challenge as u64);
 
-/// The key of one version of a secret, on its way between two nodes. It never enters the log or a snapshot.
+/// The key for one version of a secret, in transit between two nodes. It never enters the log or a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SecretKeyBytes(pub [u8; 32]);
 
@@ -100,20 +100,21 @@ hidden!(SecretKeyBytes as [u8; 32]);
 
 impl LinkId {
     /// The link from a workload's consumers to a node that may run its replica. `added` is the entry that added the
-    /// workload. Links that people add are counted from 1, and never come near these numbers.
+    /// workload. User-defined links are numbered from 1 and never come near these IDs.
     #[must_use]
     pub const fn to_replica(added: Version, node: NodeId) -> Self {
         Self(1 << 63 | (added.0 & 0xffff_ffff) << 31 | node.0 & 0x7fff_ffff)
     }
 
-    /// The link from the hosts of a workload to a node that may give them its images. It takes the highest bit of the
-    /// node's number, which nodes never reach.
+    /// The link from a workload's hosts to a node that may supply its images. It uses the highest bit of the node ID
+    /// field, which real node IDs never reach.
     #[must_use]
     pub const fn to_images(added: Version, node: NodeId) -> Self {
         Self(Self::to_replica(added, node).0 | 1 << 30)
     }
 
-    /// The link from the owner of a workload's data to a node that gets copies. It is a link for images with one more bit.
+    /// The link from the owner of a workload's data to a node that receives copies. It is the image link's ID with one
+    /// more bit set.
     #[doc(hidden)]
     #[must_use]
     pub const fn to_data(added: Version, node: NodeId) -> Self {
@@ -150,7 +151,7 @@ impl Generation {
 /// An Ed25519 public key.
 pub type PublicKeyBytes = [u8; 32];
 
-/// A name that people give: 1 to 63 of `a-z`, `0-9` and `-`, beginning and ending with a letter or digit.
+/// A user-chosen name: 1 to 63 characters from `a-z`, `0-9` and `-`, starting and ending with a letter or digit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Name(String);
@@ -207,7 +208,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// What a node may do; its certificate names the roles, and every protocol checks them on both sides.
+/// A node's role. Its certificate lists its roles, and every protocol checks them on both sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {

@@ -1,4 +1,4 @@
-//! What must always be true, each property once: used by asserts, tests and simulations.
+//! Invariants of the cluster state and of relays. Each is defined once and shared by assertions, tests and simulations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,10 @@ use crate::{
     workload::ingress::Ingress,
 };
 
-/// Whether the agreed state is consistent.
+/// Checks that the replicated state is consistent.
 ///
 /// # Errors
-/// The first contradiction, for people.
+/// A description of the first inconsistency.
 pub fn check_state(state: &ClusterState) -> Result<(), String> {
     nodes_consistent(state)?;
     links_consistent(state)?;
@@ -162,20 +162,20 @@ pub fn channels_joined(relay: &Relay) -> Result<(), String> {
     Ok(())
 }
 
-/// Every invariant of a relay; true after each event.
+/// Checks every invariant of a relay. They must hold after each event.
 ///
 /// # Errors
-/// The first that is violated.
+/// The first violation.
 pub fn check_relay(relay: &Relay) -> Result<(), String> {
     sessions_unique(relay)?;
     check_registrations_live(relay)?;
     channels_joined(relay)
 }
 
-/// Whether these effects answer each of these requests exactly once, except those that are still pending.
+/// Checks that the effects reply to each request exactly once, except for requests that are still pending.
 ///
 /// # Errors
-/// The first request that was answered twice, never, or without having been made.
+/// The first request that got two replies or none, or the first reply without a request.
 pub fn check_replies_once<'a>(
     asked: &BTreeSet<ReplyId>,
     effects: impl IntoIterator<Item = &'a Effect>,

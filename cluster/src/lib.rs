@@ -1,26 +1,27 @@
-//! Everything that Postroad decides: the replicated state, the behaviors of all actors, and the messages between nodes.
-//! The code is pure functions over plain data, without clocks, sockets or files. `postroad-actors` carries it out.
+//! Postroad's decision logic: the replicated state, the behaviors of all actors, and the messages between nodes.
+//! The code is pure functions over plain data, without clocks, sockets or files. `postroad-actors` does the I/O.
 //!
-//! Start with the way of a change through the cluster:
+//! To get started, follow a change through the cluster:
 //!
 //! 1. [`command`] has the actions that may enter the Raft log.
 //! 2. [`state`] applies each of them to the state that the control nodes agree on.
-//! 3. [`snapshot`] is the part of that state which one node gets, and [`node`] is the behavior that accepts it.
-//! 4. [`report`] is what each node tells the leader in return.
+//! 3. [`snapshot`] is the part of that state that one node receives, and [`node`] is the behavior that accepts it.
+//! 4. [`report`] is what each node sends back to the leader.
 //!
 //! [`control`] has the behaviors of the leader and of a node's connections to the control nodes. Each capability has
 //! one module: [`relays`], [`workload`], [`health`], [`balancer`], [`media`], [`alert`], [`certificate`] and
-//! [`update`]. [`capability`] is the trait by which one plugs into the state, and [`capabilities`] lists those that do.
+//! [`update`]. [`capability`] defines the trait that plugs a capability into the state, and [`capabilities`] lists
+//! its implementations.
 //!
-//! | module | what all of these share |
+//! | Shared module | Contents |
 //! |---|---|
-//! | [`id`] | the numbers and names of nodes, links and everything else |
-//! | [`limits`] | the bounds of queues, buffers, retries and waits, each with its reason |
-//! | [`setting`] | the settings of the whole cluster |
-//! | [`refusal`] | the errors with which a request is refused, and their codes |
-//! | [`failure_domain`] | which nodes could fail together |
-//! | [`invariant`] | the properties that must always hold |
-//! | [`compat`] | the frozen types of earlier format levels |
+//! | [`id`] | IDs and names of nodes, links and other objects |
+//! | [`limits`] | Limits for queues, buffers, retries and timeouts, with their rationale |
+//! | [`setting`] | Cluster-wide settings |
+//! | [`refusal`] | Error responses and their codes |
+//! | [`failure_domain`] | Which nodes could fail together |
+//! | [`invariant`] | Properties that must always hold |
+//! | [`compat`] | Frozen types of earlier format levels |
 
 pub mod address;
 pub mod alert;

@@ -1,5 +1,5 @@
-//! Deliberate faults, with which tests prove that their checks find them. A switch is per thread, since one thread is
-//! one simulated world.
+//! Deliberate faults that tests inject to prove that their checks detect them. Switches are thread-local because each
+//! simulation run has its own thread.
 
 use std::cell::Cell;
 
@@ -20,7 +20,7 @@ thread_local! {
     static VERDICT_FAULT: Cell<Option<VerdictFault>> = const { Cell::new(None) };
 }
 
-/// Makes a relay mistake the end of an old session for that of the node's newest one.
+/// Makes a relay treat the end of an old session as the end of the node's newest session.
 pub fn accept_stale_goodbyes(on: bool) {
     GOODBYES_UNGUARDED.set(on);
 }
@@ -38,7 +38,7 @@ pub(crate) fn ignores_policy_updates() -> bool {
     planted::read(&RELAYS_DEAF)
 }
 
-/// Makes a replica's node overlook every request on a connection but the first.
+/// Makes a replica's node miss every request on a connection except the first.
 #[doc(hidden)]
 pub fn overlook_requests(on: bool) {
     REQUESTS_OVERLOOKED.set(on);
@@ -48,7 +48,7 @@ pub(crate) fn overlooks_requests() -> bool {
     planted::read(&REQUESTS_OVERLOOKED)
 }
 
-/// Makes the ingress take any failure of a reused connection for a sign that the request has not arrived.
+/// Makes the ingress assume that a request never arrived whenever a reused connection fails.
 #[doc(hidden)]
 pub fn resend_after_reuse(on: bool) {
     RESENT_AFTER_REUSE.set(on);
@@ -67,7 +67,7 @@ pub(crate) fn ignores_positions() -> bool {
     planted::read(&POSITIONS_IGNORED)
 }
 
-/// Makes the leader place replicas by their number alone.
+/// Makes the leader place replicas by replica count alone, ignoring capacity.
 #[doc(hidden)]
 pub fn ignore_capacity(on: bool) {
     CAPACITY_IGNORED.set(on);
@@ -77,7 +77,7 @@ pub(crate) fn ignores_capacity() -> bool {
     planted::read(&CAPACITY_IGNORED)
 }
 
-/// Makes spares and their voters overlook a spare that has stepped in already.
+/// Makes spares and their voters ignore a spare that has already been activated.
 #[doc(hidden)]
 pub fn ignore_stand_ins(on: bool) {
     STAND_INS_IGNORED.set(on);
@@ -97,7 +97,7 @@ pub(crate) fn forgets_lost_data() -> bool {
     planted::read(&LOST_DATA_FORGOTTEN)
 }
 
-/// Makes a node that runs late give its peers no longer than usual.
+/// Makes an overloaded node keep its usual timeouts for peers instead of extending them.
 #[doc(hidden)]
 pub fn ignore_lateness(on: bool) {
     LATENESS_IGNORED.set(on);
@@ -107,17 +107,17 @@ pub(crate) fn ignores_lateness() -> bool {
     planted::read(&LATENESS_IGNORED)
 }
 
-/// A defect in how a leader treats the order of a certificate that another node has begun.
+/// A defect in how a leader treats a certificate order that another node started.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OrderFault {
-    /// It waits for that order for ever.
+    /// The leader waits for the order forever.
     Endless,
-    /// It ends that order at once.
+    /// The leader aborts the order immediately.
     Hasty,
 }
 
-/// Plants a defect in orders, or none.
+/// Sets or clears the injected defect in certificate orders.
 #[doc(hidden)]
 pub fn break_orders(fault: Option<OrderFault>) {
     ORDER_FAULT.set(fault);
@@ -130,7 +130,7 @@ pub(crate) fn order_fault() -> Option<OrderFault> {
 /// A defect in rollouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutFault {
-    /// The next replica is replaced whether or not enough others serve.
+    /// The next replica is replaced even if too few other replicas are serving.
     Hasty,
     /// The leader never notices that an update is complete.
     Endless,
@@ -140,7 +140,7 @@ pub enum RolloutFault {
     Unleased,
 }
 
-/// Plants a defect in rollouts, or none.
+/// Sets or clears the injected defect in rollouts.
 pub fn break_rollouts(fault: Option<RolloutFault>) {
     ROLLOUT_FAULT.set(fault);
 }
@@ -159,7 +159,7 @@ pub enum VerdictFault {
     EveryVoterNeeded,
 }
 
-/// Plants a defect in verdicts, or none.
+/// Sets or clears the injected defect in verdicts.
 #[doc(hidden)]
 pub fn break_verdicts(fault: Option<VerdictFault>) {
     VERDICT_FAULT.set(fault);

@@ -1,4 +1,5 @@
-//! The node itself: its active snapshot, its certificate and its description.
+//! The node's own behavior: it activates snapshots, renews the node's certificate, and keeps its description up to
+//! date.
 
 pub mod description;
 
@@ -26,37 +27,37 @@ pub struct Node {
     /// The active snapshot.
     pub accepted: Option<Box<ActiveSnapshot>>,
     pub certificate: Certificate,
-    /// A renewal is under way.
+    /// Whether a renewal is in progress.
     pub renewing: bool,
-    /// Failed renewals in a row.
+    /// Consecutive failed renewals.
     pub failures: u32,
-    /// The last one, for people.
+    /// The reason for the last failure.
     pub failure: Option<String>,
-    /// What its configuration says of it.
+    /// The description from the node's configuration.
     pub configured: Configured,
 }
 
-/// When a certificate is valid.
+/// A certificate's validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// From when.
+    /// The start of the period.
     pub starts: WallTime,
-    /// Until when.
+    /// The end of the period.
     pub expires: WallTime,
 }
 
 impl Certificate {
-    /// When it is to be renewed: at half of its life.
+    /// The renewal time, which is halfway through the validity period.
     #[must_use]
     pub const fn renew_at(&self) -> WallTime {
         self.starts.after(Duration::from_millis(self.expires.since(self.starts).as_millis() as u64 / 2))
     }
 }
 
-/// What happens to the node.
+/// An input to the node behavior.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// The node starts with what it has stored.
+    /// The node started with its stored state.
     Started,
     /// A newer snapshot whose signature, recipient, version and lease were checked.
     Snapshot {
@@ -65,24 +66,24 @@ pub enum Event {
     },
     /// A control node issued a certificate.
     Renewed {
-        /// When it is valid.
+        /// The new validity period.
         certificate: Certificate,
     },
-    /// No control node did.
+    /// No control node issued a certificate.
     RenewFailed { reason: String },
-    /// The renewal timer has run out.
+    /// The renewal timer fired.
     RenewTimer,
-    /// The cluster has taken the configured description.
+    /// The cluster accepted the configured description.
     Described,
-    /// The cluster has refused it.
+    /// The cluster rejected the description.
     DescribeRefused { reason: String },
-    /// No control node has answered.
+    /// No control node responded to the proposal.
     DescribeFailed,
     /// The description may be proposed again.
     DescribeTimer,
 }
 
-/// What the node's actor is to do.
+/// An action for the node's actor to execute.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Make this the active snapshot of the whole node.
@@ -92,7 +93,7 @@ pub enum Effect {
     },
     /// Keep the snapshot on disk for the next start.
     StoreSnapshot,
-    /// Anchors or revocations have changed.
+    /// Reload the trust anchors and revocations, which have changed.
     UpdateTrust,
     /// Apply the snapshot to the node's capabilities.
     Apply,
@@ -100,7 +101,7 @@ pub enum Effect {
     Renew,
     /// Send [`Event::RenewTimer`] later.
     RenewAfter { after_ms: u64 },
-    /// Propose to the cluster what is configured.
+    /// Propose the configured description to the cluster.
     Describe {
         /// The complete description.
         description: Description,
@@ -133,7 +134,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Node {
-    /// A node with what it has stored, and with what is configured.
+    /// Creates the behavior from the node's stored state and configuration.
     #[must_use]
     pub fn new(
         me: NodeId,

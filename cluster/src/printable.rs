@@ -1,15 +1,15 @@
-//! Text that is safe to display: other nodes' text without terminal control characters, shortened lists of names, and
-//! the words of commands that people copy into a shell.
+//! Makes text safe to display: strips terminal control characters from other nodes' text, shortens lists of names, and
+//! quotes arguments of commands that users copy into a shell.
 
 use std::borrow::Cow;
 
-/// Whether a terminal would act on a letter instead of showing it: control characters, of which escape codes are made,
-/// and those that turn the direction of what follows, so that it reads as something else.
+/// Whether a terminal would interpret the character instead of displaying it. This covers control characters, which
+/// make up escape codes, and bidirectional overrides, which can disguise the text that follows.
 fn controls(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// The text in one line, with `·` for each letter that would not be shown as itself.
+/// Returns the text on one line, with `·` in place of each unprintable character.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     if text.chars().any(controls) {
@@ -19,7 +19,8 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The code at the start of a text, if it sets a colour. `grep` and `gcc` end each colour by erasing the rest of the line.
+/// Returns the color code at the start of `text`, if any. This includes the erase-line code, which `grep` and `gcc`
+/// emit after each color.
 fn leading_colour(text: &str) -> Option<&str> {
     let code = text.strip_prefix("\x1b[")?;
     let end = code.trim_start_matches(|letter: char| letter.is_ascii_digit() || matches!(letter, ';' | ':'));
@@ -27,7 +28,7 @@ fn leading_colour(text: &str) -> Option<&str> {
     Some(&text[..text.len() - rest.len()])
 }
 
-/// The text without colours, and with `·` for other control characters. The `kept` characters and colour codes stay.
+/// Strips colors and replaces other control characters with `·`, except for the characters and color codes in `kept`.
 #[doc(hidden)]
 #[must_use]
 pub fn plain_except<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
@@ -49,36 +50,37 @@ pub fn plain_except<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
     Cow::Owned(plain)
 }
 
-/// One line that is safe to print, with its tabs and without its colours. [`printable`] cannot do that, because it also
-/// decides what the log accepts and stores.
+/// Makes one line safe to print, keeping tabs and stripping colors. [`printable`] cannot do this, because it also
+/// determines what the log accepts and stores.
 #[doc(hidden)]
 #[must_use]
 pub fn plain_line(line: &str) -> Cow<'_, str> {
     plain_except(line, &["\t"])
 }
 
-/// The same for text of several lines.
+/// Like [`plain_line`], for multi-line text.
 #[doc(hidden)]
 #[must_use]
 pub fn plain_text(text: &str) -> Cow<'_, str> {
     plain_except(text, &["\t", "\n"])
 }
 
-/// The same for a sentence or a table's cell, where a tab becomes a space.
+/// Like [`plain_line`], for a sentence or table cell. Tabs become spaces.
 #[doc(hidden)]
 #[must_use]
 pub fn plain_words(text: &str) -> String {
     plain_line(text).replace('\t', " ")
 }
 
-/// The text as it may be shown, and no longer than `max` characters.
+/// Makes the text printable and truncates it to `max` characters.
 #[must_use]
 pub fn cleaned(text: &str, max: usize) -> String {
     printable(text).chars().take(max).collect()
 }
 
-/// A reason as it may be shown, in at most `max` bytes. Its last sentence is the remedy, if it has several, and is kept
-/// whole where it fits. The cause loses words in its middle, since it begins with what failed and ends with why.
+/// Makes a reason printable and shortens it to at most `max` bytes. If there are several sentences, the last is the
+/// remedy, which is kept intact if it fits. The cause is shortened in the middle, because it starts with what failed
+/// and ends with why.
 #[doc(hidden)]
 #[must_use]
 pub fn shortened(reason: &str, max: usize) -> String {
@@ -93,7 +95,7 @@ pub fn shortened(reason: &str, max: usize) -> String {
     without_middle(cause, max - hint.len()) + &hint
 }
 
-/// What stands for words that were left out.
+/// Marks omitted words.
 const GAP: &str = " … ";
 
 /// The words within the first `max` bytes. Only a single long word is cut.
@@ -123,20 +125,20 @@ fn without_middle(text: &str, max: usize) -> String {
     [head, GAP, tail].concat()
 }
 
-/// The text as one word of a shell, which expands nothing in it.
+/// Quotes the text as a single shell word that the shell does not expand.
 #[doc(hidden)]
 #[must_use]
 pub fn shell_word(text: impl AsRef<[u8]>) -> String {
     let bytes = text.as_ref();
-    // Brackets are patterns, also those of IPv6, and zsh looks up a word that begins with `=`.
+    // Brackets are glob patterns, even in IPv6 addresses, and zsh expands a word that starts with `=`.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
     match str::from_utf8(bytes) {
         Ok(text) if !text.is_empty() && !text.starts_with('=') && text.bytes().all(is_plain) => text.to_owned(),
         Ok(text) if text.split('\n').all(|line| printable(line) == line) => {
             format!("'{}'", text.replace('\'', r"'\''"))
         }
-        // A terminal would act on these bytes, or could not show them. No quote is left within, so that a shell without
-        // `$'…'` runs nothing either.
+        // A terminal would interpret these bytes or fail to display them. No quote remains inside, so that even a shell
+        // without `$'…'` support executes nothing.
         _ => {
             let escaped =
                 |byte: &u8| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("\\{byte:03o}") };
@@ -145,7 +147,7 @@ pub fn shell_word(text: impl AsRef<[u8]>) -> String {
     }
 }
 
-/// Some names of many: `a, b, c and 4 more`.
+/// Formats an abbreviated list of names: `a, b, c and 4 more`.
 pub fn some(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let names: Vec<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
     let shown = names.iter().take(3).cloned().collect::<Vec<_>>().join(", ");

@@ -1,4 +1,4 @@
-//! Refusals: why a request was not carried out.
+//! The error type for rejected requests, with a stable code, a message and a hint.
 
 pub mod code;
 mod kind;
@@ -10,30 +10,30 @@ use serde::{Deserialize, Serialize};
 pub use self::{code::Code, kind::Kind};
 use crate::printable::printable;
 
-/// How much of a word is shown that this release does not know.
+/// The maximum displayed length of an error code that this release does not know.
 const WORD_CHARS_MAX: usize = 40;
 
-/// Why something was refused: a stable code, what was found and what to do about it.
+/// An error response: a stable code, a description of the problem, and a hint for fixing it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Received")]
 pub struct Refusal {
-    /// The stable code, in capitals.
+    /// The stable, uppercase error code.
     pub code: Code,
-    /// What was tried and found.
+    /// What was attempted and what went wrong.
     pub message: String,
-    /// What to do.
+    /// How to fix it.
     pub hint: String,
 }
 
 impl Refusal {
-    /// A refusal with its code, what was found and what to do.
+    /// Creates an error from its code, message and hint.
     #[must_use]
     pub fn new(code: Code, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: hint.into() }
     }
 }
 
-/// A refusal as it comes, perhaps from a newer release.
+/// An error as received, possibly from a newer release.
 #[derive(Deserialize)]
 struct Received {
     code: String,
@@ -42,8 +42,8 @@ struct Received {
 }
 
 impl From<Received> for Refusal {
-    /// A code that this release does not know counts as a plain refusal; people still read it in the message. The
-    /// texts are a peer's, and end on somebody's terminal.
+    /// An unknown code becomes the generic code and is appended to the message. The text is sanitized because it comes
+    /// from a peer and ends up on a terminal.
     fn from(Received { code: word, mut message, hint }: Received) -> Self {
         let code = Code::from_word(&word);
         if code == code::OTHER && word != code.as_str() {

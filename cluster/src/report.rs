@@ -1,4 +1,4 @@
-//! Reports: soft state that each node sends to the leader, where the newest wins.
+//! The reports that each node sends to the leader. They are soft state, and the newest report wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,15 +23,15 @@ use crate::{
 
 macro_rules! fleet_report {
     ($first:ident: $first_module:ident::$first_name:ident, $($field:ident: $module:ident::$name:ident,)*) => {
-        /// What a node reports of itself and its relays.
+        /// A node's report about itself and its relays.
         #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
         pub struct FleetReport {
             /// Each relay that it tried: the round-trip time in microseconds, or why it was not reached.
             pub relays: BTreeMap<NodeId, Result<u64, String>>,
-            /// The relays that it reaches over TCP, since UDP gets no answer.
+            /// The relays that it reaches over TCP because UDP gets no response.
             #[serde(default, with = "Since::<3>")]
             pub relays_over_tcp: BTreeSet<NodeId>,
-            /// On a relay: how many milliseconds ago each node has lost its session there, if it did so lately.
+            /// On a relay: the nodes that recently lost their session, with the time since in milliseconds.
             #[doc(hidden)]
             #[serde(default, with = "Since::<3>")]
             pub lost_sessions: BTreeMap<NodeId, u64>,
@@ -45,9 +45,9 @@ macro_rules! fleet_report {
             pub store_failure: Option<String>,
             /// Open flows.
             pub flows: u64,
-            /// What each relay carries for it.
+            /// The traffic that each relay carries for it.
             pub loads: BTreeMap<NodeId, RelayLoad>,
-            /// Its circuits, one by one, at most [`crate::limits::REPORT_CIRCUITS_MAX`].
+            /// Its individual circuits, at most [`crate::limits::REPORT_CIRCUITS_MAX`].
             pub circuits: Vec<CircuitReport>,
             /// The links whose target it does not reach, at most [`crate::limits::REPORT_TARGETS_MAX`].
             #[serde(default, with = "Since::<2>")]
@@ -55,18 +55,18 @@ macro_rules! fleet_report {
             /// The links for which it cannot listen, at most [`crate::limits::REPORT_TARGETS_MAX`].
             #[serde(default, with = "Since::<2>")]
             pub failing_listeners: BTreeMap<LinkId, ListenFailure>,
-            /// The relays to which it could not move its flows, each with one of the peers that they were for (RP-17).
+            /// The relays to which it failed to move flows, each with one of the affected peers (RP-17).
             #[serde(default, with = "Since::<2>")]
             pub failed_moves: BTreeMap<NodeId, NodeId>,
-            /// Whether it refuses the cluster everything that touches its host (RP-47).
+            /// Whether it is protected, and so rejects every cluster request that would touch its host (RP-47).
             #[serde(default, with = "Since::<2>")]
             pub is_protected: bool,
             /// The snapshot version that each relay with a session reports to have applied.
             pub applied: BTreeMap<NodeId, Version>,
             #[doc = concat!("The report of the capability `", stringify!($first_module), "`.")]
             pub $first: <crate::$first_module::$first_name as Capability>::Report,
-            /// How many seconds its host's clock is ahead of the leader's time, negative if it is behind; 0 while that
-            /// is less than [`crate::limits::CLOCK_OFF_MIN`].
+            /// How many seconds the host's clock is ahead of the leader's time (negative if behind). 0 if the offset is
+            /// below [`crate::limits::CLOCK_OFF_MIN`].
             #[serde(default)]
             pub clock_ahead_seconds: i64,
             $(#[doc = concat!("The report of the capability `", stringify!($module), "`.")]
@@ -79,10 +79,11 @@ macro_rules! fleet_report {
 capabilities!(fleet_report);
 
 impl FleetReport {
-    /// Whether the leader may keep it.
+    /// Checks that the report is small enough for the leader to keep.
     ///
     /// # Errors
-    /// `TOO_MANY`, if it is larger than any true one: with it, the reports of all nodes might fit into no message.
+    /// `TOO_MANY` if it is larger than any legitimate report. The combined reports of all nodes might then not fit in a
+    /// message.
     pub fn check_size(&self) -> Result<(), Refusal> {
         let bytes = codec::encode_at(Level::NEWEST, self).len();
         if bytes <= REPORT_BYTES_MAX {
@@ -116,7 +117,7 @@ impl LoadReport for Shared<FleetReport> {
 /// A link's listener that a consumer could not open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenFailure {
-    /// As the link has it for that consumer.
+    /// The consumer's listen address, as configured in the link.
     pub address: String,
     /// Why the last attempt failed.
     pub reason: String,
@@ -128,7 +129,7 @@ pub struct CircuitReport {
     /// The node at the other end.
     pub peer: NodeId,
     pub circuit: CircuitId,
-    /// The relay that carries it; nothing while that one is silent and there is no other.
+    /// The relay that carries the circuit. `None` while that relay is unresponsive and there is no alternative.
     pub relay: Option<NodeId>,
     /// Open flows on it.
     pub flows: u64,

@@ -14,7 +14,7 @@ pub struct Sealed {
     pub ciphertext: Ciphertext,
 }
 
-/// Encrypted bytes. `Debug`, JSON and recordings leave them out, because those are passed on to other people.
+/// Encrypted bytes. `Debug`, JSON and recordings omit them, because that output gets shared with other people.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Ciphertext(pub Vec<u8>);
 

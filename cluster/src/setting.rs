@@ -1,4 +1,4 @@
-//! Settings of the whole cluster: names, bounds, defaults and reasons.
+//! Cluster-wide settings, with their names, bounds, defaults and rationale.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ pub use crate::deprecated::in_setting::*;
 /// One setting with its value, always within bounds: [`Setting::parse`] is the only conversion from text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Setting {
-    /// Hours that a relay admits by its last policy without the control plane (RP-25).
+    /// How many hours a relay keeps admitting connections on its last policy without the control plane (RP-25).
     PolicyLeaseHours(u64),
     /// The minimum lifetime of a grant in hours (RP-26).
     GrantHours(u64),
@@ -18,25 +18,26 @@ pub enum Setting {
     /// Seconds between two probes from a node to a server (MH-2).
     #[serde(rename = "HealthKnockSeconds")]
     HealthProbeSeconds(u64),
-    /// Failed probes in a row that make a claim (MH-16).
+    /// The number of consecutive failed probes after which a prober votes that a server is unreachable (MH-16).
     HealthRunLength(u64),
-    /// How long such a run lasts and an opinion counts, in percent of the time between two probes (MH-16).
+    /// How long such a run of failures must last and how long a vote counts, as a percentage of the probe interval
+    /// (MH-16).
     HealthFreshPercent(u64),
-    /// Independent probers of one zone that make a verdict (MH-16).
+    /// The number of independent probers in one zone that a verdict requires (MH-16).
     HealthZoneQuorum(u64),
-    /// Independent probers of all zones that make a verdict (MH-16).
+    /// The number of independent probers across all zones that a verdict requires (MH-16).
     HealthQuorum(u64),
 }
 
 /// The description of a setting.
 #[derive(Clone, Copy, Debug)]
 pub struct SettingInfo {
-    /// Its name in the stored state and in JSON; people see [`shown_name`].
+    /// The name in the stored state and in JSON. Users see [`shown_name`].
     pub name: &'static str,
     pub min: u64,
     pub max: u64,
     pub default: u64,
-    /// What it means and why it is bounded so.
+    /// What the setting means and why it has these bounds.
     pub why: &'static str,
     make: fn(u64) -> Setting,
 }
@@ -135,10 +136,10 @@ pub const ALL: [SettingInfo; 8] = [
     HEALTH_QUORUM,
 ];
 
-/// Settings that people call by another name than the stored one: that one, and theirs.
+/// Settings whose display name differs from the stored name, as (stored, displayed).
 const RENAMED: [(&str, &str); 1] = [(HEALTH_PROBE_SECONDS.name, "health_probe_seconds")];
 
-/// The name that people see of a setting.
+/// The display name of a setting.
 #[must_use]
 pub fn shown_name(name: &str) -> &str {
     RENAMED.iter().find(|(stored, _)| *stored == name).map_or(name, |(_, shown)| shown)
@@ -150,7 +151,7 @@ pub fn stored_name(name: &str) -> &str {
     RENAMED.iter().find(|(_, shown)| *shown == name).map_or(name, |(stored, _)| stored)
 }
 
-/// The value of a setting, where `set` holds those that differ from their default by name.
+/// Looks up a setting's value. `set` holds the non-default settings by name.
 #[must_use]
 pub fn value(set: &BTreeMap<String, Setting>, known: &SettingInfo) -> u64 {
     set.get(known.name).map_or(known.default, |setting| setting.describe().1)
@@ -173,7 +174,7 @@ impl Setting {
         }
     }
 
-    /// Its description and value.
+    /// Returns the setting's description and value.
     #[must_use]
     pub const fn describe(self) -> (&'static SettingInfo, u64) {
         match self {
@@ -188,7 +189,7 @@ impl Setting {
         }
     }
 
-    /// Whether the value is within its bounds; a command from the wire may hold anything.
+    /// Whether the value is within bounds. A command received over the network may contain any value.
     #[must_use]
     pub const fn is_valid(self) -> bool {
         let (known, value) = self.describe();

@@ -1,4 +1,4 @@
-//! Large values in the state of a behavior.
+//! A copy-on-write wrapper for large values in a behavior's state.
 
 use core::{
     borrow::Borrow,
@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A value that its copies share until one of them changes it. An actor copies its behavior's state several times a second,
-/// to publish it and for its journal. It is encoded and printed like the value itself.
+/// A value that is shared between clones until one of them is modified. An actor clones its behavior's state several
+/// times per second, to publish it and for its journal. The wrapper is encoded and printed like the inner value.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Shared<T>(Arc<T>);
 

@@ -1,4 +1,5 @@
-//! Snapshots: everything that one node needs, signed, versioned and leased; and when one is accepted.
+//! Snapshots and the rules for accepting them. A snapshot is the signed, versioned and leased state that one node
+//! needs.
 
 use core::time::Duration;
 use std::{
@@ -28,17 +29,18 @@ use crate::{
     },
 };
 
-/// What is signed. A lease is renewed by a new header over the same content, which need not be sent again.
+/// The signed part of a snapshot. A lease is renewed with a new header over the same content, so the content does not
+/// have to be resent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     pub cluster: Name,
     /// The node that it is for.
     pub recipient: NodeId,
-    /// The index of the committed entry that made or renewed it.
+    /// The index of the committed entry that created or renewed it.
     pub version: Version,
     /// The time in that entry.
     pub issued: WallTime,
-    /// How long it may be acted on after `issued`.
+    /// How long the snapshot stays valid after `issued`.
     pub lease: Duration,
     /// SHA-256 of the encoded content.
     pub content_hash: [u8; 32],
@@ -48,7 +50,7 @@ impl Message for SnapshotHeader {
     const NAME: &'static str = "snapshot header";
 }
 
-/// A header with its signature, and the content where the recipient did not have it.
+/// A signed header, plus the content if the recipient does not have it yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedSnapshot {
     /// The encoded [`SnapshotHeader`].
@@ -57,11 +59,11 @@ pub struct SignedSnapshot {
     pub signer: NodeId,
     /// Its snapshot key.
     pub key: PublicKeyBytes,
-    /// The authority's signature over that key, so that a recipient trusts a control node that it did not know.
+    /// The authority's signature over that key, so that a recipient can trust a control node that it does not know yet.
     pub key_signature: Vec<u8>,
     /// The Ed25519 signature over the header.
     pub signature: Vec<u8>,
-    /// The encoded [`NodeSnapshot`], absent when the recipient said that it has the same.
+    /// The encoded [`NodeSnapshot`]. Omitted if the recipient reported that it already has the same content.
     pub content: Option<Vec<u8>>,
 }
 
@@ -75,7 +77,7 @@ impl Message for RelayPolicy {
 
 macro_rules! node_snapshot {
     ($first:ident: $first_module:ident::$first_name:ident, $($field:ident: $module:ident::$name:ident,)*) => {
-        /// Everything that one node needs, complete: what is not in it does not exist.
+        /// The complete state that one node needs. Anything that is not listed here does not exist for the node.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(remote = "Self")]
         pub struct NodeSnapshot {
@@ -92,7 +94,7 @@ macro_rules! node_snapshot {
             pub controls: BTreeMap<NodeId, String>,
             /// The recipient itself.
             pub me: NodeView,
-            /// Relays that may be dialled.
+            /// Relays that may be dialed.
             pub relays: BTreeMap<NodeId, RelayView>,
             /// The nodes at the other ends of the recipient's links.
             pub peers: BTreeMap<NodeId, NodeView>,
@@ -102,12 +104,12 @@ macro_rules! node_snapshot {
             pub policy: Option<RelayPolicy>,
             /// Seconds that a flow waits for a path.
             pub flow_wait_seconds: u64,
-            /// Routes that were revoked, signed on their own so that the recipient may pass them on.
+            /// Revoked routes. They are signed separately so that the recipient can forward them.
             pub revocations: Option<SignedRevocations>,
             #[doc = concat!("The view of the capability `", stringify!($first_module), "`.")]
             #[serde(with = "PartSince::<2>")]
             pub $first: <crate::$first_module::$first_name as Capability>::View,
-            /// The highest epochs of the database nodes, by balancer; of those that the recipient runs.
+            /// The highest epochs of the database nodes, for each balancer that the recipient runs.
             pub database_epochs: BTreeMap<Name, KnownEpochs>,
             $(#[doc = concat!("The view of the capability `", stringify!($module), "`.")]
             #[serde(default, with = "part")]
@@ -115,7 +117,7 @@ macro_rules! node_snapshot {
         }
 
         impl NodeSnapshot {
-            /// One that holds nothing yet but the recipient itself.
+            /// Creates a snapshot that contains only the recipient.
             #[must_use]
             pub fn new(me: NodeView) -> Self {
                 Self {
@@ -150,22 +152,22 @@ impl NodeSnapshot {
     }
 }
 
-/// What others know of a node.
+/// The public information about a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeView {
     pub name: Name,
     pub roles: BTreeSet<Role>,
-    /// Its key.
+    /// The node's public key.
     pub public: PublicKeyBytes,
     pub domain: FailureDomain,
 }
 
-/// The active snapshot of a node: checked, decoded, with the end of its lease.
+/// A node's active snapshot, verified and decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveSnapshot {
     pub header: SnapshotHeader,
     pub content: NodeSnapshot,
-    /// The control node that signed it; nothing of one that an older release stored.
+    /// The control node that signed it. `None` if an older release stored the snapshot.
     pub signer: Option<NodeId>,
 }
 
@@ -185,24 +187,24 @@ impl ActiveSnapshot {
     }
 }
 
-/// A snapshot with the bytes that it was read from.
+/// A snapshot together with the bytes that it was decoded from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldSnapshot {
     pub active: Arc<ActiveSnapshot>,
-    /// The content as it was signed. Encoding it again may give other bytes, which no later header would match. An older
-    /// release did not store them.
+    /// The content exactly as it was signed. Re-encoding may produce different bytes, which no later header would
+    /// match. Older releases did not store this.
     pub signed: Option<Arc<[u8]>>,
-    /// The header with its signature, by which the node proves after a restore what it has held.
+    /// The signed header, which lets the node prove after a restore which snapshot it had.
     pub signature: Option<Arc<SignedSnapshot>>,
     /// The views of capabilities that could not be read. They are empty in `active`, which disables those capabilities.
     pub unreadable: Vec<WireError>,
 }
 
 impl HeldSnapshot {
-    /// Reads the signed content of a snapshot.
+    /// Decodes the signed content of a snapshot.
     ///
     /// # Errors
-    /// If more than the views of capabilities is unreadable.
+    /// Fails if anything other than a capability's view is unreadable.
     pub fn read(header: SnapshotHeader, signer: Option<NodeId>, signed: &[u8]) -> Result<Self, WireError> {
         let (content, unreadable) = codec::decode_partly(signed)?;
         Ok(Self {
@@ -213,8 +215,8 @@ impl HeldSnapshot {
         })
     }
 
-    /// The snapshot as a protected relay uses it: without the ends of links and the probes of servers, by which the
-    /// cluster would listen on its host or connect from there (RP-47).
+    /// For a protected relay, removes link endpoints and server probes, which would let the cluster listen on the host
+    /// or connect from it (RP-47).
     #[must_use]
     pub fn protected_if(mut self, is_protected: bool) -> Self {
         if is_protected {
@@ -234,7 +236,8 @@ impl HeldSnapshot {
 }
 
 impl service::Event {
-    /// The event of an accepted snapshot; nothing if it has no policy, since then the node is no relay.
+    /// Builds the policy event for an accepted snapshot. Returns `None` if there is no policy, which means that the
+    /// node is not a relay.
     #[must_use]
     pub fn policy(accepted: &ActiveSnapshot) -> Option<Self> {
         Some(Self::Policy {
@@ -247,7 +250,7 @@ impl service::Event {
     }
 }
 
-/// Why a snapshot was refused.
+/// Why a snapshot was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotRefusal {
     /// For another cluster or node.
@@ -258,19 +261,19 @@ pub enum SnapshotRefusal {
         /// The received version.
         came: Version,
     },
-    /// So far ahead that it can only be wrong.
+    /// The version is implausibly far ahead.
     VersionJump {
         /// The received version.
         came: Version,
     },
-    /// Its lease had ended when it arrived.
+    /// Its lease had already expired when it arrived.
     Expired,
     /// It was issued later than this node's clock allows: one of the two clocks is wrong.
     Early {
         /// How far ahead it is.
         by: Duration,
     },
-    /// Its media table is wrong, in this way.
+    /// Its media table is invalid, for this reason.
     Invalid(String),
     /// It has a format level that this node does not read.
     Newer(Level),
@@ -292,14 +295,14 @@ impl core::fmt::Display for SnapshotRefusal {
     }
 }
 
-/// The farthest that a version may be ahead of the active one.
+/// The maximum distance by which a version may be ahead of the active version.
 pub const VERSION_JUMP_MAX: u64 = 1 << 40;
 
-/// Whether a snapshot with a valid signature may replace the active one. `active` is the highest version ever
-/// accepted.
+/// Checks whether a snapshot with a valid signature may replace the active snapshot. `active` is the highest version
+/// ever accepted.
 ///
 /// # Errors
-/// The reason for which it is refused; nothing changes then.
+/// The reason for rejecting the snapshot. Nothing changes in that case.
 pub fn check_version(
     header: &SnapshotHeader,
     cluster: &Name,
@@ -350,7 +353,7 @@ mod tests {
         assert!(matches!(check(&header(3, 8 + VERSION_JUMP_MAX), 2_000), Err(SnapshotRefusal::VersionJump { .. })));
         assert!(matches!(check(&header(3, u64::MAX), 2_000), Err(SnapshotRefusal::VersionJump { .. })));
         assert_eq!(check(&header(3, 8), 3_601_000), Err(SnapshotRefusal::Expired));
-        // One wrong clock must not take the time of every node along.
+        // One wrong clock must not shift the time on every node.
         let hour = 3_600_000;
         let ahead = |by| SnapshotHeader { issued: WallTime(hour + by), ..header(3, 8) };
         assert_eq!(check(&ahead(hour), hour), Ok(()));

@@ -1,4 +1,4 @@
-//! What the fleet agreed on: the state machine of the Raft group, changed by `apply` alone.
+//! The replicated cluster state. It is the Raft state machine, and only `apply` changes it.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,10 +45,10 @@ pub use node::PROMOTE_ANOTHER;
 
 macro_rules! cluster_state {
     ($first:ident: $first_module:ident::$first_name:ident, $($field:ident: $module:ident::$name:ident,)*) => {
-        /// The agreed state. Every map is ordered, so that equal states have equal bytes.
+        /// The replicated state. Every map is ordered, so that equal states encode to equal bytes.
         #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
         pub struct ClusterState {
-            /// The format level at which everything is written. It never falls.
+            /// The format level at which everything is written. It never decreases.
             #[serde(default, with = "Since::<2>")]
             pub level: Level,
             /// The latest restore from a backup.
@@ -60,23 +60,23 @@ macro_rules! cluster_state {
             pub authorities: Vec<Vec<u8>>,
             /// The index of the last entry that changed the state or renewed the leases.
             pub version: Version,
-            /// The time of that entry; never goes back.
+            /// The time of that entry. It never decreases.
             pub time: WallTime,
-            /// The time from which the present grants count; moved by lease renewals only.
+            /// The issue time of the current grants. Only lease renewals move it.
             pub grants_issued: WallTime,
-            /// Nodes by number.
+            /// Nodes by ID.
             pub nodes: BTreeMap<NodeId, NodeRecord>,
-            /// The highest node number ever given.
+            /// The highest node ID ever assigned.
             pub last_node: NodeId,
             /// Nodes that were removed; their certificates are revoked.
             pub revoked_nodes: BTreeSet<NodeId>,
-            /// Tokens that were not used up or have not been forgotten yet.
+            /// Join tokens that are unused or have not been pruned yet.
             pub tokens: BTreeMap<TokenId, TokenRecord>,
-            /// The rights of control nodes.
+            /// The signing rights of control nodes.
             pub issuers: BTreeMap<NodeId, IssuerRecord>,
-            /// Links by number.
+            /// Links by ID.
             pub links: BTreeMap<LinkId, LinkRecord>,
-            /// The highest link number ever given.
+            /// The highest link ID ever assigned.
             pub last_link: LinkId,
             #[doc = concat!("The records of the capability `", stringify!($first_module), "`.")]
             pub $first: <crate::$first_module::$first_name as Capability>::Records,
@@ -84,7 +84,7 @@ macro_rules! cluster_state {
             pub revocations: Revocations,
             /// Settings that differ from their default, by name.
             pub settings: BTreeMap<String, Setting>,
-            /// The last audited commands, oldest first, bounded.
+            /// The bounded audit log, oldest first.
             pub audit: Vec<AuditEntry>,
             /// The highest epochs that database nodes have had, by balancer.
             pub database_epochs: BTreeMap<Name, KnownEpochs>,
@@ -101,29 +101,29 @@ capabilities!(cluster_state);
 pub struct NodeRecord {
     /// Its unique name.
     pub name: Name,
-    /// Its key.
+    /// Its public key.
     pub public: PublicKeyBytes,
     pub roles: BTreeSet<Role>,
-    /// `host:port` that participants reach.
+    /// The `host:port` at which other nodes reach it.
     pub advertised: Option<String>,
     pub domain: FailureDomain,
     pub joined: WallTime,
-    /// Of a relay: whether it counts as capacity, with the reason.
+    /// For a relay: whether it counts as capacity.
     pub ready: bool,
-    /// The reason for `ready`, for people.
+    /// The human-readable reason for `ready`.
     pub ready_reason: String,
-    /// Of a relay: its drain, while it is out of service.
+    /// For a relay: its drain, while it is out of service.
     pub drain: Option<Drain>,
-    /// Of a remote relay that is offline: when its last policy ends.
+    /// For an offline remote relay: when its last policy expires.
     #[serde(default, with = "Since::<2>")]
     pub policy_ends: Option<WallTime>,
-    /// Of a relay: whether most nodes miss it, while some still reach it.
+    /// For a relay: whether most nodes cannot reach it, although some still can.
     #[serde(default, with = "Since::<3>")]
     pub is_unreachable: bool,
-    /// Of a control node: whether it is known never to have had the right to sign.
+    /// For a control node: whether it is known to have never had the right to sign.
     #[serde(default, with = "Since::<3>")]
     pub awaits_promotion: bool,
-    /// Whether it has been a control node and has taken another role. Its host may still have every secret.
+    /// Whether it was demoted from a control node. Its host may still have every secret.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub was_demoted: bool,
@@ -132,19 +132,19 @@ pub struct NodeRecord {
 /// A one-time token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
-    /// What checks its proof.
+    /// Verifies the joiner's proof.
     pub verifier: VerifierBytes,
-    /// The roles that it gives.
+    /// The roles that it grants.
     pub roles: BTreeSet<Role>,
-    /// When it ends.
+    /// When it expires.
     pub expires: WallTime,
-    /// Who may join with it, or has.
+    /// Who may use the token, or who used it.
     pub holder: TokenHolder,
     pub revoked: Option<WallTime>,
 }
 
-/// Who may join with a token, or has joined. The first two variants are encoded like an `Option<TokenUse>`, which is
-/// what earlier releases have stored.
+/// Who may use a token, or who used it. The first two variants are encoded like the `Option<TokenUse>` that earlier
+/// releases stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenHolder {
     /// Whoever has it may join, under any name.
@@ -153,15 +153,16 @@ pub enum TokenHolder {
     Used(TokenUse),
     /// Only a node of this name may join with it.
     Named(Name),
-    /// It gives this node a new key, and only to a joiner at this host, if one is named. From level 2 on.
+    /// Re-enrolls this node with a new key. If `host` is set, only a joiner from that host is accepted. Requires level
+    /// 2.
     Again { node: NodeId, host: Option<String> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenUse {
-    /// The node that joined by it.
+    /// The node that joined with the token.
     pub node: NodeId,
-    /// Its key: the same token with the same key gets the same answer again.
+    /// The node's key. A retry with the same token and key gets the same response.
     pub public: PublicKeyBytes,
     pub at: WallTime,
 }
@@ -170,35 +171,35 @@ pub struct TokenUse {
 pub struct LinkRecord {
     /// Its unique name.
     pub name: Name,
-    /// What it connects.
+    /// The link's endpoints.
     pub spec: LinkSpec,
     /// The generation of its route.
     pub generation: Generation,
     /// When it was created.
     pub made: WallTime,
-    /// Whether an overloaded relay refuses it last (RP-20).
+    /// Whether an overloaded relay rejects this link last (RP-20).
     #[serde(default, with = "Since::<2>")]
     pub is_reserved: bool,
 }
 
-/// The author of audit lines about what the cluster has found out itself; no node has this number.
+/// The author of audit lines about events that the cluster detected itself. No node has this ID.
 pub const THE_CLUSTER: NodeId = NodeId(0);
 
-/// One line of the audit.
+/// One line of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
-    /// The entry.
+    /// The index of the log entry.
     pub version: Version,
     pub at: WallTime,
-    /// Who; [`THE_CLUSTER`] for what it has found out itself.
+    /// The author, or [`THE_CLUSTER`] for events that the cluster detected itself.
     pub by: NodeId,
-    /// What, as a sentence.
+    /// A sentence that describes the change.
     pub what: String,
 }
 
-/// The result of an action that was not refused.
+/// The result of an accepted action.
 enum Change {
-    /// The state is already as it should be: no new version, and no line in the audit.
+    /// The state already matches, so there is no new version and no audit line.
     None(Option<Outcome>),
     /// The state was changed.
     Made {
@@ -207,7 +208,7 @@ enum Change {
         /// The outcome, where it is not [`Outcome::Done`].
         outcome: Option<Outcome>,
     },
-    /// The cluster has found out something about itself.
+    /// The cluster detected the change itself.
     Found {
         /// The audit line.
         what: String,
@@ -221,8 +222,8 @@ impl Change {
 }
 
 impl ClusterState {
-    /// Applies the committed command at `index`. A refused command changes nothing, and neither does one whose result
-    /// is already in place. Equal states and commands give equal states and outcomes.
+    /// Applies the committed command at `index`. A command that is rejected, or whose result is already in place,
+    /// changes nothing. The resulting state and outcome are deterministic.
     pub fn apply(&mut self, index: u64, command: Command) -> Outcome {
         match self.try_apply(index, command) {
             Ok(outcome) => outcome,
@@ -275,8 +276,9 @@ impl ClusterState {
         }
     }
 
-    /// Whether this node may propose this action: certified control nodes and operators any, others only what concerns
-    /// themselves. `apply` checks again, since a node may have been removed meanwhile.
+    /// Checks that this node may propose this action. Certified control nodes and operators may propose anything, and
+    /// other nodes only actions about themselves. `apply` checks again, because the node may have been removed in the
+    /// meantime.
     ///
     /// # Errors
     /// `NOT_FOUNDED`, `ALREADY_FOUNDED`, or `NOT_ALLOWED` with what is missing.
@@ -311,7 +313,7 @@ impl ClusterState {
             Action::NodeUpdate { node, .. } | Action::NodeRemove { node } | Action::IssuerAdd { node, .. } => {
                 *node == by
             }
-            // It changes nothing but the audit, in which it names its author.
+            // This changes only the audit log, and the line records its author.
             Action::AuditNote { .. } => true,
             Action::AuditStalePolicy { relay, .. } => *relay == by,
             Action::DatabaseEpochs { balancer, .. } => self.runs_balancer(by, balancer),
@@ -412,7 +414,7 @@ impl ClusterState {
         } else {
             self.settings.insert(known.name.to_owned(), setting);
         }
-        // A shorter lifetime must not end grants that were issued for a longer one, so their time starts again now.
+        // A shorter lifetime must not expire grants that were issued with a longer one, so their issue time is reset.
         if matches!(setting, Setting::PolicyLeaseHours(_) | Setting::GrantHours(_)) {
             self.grants_issued = now;
         }
@@ -437,7 +439,7 @@ impl ClusterState {
         Change::Made { what: None, outcome: None }
     }
 
-    /// How long a policy may be acted on after its issue (RP-25).
+    /// How long a policy stays valid after it is issued (RP-25).
     #[must_use]
     pub fn policy_lease(&self) -> Duration {
         Duration::from_secs(3_600 * setting::value(&self.settings, &setting::POLICY_LEASE_HOURS))
@@ -465,10 +467,10 @@ impl ClusterState {
         self.links.iter().find(|(_, record)| record.name == *name).map(|(link, record)| (*link, record))
     }
 
-    /// The node of this number.
+    /// Looks up a node by ID.
     ///
     /// # Errors
-    /// `NODE_UNKNOWN`, with whether it was removed.
+    /// `NODE_UNKNOWN`. The message says whether the node was removed.
     pub fn node(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {
         self.nodes.get(&node).ok_or_else(|| {
             let found = if self.revoked_nodes.contains(&node) { "was removed" } else { "is not a node of the cluster" };

@@ -1,4 +1,4 @@
-//! The targets that links may reach through a node, by its own configuration: `link.allowed_targets`.
+//! The `link.allowed_targets` setting: a node's local allowlist of the targets that links may reach through it.
 
 use core::{
     net::{IpAddr, SocketAddr},
@@ -15,7 +15,7 @@ use crate::limits::ALLOWED_TARGETS_MAX;
 pub struct AllowedTargets(Option<Vec<(IpNet, RangeInclusive<u16>)>>);
 
 impl AllowedTargets {
-    /// Whether a link may connect to this address. Names are resolved first, so that DNS cannot lead elsewhere.
+    /// Whether a link may connect to this address. Names are resolved first, so that DNS cannot bypass the allowlist.
     #[must_use]
     pub fn allows(&self, target: SocketAddr) -> bool {
         let ip = target.ip().to_canonical();
@@ -25,10 +25,10 @@ impl AllowedTargets {
             .is_none_or(|all| all.iter().any(|(network, ports)| network.contains(&ip) && ports.contains(&port)))
     }
 
-    /// Those of a target's addresses that are allowed.
+    /// Filters a target's addresses down to the allowed ones.
     ///
     /// # Errors
-    /// Why none of them is, for people.
+    /// Returns a human-readable reason if no address is allowed.
     pub fn select(&self, mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, String> {
         let first = addresses.first().copied();
         addresses.retain(|address| self.allows(*address));

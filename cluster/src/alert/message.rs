@@ -1,4 +1,4 @@
-//! Problems as people are notified of them, the alert messages, and the integrations that deliver those.
+//! The data types of alerts: problems, the messages that report them, and the integrations that deliver the messages.
 
 use core::fmt;
 
@@ -8,23 +8,23 @@ use serde::{Deserialize, Serialize};
 use super::limits::{CONSEQUENCE_CHARACTERS_MAX, CONSEQUENCES_MAX, MESSAGE_CHARACTERS_MAX, SUBJECT_CHARACTERS_MAX};
 use crate::printable::cleaned;
 
-/// How bad a problem is, the mildest first.
+/// The severity of a problem, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
     /// Nothing is broken, but the next failure may interrupt something.
     AtRisk,
-    /// Something is broken, and the rest works without it.
+    /// A component is broken, but the rest keeps working.
     Degraded,
     /// Something does not work.
     Failing,
 }
 
 impl Severity {
-    /// All of them, the mildest first.
+    /// All severities, in ascending order.
     pub const ALL: [Self; 3] = [Self::AtRisk, Self::Degraded, Self::Failing];
 
-    /// Its name in configurations and messages.
+    /// The name used in configuration and messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -35,27 +35,27 @@ impl Severity {
     }
 }
 
-/// Something that is wrong. Its code and subject identify it.
+/// A detected problem, identified by its code and subject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// A stable `SCREAMING_SNAKE` word for its kind.
+    /// A stable `SCREAMING_SNAKE` code for the kind of problem.
     pub code: String,
-    /// What it is about: a noun and a name, and ` on NODE` where only that node reports it.
+    /// The affected object: a noun and a name, followed by ` on NODE` if only that node reports the problem.
     pub subject: String,
-    /// How bad it is.
+    /// The current severity.
     pub severity: Severity,
-    /// Since when it is known.
+    /// When the problem was first detected.
     pub since: WallTime,
-    /// What was found and its cause, in a sentence without a full stop.
+    /// The symptom and its cause, as a sentence without a final period.
     pub message: String,
-    /// What to do, with the next command.
+    /// The recommended action, including the command to run.
     pub hint: String,
-    /// The problems that it has caused, which get no alerts of their own.
+    /// The problems caused by this problem. They do not get separate alerts.
     #[serde(default, with = "Since::<2>")]
     pub consequences: Consequences,
 }
 
-/// The problems that another one has caused.
+/// The problems that share a root cause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consequences {
     pub count: u32,
@@ -70,11 +70,11 @@ pub struct Consequence {
     pub message: String,
 }
 
-/// What stands before the name of the node that alone reports a problem. No name has spaces.
+/// Separates the subject from the name of the only node that reports it. Names never contain spaces.
 const ON: &str = " on ";
 
 impl Problem {
-    /// The same with texts that may be shown and kept: some quote what other nodes have reported.
+    /// Sanitizes and truncates the text fields, because some of them quote reports from other nodes.
     #[must_use]
     pub fn cleaned(self) -> Self {
         Self {
@@ -96,13 +96,13 @@ impl Problem {
         Self { subject: subject + &ending, ..self }
     }
 
-    /// The node that alone reports it, if it is not known to all.
+    /// The only node that reports this problem, or `None` if the problem is cluster-wide.
     #[must_use]
     pub fn reporter(&self) -> Option<&str> {
         self.subject.rsplit_once(ON).map(|(_, node)| node)
     }
 
-    /// What identifies it, in one text: a code has no spaces.
+    /// The problem's identity as a single string. It is unambiguous because codes contain no spaces.
     #[must_use]
     pub fn key(&self) -> String {
         format!("{} {}", self.code, self.subject)
@@ -122,7 +122,7 @@ impl Problem {
         }
     }
 
-    /// Whether its texts are within their bounds.
+    /// Whether all text fields are within their length limits.
     pub(super) fn is_bounded(&self) -> bool {
         let within = |text: &str, max| text.chars().count() <= max;
         let is_short = |other: &Consequence| {
@@ -143,16 +143,16 @@ impl Problem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AlertKind {
-    /// Problems are new, or worse than before.
+    /// Problems are new or have become more severe.
     Begin,
-    /// Problems have ended.
+    /// Problems have been resolved.
     End,
-    /// Nothing: somebody tries whether alert messages arrive.
+    /// A test notification that verifies delivery.
     Test,
 }
 
 impl AlertKind {
-    /// Its name in messages.
+    /// The name used in messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -167,32 +167,32 @@ impl AlertKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertItem {
     pub problem: Problem,
-    /// How bad it was when people were last notified of it.
+    /// The severity at the time of the previous notification.
     pub was: Option<Severity>,
 }
 
-/// One message to people. Its identity is the entry that has made it.
+/// A notification, identified by the log entry that created it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertMessage {
     pub kind: AlertKind,
-    /// When it was made.
+    /// When the message was created.
     pub at: WallTime,
-    /// How many problems it is about.
+    /// The total number of problems that it covers.
     pub count: u32,
-    /// The worst of them.
+    /// The most severe of those problems.
     pub items: Vec<AlertItem>,
-    /// How many earlier alert messages did not arrive everywhere.
+    /// The number of earlier messages that did not reach every receiver.
     pub lost: u32,
 }
 
 impl AlertMessage {
-    /// One with which somebody tries whether alert messages arrive.
+    /// Creates a test notification.
     #[must_use]
     pub const fn test(at: WallTime) -> Self {
         Self { kind: AlertKind::Test, at, count: 0, items: Vec::new(), lost: 0 }
     }
 
-    /// The node that alone reports all that it is about, if there is one.
+    /// The node that is the sole reporter of every problem in the message, if there is one.
     #[must_use]
     pub fn reporter(&self) -> Option<&str> {
         let mut reporters = self.items.iter().map(|item| item.problem.reporter());
@@ -207,7 +207,7 @@ impl AlertMessage {
     }
 }
 
-/// What delivers alert messages.
+/// A notification channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Integration {
@@ -215,14 +215,15 @@ pub enum Integration {
     Webhook,
     /// A program that runs for each alert message.
     Command,
-    /// A mail for each alert message.
+    /// An email for each alert message.
     Mail,
-    /// An HTTP request every minute, whose absence raises an alert elsewhere. It delivers no alert messages.
+    /// An HTTP request every minute, so that an external monitor can alert when the requests stop. It delivers no alert
+    /// messages.
     Heartbeat,
 }
 
 impl Integration {
-    /// Its name.
+    /// The integration's name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -243,17 +244,17 @@ impl fmt::Display for Integration {
 /// Why an alert message was not delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryError {
-    /// The reason, in a sentence without a full stop, for people.
+    /// The human-readable reason, as a sentence without a final period.
     pub reason: String,
-    /// Whether the receiver will never take this alert message, so that another attempt is of no use.
+    /// Whether the receiver rejected the message permanently, so that retrying is pointless.
     pub is_final: bool,
-    /// Whether other receivers of the integration have it, so that people are notified.
+    /// Whether other receivers of the integration got the message, so that someone was notified.
     #[serde(default, with = "Since::<2>")]
     pub is_partial: bool,
 }
 
 impl DeliveryError {
-    /// Nobody has the alert message, and another attempt may succeed.
+    /// A retryable failure in which no receiver got the message.
     #[must_use]
     pub fn temporary(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_final: false, is_partial: false }

@@ -1,8 +1,8 @@
-//! The leader's decisions about alerts: of which problems people are notified, when, and through which integration.
+//! The leader's alerting logic: which problems trigger a notification, when, and through which integration.
 //!
 //! A problem opens an alert once it has been present for long enough in total, and is resolved once it has been absent
 //! for longer. A flapping problem therefore causes one alert and one resolution. Each message is committed first and
-//! then sent with its log index: a new leader sends pending messages again, and a receiver can drop duplicates.
+//! then sent with its log index, so a new leader can resend pending messages and a receiver can drop duplicates.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,14 +29,14 @@ pub mod delivery;
 mod grouping;
 mod observation;
 
-/// What counts as an alert.
+/// The thresholds for opening and resolving alerts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// The least severity of which people are notified.
+    /// The minimum severity that triggers a notification.
     pub severity: Severity,
-    /// How long a problem must have been there in all.
+    /// How long a problem must be present in total before it opens an alert.
     pub begins_after: Duration,
-    /// How long it must be away before it has ended.
+    /// How long a problem must be absent before its alert is resolved.
     pub ends_after: Duration,
 }
 
@@ -51,49 +51,50 @@ impl Default for Policy {
 pub struct Notifier {
     /// This node.
     pub me: NodeId,
-    /// What counts as an alert.
+    /// The alert thresholds.
     pub policy: Policy,
-    /// The integrations that are configured here.
+    /// The integrations configured on this node.
     pub integrations: BTreeSet<Integration>,
-    /// The term in which this node leads.
+    /// The Raft term in which this node is the leader.
     pub term: Option<u64>,
-    /// What the cluster has agreed on.
+    /// The replicated alert records.
     pub agreed: AlertRecords,
-    /// The problems that were there lately.
+    /// Recently observed problems.
     pub observations: Observations,
-    /// What became of the alert messages, by integration.
+    /// The delivery state of each integration.
     pub deliveries: Deliveries,
-    /// When an alert message of new problems was last proposed.
+    /// When a message about new problems was last proposed.
     pub begun_at: Option<MonotonicTime>,
-    /// Whether a proposal was not answered yet.
+    /// Whether a proposal is in flight.
     pub is_proposing: bool,
-    /// When the open alerts were last repeated.
+    /// When the open alerts were last resent.
     pub reminded_at: Option<MonotonicTime>,
     /// When the last heartbeat was sent.
     pub heartbeat_at: Option<MonotonicTime>,
-    /// Why that failed, if it did.
+    /// The error from the last heartbeat, if it failed.
     pub heartbeat_error: Option<String>,
     #[serde(default, with = "Since::<2>")]
     pub grouping: Grouping,
-    /// Alerts that were closed lately, with the time, oldest first. Every control node knows them, since it may lead next.
+    /// Recently resolved alerts and their times, oldest first. Every control node tracks them because it may become the
+    /// leader.
     #[serde(default, with = "Since::<2>")]
     pub ended: Vec<(MonotonicTime, Problem)>,
 }
 
-/// What happens.
+/// An input to the notifier.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// This node leads in a term, or does not lead.
+    /// This node gained or lost leadership.
     LeadershipChanged { term: Option<u64> },
-    /// The agreed records have changed.
+    /// The replicated records changed.
     StateChanged { agreed: Box<AlertRecords> },
-    /// These are the fleet's problems now; every few seconds.
+    /// The fleet's current problems, sent every few seconds.
     Observed {
         problems: Vec<Problem>,
         #[serde(default, with = "Since::<2>")]
         causes: Causes,
     },
-    /// A delivery has ended.
+    /// A delivery attempt finished.
     Delivered {
         integration: Integration,
         /// The alert message.
@@ -102,43 +103,43 @@ pub enum Event {
         /// Why it failed, if it did.
         error: Option<DeliveryError>,
     },
-    /// It is time to try again.
+    /// The retry delay has elapsed.
     RetryTimer { integration: Integration },
     /// A heartbeat was sent.
     HeartbeatDone {
-        /// Why that failed, if it did.
+        /// The error, if it failed.
         error: Option<String>,
-        /// Whether the receiver itself has refused it.
+        /// Whether the receiver itself rejected it.
         #[serde(default, with = "Since::<2>")]
         is_refused: bool,
     },
-    /// A proposal was answered, or was not.
+    /// A proposal completed or failed.
     ProposalDone,
     /// A reminder has reached every receiver of the webhook.
     Reminded,
 }
 
-/// What the actor is to do.
+/// An action for the actor to execute.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Propose a change of the records.
+    /// Propose a change to the records.
     Propose { action: AlertAction },
     /// Send an alert message and report the result.
     Deliver {
         integration: Integration,
-        /// The alert message's number.
+        /// The message's ID.
         id: Version,
         #[serde(rename = "notification")]
         message: AlertMessage,
     },
     /// Send [`Event::RetryTimer`] later.
     RetryAfter { integration: Integration, after_ms: u64 },
-    /// Repeat the open alerts, or the latest ends, to receivers that keep the state of each alert.
+    /// Resend the open or recently resolved alerts to receivers that track the state of each alert.
     Remind {
         #[serde(rename = "notification")]
         message: AlertMessage,
     },
-    /// Send a heartbeat, if a majority still follows this node.
+    /// Send a heartbeat if a quorum still follows this node.
     SendHeartbeat,
 }
 
@@ -167,7 +168,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Notifier {
-    /// The alerts of a node with these integrations.
+    /// Creates the notifier for a node with these integrations.
     #[must_use]
     pub fn new(me: NodeId, policy: Policy, integrations: BTreeSet<Integration>) -> Self {
         Self {
@@ -204,7 +205,7 @@ impl Notifier {
             records.open.get(&problem.key()).is_some_and(|open| open.problem.severity == problem.severity)
         };
         let before = core::mem::replace(&mut self.agreed, agreed);
-        // An alert message describes only the worst, so the reminder that has all follows at once.
+        // An alert message lists only the most severe problems, so a reminder with the full list follows immediately.
         if !before.open.keys().eq(self.agreed.open.keys()) {
             self.reminded_at = None;
         }
@@ -215,7 +216,7 @@ impl Notifier {
         self.deliveries.forget(&self.agreed.outbox);
     }
 
-    /// Sends what waits.
+    /// Sends pending messages.
     fn send(&mut self, effects: &mut Vec<Effect>) {
         if self.term.is_some() {
             self.deliveries.send(&self.agreed.outbox, effects);
@@ -227,7 +228,7 @@ impl Notifier {
             return;
         }
         self.send_heartbeat(turn.now, effects);
-        // A node that can notify nobody leaves that to the next leader.
+        // A node without a delivery integration leaves notifications to the next leader.
         if self.deliveries.is_empty() {
             return;
         }
@@ -262,7 +263,7 @@ impl Notifier {
         }
     }
 
-    /// Proposes one thing at a time: first what was delivered, then what is new, then what has ended.
+    /// Proposes one action at a time, in this order: completed deliveries, new problems, resolved problems.
     fn propose(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         if self.is_proposing {
             return;
@@ -289,20 +290,20 @@ impl Notifier {
         (!problems.is_empty()).then_some(AlertAction::Begin { problems })
     }
 
-    /// Problems that have lasted for so long and for which an alert would open.
+    /// Problems that have lasted for `after` and would open an alert.
     fn news(&self, after: Duration) -> Vec<Problem> {
         let items = rules::open(&mut self.agreed.open.clone(), Version::default(), self.alerting(after));
         items.into_iter().map(|item| item.problem).collect()
     }
 
-    /// Problems that have lasted for so long and are bad enough, the worst first.
+    /// Problems that have lasted for `after` and meet the severity threshold, most severe first.
     fn alerting(&self, after: Duration) -> Vec<Problem> {
         let mut found = self.observations.lasting(after);
         found.retain(|problem| problem.severity >= self.policy.severity);
         found
     }
 
-    /// How many problems get no alert, since too many are open: by the node that alone reports them, or none.
+    /// Counts the problems that get no alert because too many alerts are open. The key is the sole reporter, if any.
     #[must_use]
     pub fn omitted(&self) -> BTreeMap<Option<String>, usize> {
         let mut open = self.agreed.open.clone();
@@ -351,8 +352,8 @@ impl Behavior for Notifier {
             }
             Event::HeartbeatDone { error, is_refused } => {
                 if error.is_some() && !is_refused && self.heartbeat_error.is_none() {
-                    // The first failed heartbeat is repeated at once, because one lost call must not look like a fleet
-                    // that is down. Further repeats would run into the receiver's rate limit.
+                    // The first failed heartbeat is retried immediately, because one lost request must not look like a
+                    // fleet outage. Further retries would hit the receiver's rate limit.
                     self.heartbeat_at = None;
                 }
                 self.heartbeat_error = error;

@@ -1,4 +1,4 @@
-//! What the cluster agrees on of its alerts, so that a new leader neither repeats nor forgets any.
+//! The replicated alert state, which ensures that a new leader neither repeats nor misses an alert.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::message::{AlertMessage, Problem};
 use crate::id::{NodeId, Version};
 
-/// All that the cluster agrees on of its alerts.
+/// The replicated alert state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertRecords {
-    /// Problems of which people were notified, or are about to be, by [`Problem::key`].
+    /// Problems that have been or are about to be reported, by [`Problem::key`].
     pub open: BTreeMap<String, OpenAlert>,
-    /// Alert messages that were not delivered yet, by the entry that has made each.
+    /// Undelivered messages, by the log entry that created them.
     pub outbox: BTreeMap<Version, AlertMessage>,
-    /// Alert messages that did not arrive everywhere, since the last one that reported this.
+    /// The number of messages that did not reach every receiver since a message last reported this count.
     pub lost: u32,
 }
 
@@ -23,14 +23,14 @@ impl Message for AlertRecords {
     const NAME: &'static str = "records of alerts";
 }
 
-/// A problem of which people were notified, or are about to be.
+/// A problem that has been or is about to be reported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenAlert {
-    /// The problem as it was then.
+    /// The problem as it was reported.
     pub problem: Problem,
-    /// The alert message that is about it.
+    /// The message that reports it.
     #[serde(rename = "notification")]
     pub message: Version,
-    /// When that was delivered, and by which node.
+    /// When the message was delivered, and by which node.
     pub notified: Option<(WallTime, NodeId)>,
 }

@@ -1,4 +1,4 @@
-//! How the alert records change. Every action is idempotent, so two successive leaders may propose the same one.
+//! Applies actions to the alert records. Every action is idempotent, so successive leaders may propose the same action.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use crate::{
     id::{NodeId, Version},
 };
 
-/// Opens alerts for problems that are new or worse than people know. Returns whether there are any.
+/// Opens alerts for problems that are new or more severe than last reported. Returns whether there were any.
 pub(super) fn begin(records: &mut AlertRecords, entry: Entry, problems: Vec<Problem>) -> bool {
     let items = open(&mut records.open, entry.version, problems);
     notify(records, entry, AlertKind::Begin, items)
 }
 
-/// Opens alerts for those of the problems that are new or worse than people know and for which there is room.
+/// Opens alerts for problems that are new or more severe than last reported, as far as the limits allow.
 pub(super) fn open(
     alerts: &mut BTreeMap<String, OpenAlert>,
     message: Version,
@@ -39,9 +39,9 @@ pub(super) fn open(
     items
 }
 
-/// Makes room for an alert about `problem`, and returns whether there is room. At a limit it evicts the mildest alert
-/// if that is milder, so that nobody can hide a bad problem behind many harmless ones. If the reporting node is at its
-/// own limit, only an alert of that node is evicted.
+/// Returns whether an alert for `problem` fits within the limits. At a limit, the least severe alert is evicted if it
+/// is less severe than `problem`, so that many harmless problems cannot hide a serious one. If the reporting node is at
+/// its own limit, only that node's alerts can be evicted.
 fn make_room(alerts: &mut BTreeMap<String, OpenAlert>, problem: &Problem) -> bool {
     let reporter = problem.reporter();
     let has_same_reporter = |open: &OpenAlert| reporter.is_some() && open.problem.reporter() == reporter;
@@ -64,7 +64,7 @@ pub(super) fn end(records: &mut AlertRecords, entry: Entry, keys: &[String]) -> 
     notify(records, entry, AlertKind::End, items)
 }
 
-/// Makes the alert message. Where too many wait, one is lost, and a later one reports that.
+/// Queues an alert message. If the outbox is full, a message is dropped and the loss is reported in a later message.
 fn notify(records: &mut AlertRecords, entry: Entry, kind: AlertKind, mut items: Vec<AlertItem>) -> bool {
     if items.is_empty() {
         return false;
@@ -81,8 +81,8 @@ fn notify(records: &mut AlertRecords, entry: Entry, kind: AlertKind, mut items: 
     true
 }
 
-/// The message to drop from a full outbox: the oldest one of the reporter that has most messages waiting. So one node
-/// cannot push out the messages about others.
+/// Picks the message to drop from a full outbox: the oldest message of the reporter with the most pending messages.
+/// This keeps one node from displacing messages about other nodes.
 fn surplus(outbox: &BTreeMap<Version, AlertMessage>) -> Option<Version> {
     let mut waiting: BTreeMap<Option<&str>, Vec<Version>> = BTreeMap::new();
     for (id, message) in outbox {
@@ -91,7 +91,7 @@ fn surplus(outbox: &BTreeMap<Version, AlertMessage>) -> Option<Version> {
     waiting.into_values().max_by_key(Vec::len)?.first().copied()
 }
 
-/// Counts a lost alert message, with those whose loss it would have reported.
+/// Counts a lost message, plus the earlier losses that it would have reported.
 fn lose(records: &mut AlertRecords, message: Option<AlertMessage>) {
     let lost = message.map_or(0, |message| message.lost.saturating_add(1));
     records.lost = records.lost.saturating_add(lost);
@@ -116,7 +116,7 @@ pub(super) fn delivery_done(
     true
 }
 
-/// Whether the records fit each other and the state.
+/// Checks that the records are consistent with each other and with the state.
 pub(super) fn check(records: &AlertRecords, cluster: &dyn ClusterInfo) -> Result<(), String> {
     let bounded = records.open.len() <= OPEN_MAX && records.outbox.len() <= OUTBOX_MAX;
     holds(bounded, || "there are too many open alerts, or alert messages".to_owned())?;

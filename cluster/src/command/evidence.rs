@@ -1,4 +1,4 @@
-//! What a node's last snapshot proves of the time between a backup and the loss of the control nodes.
+//! Evidence from a node's last snapshot about changes made between a backup and the loss of the control nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::{
     workload::lease::LeasePolicy,
 };
 
-/// The parts of a signed snapshot that a restored cluster lacks. The proposer has checked the signature.
+/// The parts of a signed snapshot that a restored cluster is missing. The proposer has verified the signature.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
     /// The node that held the snapshot.
@@ -21,7 +21,7 @@ pub struct Evidence {
     pub joined: Option<JoinedLater>,
     /// Nodes that were removed.
     pub removed: BTreeSet<NodeId>,
-    /// The control nodes of that time.
+    /// The control nodes at the time of the snapshot.
     pub controls: BTreeSet<NodeId>,
     /// The keys of the nodes that the snapshot names.
     pub keys: BTreeMap<NodeId, PublicKeyBytes>,
@@ -33,14 +33,14 @@ pub struct Evidence {
     pub rerouted: BTreeSet<Name>,
     /// The leases that had changed.
     pub leases: BTreeMap<Name, LeasePolicy>,
-    /// Workloads on which the node votes according to the restored state, and of which it knew nothing.
+    /// Workloads that the restored state lists the node as a voter for, but that its snapshot did not contain.
     pub unknown_leases: BTreeSet<Name>,
     pub database_epochs: BTreeMap<Name, KnownEpochs>,
     /// Changes that the restore has undone.
     pub findings: BTreeSet<Finding>,
 }
 
-/// A node that the backup does not have.
+/// A node that joined after the backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinedLater {
     pub name: Name,
@@ -50,10 +50,10 @@ pub struct JoinedLater {
     pub domain: FailureDomain,
 }
 
-/// A change after the backup, for people.
+/// A human-readable description of a change made after the backup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Finding {
-    /// Whether the restored cluster has taken the change over, so that the operator need not repeat it.
+    /// Whether the restored cluster has adopted the change, so that the operator does not need to repeat it.
     pub is_kept: bool,
     /// A noun and a name, such as `link db`.
     pub subject: String,
@@ -74,7 +74,7 @@ impl Finding {
 
 /// One end of a link that was added after the backup. Each node knows only its own end.
 ///
-/// Findings are stored as sentences, so the wording is part of the format. Only this file writes and recognises it.
+/// Findings are stored as sentences, so the wording is part of the format. Only this file writes and parses it.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddedLinkEnd<'a> {

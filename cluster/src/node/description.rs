@@ -1,5 +1,5 @@
-//! What a node's own configuration says of it: where others reach it, and its failure domain. Where the cluster has
-//! agreed on something else, the node proposes its configuration.
+//! A node's configured description: its advertised address and its failure domain. If the cluster state differs from
+//! the configuration, the node proposes an update.
 
 use core::fmt;
 
@@ -17,7 +17,7 @@ use crate::{
 /// A node's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
-    /// `host:port` that participants reach.
+    /// The `host:port` at which other nodes reach it.
     pub advertised: Option<String>,
     pub domain: FailureDomain,
 }
@@ -28,23 +28,23 @@ impl fmt::Display for Description {
     }
 }
 
-/// The configured description, and how far the cluster has taken it.
+/// The configured description and the state of its proposal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configured {
-    /// What is configured. The cluster keeps what is not.
+    /// The configured values. Unset values keep what the cluster already has.
     pub description: Description,
-    /// A proposal is under way, or waits for its next try.
+    /// Whether a proposal is in flight or waiting to be retried.
     pub proposing: bool,
-    /// Tries that failed in a row.
+    /// Consecutive failed attempts.
     pub failures: u32,
-    /// Why the cluster refused it. It is not proposed again before the node restarts, since each proposal is an entry
-    /// of the log.
+    /// Why the cluster rejected the description. It is not proposed again until the node restarts, because each
+    /// proposal adds a log entry.
     pub refusal: Option<String>,
 }
 
 impl Configured {
-    /// What is to be proposed to a cluster with this snapshot; nothing if it has all that is configured. Only relays
-    /// and control nodes are dialled, so the address of others does not matter.
+    /// Returns the description to propose, or `None` if the snapshot already matches the configuration. Only relays and
+    /// control nodes are dialed, so the address of other nodes is ignored.
     fn difference(&self, me: NodeId, agreed: &NodeSnapshot) -> Option<Description> {
         let address = agreed.relays.get(&me).map(|relay| relay.address.clone());
         let wanted = Description {
@@ -66,20 +66,20 @@ impl Configured {
         }
     }
 
-    /// The cluster has it now.
+    /// Records that the cluster accepted the description.
     pub(super) fn accepted(&mut self) {
         self.proposing = false;
         self.failures = 0;
     }
 
-    /// The cluster has refused it.
+    /// Records that the cluster rejected the description.
     pub(super) fn refused(&mut self, reason: String) {
         self.proposing = false;
         self.refusal = Some(reason);
     }
 
-    /// Schedules another try, because no control node has answered. After the last try it waits for the next snapshot,
-    /// which proves that a control node answers again.
+    /// Schedules a retry because no control node responded. After the last attempt, the node waits for the next
+    /// snapshot, which shows that a control node is reachable again.
     pub(super) fn failed(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         self.failures += 1;
         if self.failures >= DESCRIPTION_TRIES_MAX {

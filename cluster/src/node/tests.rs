@@ -1,4 +1,4 @@
-//! What a node does with each snapshot and certificate.
+//! Tests of how a node handles snapshots and certificate renewal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ fn on(node: &mut Node, wall: u64, event: Event) -> Vec<Effect> {
     effects
 }
 
-// A stolen control node signs a version that nobody else ever reaches. Its removal reaches the node all the same.
+// A stolen control node signs a version that the cluster will never reach. The node must still learn of its removal.
 #[test]
 fn a_snapshot_of_a_removed_control_node_does_not_stay() {
     let mut node = Node::new(NodeId(6), Some(accepted(1 << 40, b"a")), CERTIFICATE, Description::default());
@@ -85,7 +85,7 @@ fn an_older_snapshot_changes_nothing() {
     assert_eq!(node.accepted, Some(accepted(5, b"a")));
 }
 
-// Renewed at half of its life, and again until it works.
+// Renewal starts halfway through the validity period and is retried until it succeeds.
 #[test]
 fn the_certificate_is_renewed_at_half_of_its_life() {
     let hour = 3_600_000;
@@ -104,7 +104,7 @@ fn the_certificate_is_renewed_at_half_of_its_life() {
     );
 }
 
-/// The snapshot of relay 6, which others reach there.
+/// The snapshot of relay 6, with `address` as its advertised address.
 fn relay_at(version: u64, address: &str, domain: &FailureDomain) -> Box<ActiveSnapshot> {
     let mut accepted = accepted(version, b"a");
     let content = &mut accepted.content;
@@ -142,7 +142,7 @@ fn a_changed_configuration_is_proposed_until_the_cluster_has_it() {
     let done = on(&mut node, 0, Event::Snapshot { accepted: relay_at(3, "new:9443", &whole) });
     assert_eq!(done.last(), Some(&Effect::Apply));
 
-    // The tries have a bound, and a later snapshot gives new ones; a refusal ends them.
+    // Attempts are limited, and a later snapshot resets the limit. A rejection stops them.
     let event = |version| Event::Snapshot { accepted: relay_at(version, "old:9443", &whole) };
     assert_eq!(on(&mut node, 0, event(4)).last(), Some(&propose));
     let tries = (0..100).take_while(|_| !on(&mut node, 0, Event::DescribeFailed).is_empty()).count();

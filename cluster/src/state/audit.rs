@@ -1,4 +1,4 @@
-//! The audit: the share of its lines that each kind of author has, and the lines that are read again.
+//! The audit log: per-author quotas, and the lines that the code parses again later.
 
 use core::fmt;
 
@@ -12,10 +12,10 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-/// The audit's line about the removal of a node, or the beginning of that line.
+/// The audit line about a node's removal, or the start of that line.
 ///
-/// Nothing else keeps the names of removed nodes, and earlier releases have stored the line as text. So the wording is
-/// part of the format, and only this type writes and recognises it.
+/// Nothing else keeps the names of removed nodes, and earlier releases stored the line as text. The wording is
+/// therefore part of the format, and only this type writes and parses it.
 pub(super) struct RemovalLine<'a> {
     pub(super) name: &'a Name,
     pub(super) node: NodeId,
@@ -87,8 +87,8 @@ impl ClusterState {
         self.audit.push(AuditEntry { version: self.version, at: self.time, by: author, what });
     }
 
-    /// Removes the oldest lines of the authors for which `meant` holds, until they have fewer than `max`. So a
-    /// compromised node cannot push out what others did.
+    /// Removes the oldest lines of the authors that match `meant`, until they have fewer than `max`. This keeps a
+    /// compromised node from displacing the lines of other authors.
     fn make_room(&mut self, max: usize, meant: impl Fn(&Self, NodeId) -> bool) {
         let mut audit = core::mem::take(&mut self.audit);
         let count = audit.iter().filter(|line| meant(self, line.by)).count();

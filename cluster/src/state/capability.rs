@@ -1,4 +1,4 @@
-//! How the agreed state passes actions and checks on to each capability.
+//! Dispatches actions and checks from the replicated state to each capability.
 
 use core::{
     mem,
@@ -37,7 +37,8 @@ macro_rules! capability_calls {
                 };
                 let applied = match action {
                     $(CapabilityAction::$name(action) => {
-                        // It changes its records while it looks at the rest of the state.
+                        // The records are moved out so that the capability can modify them while it reads the rest of
+                        // the state.
                         let mut records = mem::take(&mut self.$field);
                         let applied = crate::$module::$name::apply(&mut records, entry, action, self);
                         self.$field = records;
@@ -59,13 +60,13 @@ macro_rules! capability_calls {
                 $(snapshot.$field = crate::$module::$name::view(&self.$field, node, self);)+
             }
 
-            /// Whether the records of every capability fit the rest of the state.
+            /// Checks that the records of every capability are consistent with the rest of the state.
             pub(crate) fn check_capabilities(&self) -> Result<(), String> {
                 $(crate::$module::$name::check(&self.$field, self)?;)+
                 Ok(())
             }
 
-            /// Refuses to remove a node that a capability counts on.
+            /// Rejects the removal of a node that a capability depends on.
             pub(super) fn check_capabilities_without(&self, node: NodeId, name: &Name) -> Result<(), Refusal> {
                 $(crate::$module::$name::check_removal(&self.$field, node, name)?;)+
                 Ok(())
@@ -84,12 +85,13 @@ pub(super) fn hooks_by_stage() -> Vec<&'static dyn Hooks> {
 }
 
 impl ClusterState {
-    /// Everything that is encrypted. Control nodes and backups hold the key of each.
+    /// All encrypted values. Control nodes and backups hold their keys.
     pub fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         HOOKS.iter().flat_map(|hooks| hooks.sealed(self))
     }
 
-    /// Remembers who gets the key of each certificate, since a stolen host may lose its addresses before its removal.
+    /// Records which nodes receive each certificate's key, because a stolen host may lose its addresses before it is
+    /// removed.
     pub(super) fn note_certificate_readers(&mut self) {
         if self.certificates.hosts.is_empty() {
             return;

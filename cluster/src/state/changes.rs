@@ -1,4 +1,4 @@
-//! Which nodes' snapshots each entry may have changed, so that control nodes need not build the others again.
+//! Tracks which nodes' snapshots each entry may have changed, so that control nodes do not rebuild the other snapshots.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct Changes {
     nodes: BTreeMap<NodeId, Version>,
 }
 
-/// The last entries that matter to one node.
+/// The latest entries that affect one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastChanges {
     /// No later entry has changed the content of its snapshot, except for [`ClusterState::workload_view`].
@@ -49,7 +49,7 @@ fn reach(action: &Action) -> Reach {
         | Action::RelayOffline { .. }
         | Action::Capability(CapabilityAction::Alert(_))
         | Action::PolicyLeaseRenew => Reach::Nobody,
-        // Any node may answer DNS queries for the name in an HTTP address.
+        // Any node may respond to DNS queries for the name in an HTTP address.
         Action::LinkAdd { link, .. } if link.consumers.values().any(|text| Ingress::is_http(text)) => Reach::Everybody,
         Action::LinkAdd { link, .. } => Reach::RelaysAnd(link.consumers.keys().copied().chain([link.target]).collect()),
         _ => Reach::Everybody,
@@ -57,17 +57,17 @@ fn reach(action: &Action) -> Reach {
 }
 
 impl Changes {
-    /// Those of a state whose history is unknown.
+    /// The changes for a state whose history is unknown.
     #[must_use]
     pub fn unknown_until(version: Version) -> Self {
         Self { lease: version, everybody: version, ..Self::default() }
     }
 
-    /// Applies a command as [`ClusterState::apply`] does, and notes whom it concerns.
+    /// Applies a command like [`ClusterState::apply`], and records which nodes it affects.
     pub fn apply(&mut self, state: &mut ClusterState, index: u64, command: Command) -> Outcome {
         let reach = reach(&command.action);
         let renews = matches!(command.action, Action::PolicyLeaseRenew | Action::TimeReset | Action::SettingSet { .. });
-        // Now and then a renewal also issues the grants again, or forgets revocations.
+        // Occasionally a renewal also reissues the grants or prunes revocations.
         let ageing = |state: &ClusterState| (state.grants_issued, state.revocations.routes.len());
         let before = state.version;
         let aged = ageing(state);
@@ -93,7 +93,7 @@ impl Changes {
         outcome
     }
 
-    /// Those that matter to a node of `state`.
+    /// Returns the latest entries that affect `node`.
     #[must_use]
     pub fn of(&self, state: &ClusterState, node: NodeId) -> LastChanges {
         let is_relay = state.nodes.get(&node).is_some_and(|record| record.roles.contains(&Role::Relay));

@@ -1,4 +1,4 @@
-//! The highest epochs of database nodes, as their balancers have seen them.
+//! Records the highest epochs of database nodes that their balancers have observed.
 
 use postroad_core::collect::Collect;
 
@@ -16,7 +16,7 @@ impl ClusterState {
         self.balancers.get(balancer).is_some_and(|record| record.spec.on.contains(&node))
     }
 
-    /// Changes the balancers, and forgets the epochs of nodes that are listed no more.
+    /// Applies a balancer action, and drops the epochs of nodes that are no longer listed.
     pub(super) fn change_balancers(&mut self, entry: Entry, action: BalancerAction) -> Result<Change, Refusal> {
         let change = self.apply_capability(entry, action.into())?;
         let balancers = &self.balancers;

@@ -1,4 +1,4 @@
-//! The forced removal of a node, for a host that was stolen or is lost. Nothing that depends on the node can block it.
+//! Forced removal of a node whose host was stolen or lost. Nothing that depends on the node can block it.
 
 use postroad_core::{collect::Collect, time::WallTime};
 
@@ -15,7 +15,7 @@ use crate::{
 
 pub(super) mod report;
 
-/// The longest line of the audit, which the bound of the state's size assumes.
+/// The maximum length of an audit line. The bound on the state's size relies on it.
 const AUDIT_LINE_CHARS_MAX: usize = 500;
 
 impl ClusterState {
@@ -23,8 +23,8 @@ impl ClusterState {
     #[must_use]
     pub fn forced_removal(&self, node: NodeId) -> ForcedRemoval {
         let entry = Entry { version: Version(self.version.0 + 1), at: self.time };
-        // What the host has read is worked out at a level that records former control nodes, because it is the same at
-        // every level. The changes depend on the cluster's actual level.
+        // What the host could read is the same at every level, so it is computed at a level that records former control
+        // nodes. The changes depend on the cluster's actual level.
         let mut newest = self.clone();
         newest.level = self.level.max(former_control::LEVEL);
         ForcedRemoval { changes: self.clone().remove_with_dependants(entry, node), ..newest.known_to(node) }
@@ -54,7 +54,7 @@ impl ClusterState {
         Ok(Change::made(cleaned(&parts.join("; "), AUDIT_LINE_CHARS_MAX)))
     }
 
-    /// Removes and revokes a node, and returns what that changes beside it.
+    /// Removes and revokes a node, and returns the side effects.
     pub(super) fn remove_with_dependants(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
         let was_control = self.counts_as_control(node);
         let mut changes = self.take_off_links(entry, node);
@@ -72,7 +72,7 @@ impl ClusterState {
         changes
     }
 
-    /// The routes of other consumers keep their generation, so their flows go on.
+    /// The routes of other consumers keep their generation, so their flows continue.
     fn take_off_links(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
         let mut changes = Vec::new();
         let mut useless = Vec::new();
@@ -108,15 +108,15 @@ impl ClusterState {
         Some(name)
     }
 
-    /// Gives up what lost control nodes could use and nobody will miss: the unused tokens, and the ACME account's key.
-    /// This is no entry of the log: it is for a control node that goes on alone.
+    /// Revokes the credentials that lost control nodes could abuse and that are easy to replace: unused tokens and the
+    /// ACME account key. This is not a log entry. It is used when a control node continues alone.
     #[doc(hidden)]
     pub fn distrust_lost_controls(&mut self, now: WallTime) {
         self.revoke_open_tokens(now);
         self.certificates.retire_account();
     }
 
-    /// Returns whether there were any.
+    /// Revokes all unused tokens. Returns whether there were any.
     pub(super) fn revoke_open_tokens(&mut self, now: WallTime) -> bool {
         let mut has_revoked = false;
         for token in self.tokens.values_mut().filter(|token| token.is_open(now)) {

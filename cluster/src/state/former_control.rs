@@ -1,11 +1,11 @@
-//! Which nodes have been control nodes. Such a host has had every secret, key and token, whatever its role is now.
+//! Identifies former control nodes. Such a host has had every secret, key and token, regardless of its current role.
 
 use postroad_core::level::Level;
 
 use super::ClusterState;
 use crate::id::{NodeId, Role};
 
-/// The level from which entries of the log tell a former control node from other nodes.
+/// The format level from which log entries treat former control nodes differently from other nodes.
 pub(super) const LEVEL: Level = Level(4);
 
 impl ClusterState {
@@ -27,7 +27,7 @@ impl ClusterState {
         if record.was_demoted || is_founder || may_have_signed || self.awaits_host(node) {
             return true;
         }
-        // Below level 4 a demotion was not recorded, and only the promotion in the audit gives it away.
+        // Below level 4, demotions were not recorded, so the only evidence is the promotion in the audit log.
         let promotion = format!("{} may certify and sign", record.name);
         self.audit.iter().any(|line| line.what == promotion && line.at >= record.joined)
     }

@@ -1,8 +1,8 @@
-//! What each capability does when a node is removed by force, and when a cluster is backed up or restored.
+//! Per-capability hooks for forced node removal, backup and restore.
 //!
-//! The list in `capabilities.rs` demands this trait of every capability. No method has a default, so a new capability
-//! does not compile until it has answered each question. The trait stands apart from `Capability`, because its methods
-//! need the whole state, and because other crates may implement that one.
+//! The list in `capabilities.rs` requires this trait of every capability. No method has a default, so a new capability
+//! does not compile until it handles each case. The trait is separate from `Capability` because its methods need the
+//! whole state, and because other crates may implement `Capability`.
 
 use super::{ClusterState, forced::report::ForcedRemoval, restore::comparison::Comparison};
 use crate::{
@@ -19,8 +19,8 @@ mod media;
 mod update;
 mod workload;
 
-/// When a capability has its turn. Audit lines and findings are stored in this order, so no capability may change its
-/// stage.
+/// The stage at which a capability's hooks run. Audit lines and findings are stored in this order, so no capability may
+/// change its stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     /// For a capability that has to see the workloads as they were.
@@ -32,7 +32,7 @@ pub(super) enum Stage {
 pub(super) trait Hooks {
     fn stage(&self) -> Stage;
 
-    /// Everything of the capability that is encrypted. A backup holds the key of each.
+    /// The capability's encrypted values. A backup holds their keys.
     fn sealed<'a>(&self, state: &'a ClusterState) -> Vec<&'a Sealed>;
 
     /// Whether an action of the capability may give more nodes the key of a certificate.
@@ -41,15 +41,16 @@ pub(super) trait Hooks {
     /// Adds the secrets of the capability that a node could read.
     fn note_known_to(&self, state: &ClusterState, node: NodeId, known: &mut ForcedRemoval);
 
-    /// Ends everything that depends on a node, and returns a sentence for each change. The node is still in the state.
+    /// Removes everything that depends on a node, and returns a sentence for each change. The node is still in the
+    /// state.
     fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<String>;
 
-    /// Gives what a lost control node had to its successor, and returns whether anything depends on the lost node.
+    /// Transfers a lost control node's assignments to its successor. Returns whether anything depends on the lost node.
     fn replace_node(&self, state: &mut ClusterState, lost: NodeId, name: &Name, successor: NodeId) -> bool;
 
-    /// Makes the records of a backup safe to go on from, whatever the cluster did after the backup.
+    /// Makes the records from a backup safe to resume from, regardless of what the cluster did after the backup.
     fn resume_from_backup(&self, state: &mut ClusterState, entry: Entry);
 
-    /// Notes what a node's snapshot from before a restore has, and the restored state lacks.
+    /// Records what a node's pre-restore snapshot contains that the restored state is missing.
     fn compare(&self, comparison: &mut Comparison<'_>);
 }

@@ -1,4 +1,4 @@
-//! The cluster's format level: what it admits, and how it rises.
+//! The cluster's format level: which commands it allows, and how it is raised.
 
 use postroad_core::{codec, level::Level};
 
@@ -9,7 +9,7 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-/// What lets the level rise.
+/// The hint that explains how to raise the level.
 const UPGRADE: &str =
     "Upgrade the nodes that postroad node list shows at a lower level, then: postroad node raise-level";
 
@@ -30,11 +30,11 @@ impl ClusterState {
         Err(Refusal::new(code::LEVEL_TOO_LOW, message, UPGRADE))
     }
 
-    /// The level at which a command enters the log.
+    /// Returns the format level at which a command is written to the log.
     ///
     /// # Errors
-    /// `LEVEL_TOO_LOW` for a command that some member could not read, or would read as another one. `LEVEL_UNSUPPORTED` for one
-    /// that brings a level which this release cannot write.
+    /// - `LEVEL_TOO_LOW` if some member could not read the command or would misread it.
+    /// - `LEVEL_UNSUPPORTED` if the command introduces a level that this release cannot write.
     pub fn level_for(&self, command: &Command) -> Result<Level, Refusal> {
         self.require_level(command.action.needs_level())?;
         let brought = command.action.brings_level();

@@ -1,5 +1,5 @@
-//! The delivery of alert messages: each integration has a queue of its own, so that a mail server that is down delays
-//! no webhook.
+//! Delivery queues for alert messages. Each integration has a separate queue, so a mail server outage does not delay
+//! webhooks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +15,24 @@ use crate::{
     id::Version,
 };
 
-/// What became of the alert messages, by integration.
+/// The delivery state of each integration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deliveries(BTreeMap<Integration, Queue>);
 
-/// What became of the alert messages of one integration.
+/// The delivery state of one integration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queue {
-    /// Alert messages that need no further attempt, and whether each was given up.
+    /// Messages that need no further attempt. The value is true if delivery was abandoned.
     done: BTreeMap<Version, bool>,
     /// The alert message that is being sent.
     sending: Option<Version>,
-    /// Whether the next attempt has to wait.
+    /// Whether the queue is waiting for its retry timer.
     is_waiting: bool,
-    /// Failed attempts in a row with the oldest alert message.
+    /// Consecutive failed attempts for the oldest message.
     pub failures: u32,
     /// Why the last attempt failed, if it did.
     pub error: Option<String>,
-    /// Alert messages that only some receivers lack. Later ones do not wait for them.
+    /// Messages that reached only some receivers. They do not block later messages.
     #[serde(default, with = "Since::<2>")]
     partial: BTreeMap<Version, Partial>,
 }
@@ -48,7 +48,7 @@ impl Queue {
         !self.done.contains_key(&message) && self.partial.get(&message).is_none_or(|partial| !partial.is_waiting)
     }
 
-    /// Takes note of a failure, and returns the number of attempts so far if another one follows.
+    /// Records a failure. Returns the number of attempts so far if the message will be retried.
     fn failed(&mut self, message: Version, error: DeliveryError) -> Option<u32> {
         self.error = Some(error.reason);
         if error.is_partial {
@@ -88,7 +88,7 @@ impl Deliveries {
         self.0.iter().map(|(integration, queue)| (*integration, queue))
     }
 
-    /// Sends the oldest alert message of each integration that is free.
+    /// Sends the oldest pending message of each idle integration.
     pub(super) fn send(&mut self, outbox: &BTreeMap<Version, AlertMessage>, effects: &mut Vec<Effect>) {
         for (integration, queue) in &mut self.0 {
             if queue.sending.is_some() || queue.is_waiting {
@@ -101,7 +101,7 @@ impl Deliveries {
         }
     }
 
-    /// Takes note of a result.
+    /// Records the result of an attempt.
     pub(super) fn delivered(
         &mut self,
         turn: &Turn,
@@ -110,7 +110,7 @@ impl Deliveries {
         error: Option<DeliveryError>,
         effects: &mut Vec<Effect>,
     ) {
-        // A result for another message is ignored. It is from before this node lost the lead and won it again.
+        // A result for a different message is stale: it predates this node losing and regaining leadership.
         let Some(queue) = self.0.get_mut(&integration).filter(|queue| queue.sending == Some(message)) else {
             return;
         };
@@ -127,14 +127,14 @@ impl Deliveries {
         }
     }
 
-    /// Forgets the failure of a receiver that has caught up in another way, unless an alert message still fails.
+    /// Clears the error of a receiver that caught up by other means, unless a message is still failing.
     pub(super) fn caught_up(&mut self, integration: Integration) {
         if let Some(queue) = self.0.get_mut(&integration).filter(|queue| queue.failures == 0) {
             queue.error = None;
         }
     }
 
-    /// Lets the next attempt begin.
+    /// Allows the next attempt.
     pub(super) fn retry(&mut self, integration: Integration) {
         if let Some(queue) = self.0.get_mut(&integration) {
             queue.is_waiting = false;
@@ -144,14 +144,14 @@ impl Deliveries {
         }
     }
 
-    /// The oldest alert message that no integration has to send any more, and whether one has given it up.
+    /// Returns the oldest message that every integration has finished with, and whether any of them abandoned it.
     pub(super) fn done(&self, outbox: &BTreeMap<Version, AlertMessage>) -> Option<(Version, bool)> {
         let result =
             |id: &Version| self.0.values().map(|queue| queue.done.get(id).copied()).collect::<Option<Vec<_>>>();
         outbox.keys().find_map(|id| Some((*id, result(id)?.contains(&true))))
     }
 
-    /// Forgets alert messages that no longer wait.
+    /// Drops the state of messages that have left the outbox.
     pub(super) fn forget(&mut self, outbox: &BTreeMap<Version, AlertMessage>) {
         for queue in self.0.values_mut() {
             queue.done.retain(|id, _| outbox.contains_key(id));

@@ -1,4 +1,4 @@
-//! One cause is one alert: problems that another one has caused become part of that one before they are counted.
+//! Groups problems by root cause, so that one cause produces one alert. Grouping happens before problems are counted.
 
 use core::{cmp::Reverse, time::Duration};
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use crate::alert::{
     record::OpenAlert,
 };
 
-/// The keys of the problems that can be consequences, each with the key of a present problem that would explain it.
+/// Maps the key of each possible consequence to the key of a current problem that would explain it.
 pub type Causes = BTreeMap<String, Option<String>>;
 
-/// What each problem that can be a consequence was at the last observation, by its key.
+/// The grouping of each possible consequence at the last observation, by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grouping(BTreeMap<String, Membership>);
 
@@ -45,7 +45,7 @@ impl Grouping {
             problems.into_iter().map(|problem| (problem.key(), problem)).collect_map();
         let mut consequences = Vec::new();
         let mut held = Vec::new();
-        // A problem with an open alert is not merged, because people must be notified of its end too.
+        // A problem with an open alert is not merged, because its resolution must be reported too.
         for (key, cause) in causes.iter().filter(|(key, _)| !open.contains_key(*key)) {
             let Some(problem) = problems.get(key) else { continue };
             let was = before.get(key).copied();
@@ -67,8 +67,8 @@ impl Grouping {
                 held.push(key);
             }
         }
-        // An open alert stays open if its problem has given way to one of the same subject that is at least as bad, but
-        // is merged or held back and so gets no alert.
+        // An alert stays open if its problem was superseded by one with the same subject and at least the same
+        // severity, which gets no alert itself because it is merged or held back.
         let unsent =
             consequences.iter().map(|(_, problem)| problem).chain(held.iter().filter_map(|key| problems.get(*key)));
         let unsent: Vec<&Problem> = unsent.collect();
@@ -96,8 +96,8 @@ fn began_together(cause: &Problem, problem: &Problem) -> bool {
     cause.since.since(problem.since) <= CAUSE_LAG_MAX && problem.since.since(cause.since) <= CONSEQUENCE_LAG_MAX
 }
 
-/// Whether `cause` already lists `problem` as a consequence. A new leader may give the two other start times, and
-/// learns from the open alert that they belong together.
+/// Whether `cause` already lists `problem` as a consequence. A new leader may assign different start times to the two,
+/// and learns from the open alert that they belong together.
 fn lists(cause: &Problem, problem: &Problem) -> bool {
     cause.consequences.worst.iter().any(|listed| listed.code == problem.code && listed.subject == problem.subject)
 }

@@ -1,4 +1,4 @@
-//! How long each problem has been present. Short absences neither add to that time nor reset it.
+//! Tracks how long each problem has been present. Short absences neither add to that time nor reset it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -11,27 +11,27 @@ use crate::alert::{
     message::{Problem, Severity},
 };
 
-/// The code of a problem that gets its alert without the usual wait, because it has already lasted when it is first
-/// reported. A leader whose own worker keeps ending would never finish that wait.
+/// The code of the problem that alerts without the usual delay, because it has already persisted by the time it is
+/// first reported. A leader whose own worker keeps exiting would never get through the delay.
 const HAS_LASTED: &str = "WORKER_RESTARTS";
 
-/// The problems that were there lately.
+/// Recently observed problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observations {
     /// By the problem's key.
     seen: BTreeMap<String, Observation>,
     /// The time of the first observation.
     first: Option<MonotonicTime>,
-    /// The time of the last one.
+    /// The time of the latest observation.
     last: MonotonicTime,
 }
 
-/// A problem that was there lately.
+/// A recently observed problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Observation {
-    /// As it was seen last.
+    /// The problem as it was last seen.
     problem: Problem,
-    /// For how long it was at least that bad.
+    /// How long the problem has had at least each severity.
     levels: BTreeMap<Severity, Level>,
 }
 
@@ -42,7 +42,7 @@ struct Level {
 }
 
 impl Observations {
-    /// Takes note of what is there now, and forgets what was away for `forgotten_after`.
+    /// Records the current problems, and drops those that have been absent for `forgotten_after`.
     pub(super) fn add(&mut self, now: MonotonicTime, problems: Vec<Problem>, forgotten_after: Duration) {
         let before = self.last;
         let gap = now.duration_since(self.last).min(OBSERVATION_GAP_MAX);
@@ -84,8 +84,8 @@ impl Observations {
         problems
     }
 
-    /// The present problems that have lasted for `after` in total, the worst first. Each gets the highest severity that
-    /// it has had for that long.
+    /// Returns the current problems that have lasted for `after` in total, most severe first. Each gets the highest
+    /// severity that it has had for that long.
     pub(super) fn lasting(&self, after: Duration) -> Vec<Problem> {
         let lasting = |observation: &Observation| {
             let after = if observation.problem.code == HAS_LASTED { Duration::ZERO } else { after };
@@ -98,12 +98,12 @@ impl Observations {
         found
     }
 
-    /// Whether the problem was there lately.
+    /// Whether the problem was observed recently.
     pub(super) fn has(&self, key: &str) -> bool {
         self.seen.contains_key(key)
     }
 
-    /// Whether this node has observed the problems for so long.
+    /// Whether this node has been observing problems for at least `duration`.
     pub(super) fn has_observed_for(&self, now: MonotonicTime, duration: Duration) -> bool {
         self.first.is_some_and(|first| now.duration_since(first) >= duration)
     }

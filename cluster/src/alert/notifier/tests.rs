@@ -1,4 +1,4 @@
-//! Tables of events and effects.
+//! Table-driven tests of the notifier's events and effects.
 
 use postroad_core::time::WallTime;
 
@@ -21,7 +21,7 @@ fn problem(code: &str, severity: Severity) -> Problem {
     Problem { code: code.into(), subject, severity, since: WallTime(7), message, hint, consequences }
 }
 
-/// A leader with the cluster's records, whose proposals are accepted at once.
+/// A leader and the cluster's records. Proposals are committed immediately.
 struct Fixture {
     notifier: Notifier,
     records: AlertRecords,
@@ -45,7 +45,7 @@ impl Fixture {
         leader
     }
 
-    /// The next leader, with the records of this one.
+    /// Creates the next leader, which inherits the records.
     fn next(self) -> Self {
         let integrations: Vec<Integration> = self.notifier.integrations.iter().copied().collect();
         let mut next = Self { records: self.records, version: self.version, ..Self::new(&integrations) };
@@ -79,7 +79,7 @@ impl Fixture {
         self.on(Event::ProposalDone);
     }
 
-    /// Observes these problems every 5 s for so long.
+    /// Observes these problems every 5 s for `seconds`.
     fn observe(&mut self, seconds: u64, problems: &[Problem]) {
         for _ in 0..seconds / 5 {
             self.seconds += 5;
@@ -113,7 +113,7 @@ fn failed(is_final: bool) -> DeliveryError {
 fn a_problem_is_one_alert_and_one_end_however_often_it_comes_and_goes() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let down = problem("DOWN", Severity::Degraded);
-    // A hiccup wakes nobody.
+    // A brief glitch triggers no alert.
     leader.observe(20, std::slice::from_ref(&down));
     leader.observe(600, &[]);
     assert_eq!(leader.arrived(), []);
@@ -160,7 +160,7 @@ fn many_at_once_are_one_alert_with_the_worst() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let mut many: Vec<Problem> = (10..50).map(|number| problem(&format!("P{number}"), Severity::AtRisk)).collect();
     leader.observe(10, &many);
-    // This one began later, and is the worst.
+    // This problem started later and is the most severe.
     many.push(problem("WORST", Severity::Failing));
     leader.observe(25, &many);
     let arrived = leader.arrived();
@@ -182,14 +182,14 @@ fn a_new_leader_neither_repeats_nor_forgets() {
     let both = [old.clone(), new];
     first.observe(60, &both);
     let (_, waiting, _) = first.sent.last().unwrap().clone();
-    // It dies before that one arrives, or before it reports that.
+    // The leader dies before that message arrives, or before it records the delivery.
     let mut second = first.next();
     let (_, again, message) = second.sent.last().unwrap().clone();
     assert_eq!((again, message.items[0].problem.code.as_str()), (waiting, "NEW"), "with the same number");
     assert_eq!(second.arrived().len(), 1);
     second.observe(200, &both);
     assert_eq!(second.arrived(), [], "all of it is known");
-    // Whoever leads then notifies people of the end, once it has observed for long enough itself.
+    // The next leader reports the resolution once it has been observing for long enough.
     let mut third = second.next();
     third.observe(295, std::slice::from_ref(&old));
     assert_eq!(third.arrived(), []);
@@ -243,10 +243,10 @@ fn the_loss_of_an_alert_is_reported_in_the_next_one() {
     leader.observe(40, &refused);
     let (_, id, message) = leader.sent.pop().unwrap();
     assert_eq!((message.lost, leader.records.lost), (1, 0));
-    // A receiver that refuses this very alert message gets it once.
+    // A message that the receiver rejects permanently is sent only once.
     assert_eq!(leader.answer(Integration::Webhook, id, Some(failed(true))), []);
     assert_eq!(leader.records.lost, 2);
-    // Where nothing arrives at all, the oldest are lost.
+    // If no delivery succeeds, the oldest messages are dropped.
     let mut seen = refused.to_vec();
     for number in 0..=OUTBOX_MAX {
         seen.push(problem(&format!("N{number}"), Severity::Degraded));
@@ -349,7 +349,7 @@ fn one_cause_is_one_alert_though_its_consequence_comes_sooner_and_stays_longer()
         let alert = &leader.records.open[&node.key()].problem;
         assert_eq!((alert.severity, alert.consequences.worst[0].code.as_str()), (Severity::Failing, "LINK"));
 
-        // The next leader dates the cause by its own first sight.
+        // The next leader dates the cause from when it first observed it.
         let mut leader = Fixture { causes: leader.causes.clone(), ..leader.next() };
         leader.notifier.policy.begins_after = Duration::from_secs(seconds);
         leader.observe(120, &[link.clone(), Problem { since: WallTime(900_000), ..node.clone() }]);
@@ -387,7 +387,7 @@ fn what_began_at_another_time_or_outlasts_its_cause_is_an_alert_of_its_own() {
     assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec!["WITH".into()])]);
 }
 
-/// Critical problems that one node has invented.
+/// Critical problems fabricated by one node.
 fn invented(numbers: core::ops::Range<usize>) -> Vec<Problem> {
     numbers.map(|number| problem(&format!("X{number}"), Severity::Failing).reported_by("evil")).collect()
 }

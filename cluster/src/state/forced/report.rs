@@ -1,4 +1,4 @@
-//! The report of a removal by force.
+//! The report of a forced node removal.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Name;
 
-/// What the removal of a node by force does, and what the node may have known.
+/// The effects of a forced removal, and the secrets that the node may have had.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ForcedRemoval {
@@ -14,14 +14,14 @@ pub struct ForcedRemoval {
     pub changes: Vec<String>,
     /// The secrets that the node could read.
     pub secrets: BTreeSet<Name>,
-    /// The workloads whose definitions of containers it could read. These may hold passwords.
+    /// The workloads whose container definitions it could read. These may contain passwords.
     pub definitions: BTreeSet<Name>,
-    /// The links that began or ended on it. It saw whatever passwords they carried.
+    /// The links that started or ended on it. It saw any passwords that they carried.
     pub links: BTreeSet<Name>,
-    /// The host names whose certificates by ACME it could read, with their private keys.
+    /// The host names whose ACME certificates and private keys it could read.
     pub certificates: BTreeSet<String>,
-    /// The workloads whose backups it could open. It then had the credentials of their storage too.
+    /// The workloads whose backups it could decrypt. It also had the credentials for their storage.
     pub backups: BTreeSet<Name>,
-    /// Whether it had those credentials, and the key that opens every backup.
+    /// Whether it had the storage credentials and the key that decrypts every backup.
     pub has_backup_key: bool,
 }

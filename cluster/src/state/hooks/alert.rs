@@ -1,4 +1,4 @@
-//! The hooks of alerts, which have no keys and nothing that a removal or a restore has to change.
+//! Removal and restore hooks for alerts. They do nothing, because alerts have no keys and nothing that must change.
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{

@@ -1,4 +1,4 @@
-//! What a forced removal and a restore do to database balancers.
+//! Forced removal and restore hooks for database balancers.
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{

@@ -1,4 +1,4 @@
-//! Which keys of certificates a node knows, and how a forced removal replaces them.
+//! Forced removal hooks for certificates, which find the private keys that a node could read and replace them.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ impl Hooks for Certificate {
     }
 
     fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<String> {
-        // The certificates whose keys the node knows are ordered again, under a new account if it knows that too.
+        // Certificates whose keys the node had are reissued, under a new account if it had the account key too.
         let known = hosts_known_to(state, node);
         for (_, record) in state.certificates.hosts.iter_mut().filter(|(host, _)| known.contains(*host)) {
             record.replace_now();

@@ -1,4 +1,4 @@
-//! What a forced removal and a restore do to the servers whose health is checked.
+//! Forced removal and restore hooks for health-checked servers.
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{

@@ -1,4 +1,4 @@
-//! What a forced removal and a restore say of the media table, which only an operator changes.
+//! Forced removal and restore hooks for the media table. They only report, because only an operator changes the table.
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{

@@ -1,4 +1,4 @@
-//! What a restore does to an update.
+//! The restore hook for updates, which discards any update that was in progress at the time of the backup.
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{
@@ -33,7 +33,7 @@ impl Hooks for Update {
     }
 
     fn resume_from_backup(&self, state: &mut ClusterState, _entry: Entry) {
-        // The nodes' releases are no longer those of a run in the backup.
+        // An update run in the backup no longer matches the releases that the nodes are running.
         for (relay, began) in core::mem::take(&mut state.updates).drains() {
             state.nodes.entry(relay).and_modify(|record| _ = record.drain.take_if(|drain| drain.version == began));
         }

@@ -1,4 +1,4 @@
-//! Which secrets of workloads a node knows, and what a forced removal and a restore do to workloads.
+//! Forced removal and restore hooks for workloads, including which secrets a node could read.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl Hooks for Workload {
 
     fn note_known_to(&self, state: &ClusterState, node: NodeId, known: &mut ForcedRemoval) {
         let is_control = state.counts_as_control(node);
-        // Any node can become a candidate of a workload without a list, by reporting that it runs workloads.
+        // If a workload has no node list, any node can become a candidate by reporting that it runs workloads.
         let may_run = |record: &WorkloadRecord| {
             record.spec.on.is_empty() || record.spec.on.contains(&node) || record.hosts().any(|host| host == node)
         };
@@ -120,7 +120,7 @@ fn compare_replica(comparison: &mut Comparison<'_>, name: &Name, replica: &Repli
     }
 }
 
-/// A new value of a secret is reported as that, and not as an update of each workload that uses it.
+/// A changed secret value is reported once for the secret, not as an update of each workload that uses it.
 fn differs_beyond_values(one: &ProgramSpec, other: &ProgramSpec) -> bool {
     let [one, other] = [one, other].map(|program| {
         let mut program = program.clone();
