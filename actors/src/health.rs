@@ -1,9 +1,9 @@
-//! Mesh health, as a capability of a node: it probes servers, and on control nodes judges them.
+//! The actors for health checks. Every node probes servers, and the leading control node judges the results.
 //!
-//! - `prober`: the actor that probes
-//! - `judge`: the actor of the vote
-//! - `ingress`: the actors that keep dead hosts out of DNS; `names`: what people see of that
-//! - [`status`]: the servers as people see them; `problems`: what of that needs attention
+//! - `prober` is the actor that probes servers.
+//! - `judge` is the actor that runs the vote.
+//! - `ingress` has the actors that keep dead hosts out of DNS, and `names` reports their status.
+//! - [`status`] describes the servers for operators, and `problems` finds those that need attention.
 
 mod ingress;
 mod judge;
@@ -54,15 +54,15 @@ use crate::{
     problem::ProblemCollector,
 };
 
-/// What the actors of mesh health share.
+/// State shared by the health actors.
 pub struct Health {
     node: Arc<NodeContext>,
     server_probes: Arc<dyn ServerProbes>,
     /// The member of the Raft group, on control nodes.
     consensus: Option<Consensus>,
-    /// Moments of the vote while this node leads, oldest first.
+    /// The history of the vote while this node is the leader, oldest first.
     past: Mutex<VecDeque<(WallTime, Arc<Frame>)>>,
-    /// Where clients reach this node's ingress.
+    /// The addresses at which clients reach this node's ingress.
     own_addresses: Mutex<BTreeSet<SocketAddr>>,
 }
 
@@ -81,7 +81,8 @@ impl Health {
         Arc::new(Self { node, server_probes, consensus, past: Mutex::default(), own_addresses: Mutex::default() })
     }
 
-    /// The servers that clients get on a route, as far as this node knows; nothing if there is no such route.
+    /// Returns the servers that clients get for a route according to this node's snapshot, or `None` if the route does
+    /// not exist.
     pub fn route(&self, route: &Name) -> Option<Vec<RouteServer>> {
         self.node.snapshot()?.content.health.routes.get(route).cloned()
     }
@@ -98,13 +99,13 @@ impl Health {
         self.node.snapshot().map(|accepted| accepted.content.health.routes.clone()).unwrap_or_default()
     }
 
-    /// The addresses of the names of the ingress, on a node with a DNS responder.
+    /// Returns the addresses of the ingress host names. Only nodes with a DNS responder have them.
     #[doc(hidden)]
     pub fn name_lists(&self) -> NameLists {
         self.node.snapshot().map(|accepted| accepted.content.health.ingress.names.clone()).unwrap_or_default()
     }
 
-    /// The names of the ingress as people see them, on control nodes.
+    /// Returns the status of the ingress host names. It is available only on control nodes.
     #[doc(hidden)]
     pub fn ingress_names(&self) -> Vec<IngressName> {
         let Some(consensus) = &self.consensus else { return Vec::new() };
@@ -128,14 +129,14 @@ impl Health {
         Some(addresses::prober(&self.node.registry)?.published()?.0)
     }
 
-    /// Every server as the vote sees it, the worst first; only the control node that leads knows that.
+    /// Returns the status of every server, worst first. It is available only on the leader.
     pub fn servers(&self) -> Option<Vec<ServerHealth>> {
         let consensus = self.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
         let (judge, _) = addresses::judge(&self.node.registry)?.published()?;
         Some(status::servers(&consensus.state(), Some(&judge), self.node.now(), self.node.wall()))
     }
 
-    /// What was wrong at earlier moments, while this node led; oldest first.
+    /// Returns the history of failures while this node was the leader, oldest first.
     pub fn past(&self) -> Vec<Moment> {
         let names = self.consensus.as_ref().map(Consensus::state);
         lock(&self.past).iter().map(|(at, frame)| status::moment(names.as_deref(), *at, frame)).collect()
@@ -206,7 +207,7 @@ impl Component for Health {
             let sessions = reached.map(|(relay, _)| *relay).collect_set();
             let _ = judge.send(JudgeEvent::Reported { from, report: report.health.clone(), sessions });
         }
-        // The reports of nodes that have no part in DNS cost the publisher nothing.
+        // Skip nodes that are not involved in DNS, so that their reports cost the publisher nothing.
         let is_recorded = self.consensus.as_ref().is_some_and(|group| group.state().health.ingress.contains_key(&from));
         if (is_recorded || report.health.ingress != IngressReport::default())
             && let Some(publisher) = addresses::dns_publisher(&self.node.registry)

@@ -1,17 +1,18 @@
-//! Mesh health: every node probes servers as their clients would, and a vote says which of them are reachable.
+//! Distributed health checks. Nodes probe servers in the same way as clients would, and a vote decides which servers are
+//! reachable.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | servers as the cluster has agreed on them, with their verdicts | [`server`] |
-//! | how they change | `rules` |
-//! | which nodes probe which servers | [`sample`] |
-//! | what a node sees and reports | [`view`] |
-//! | when a node probes, and what came of it | [`prober`] |
-//! | what the leader makes of all reports, by the rule of [`crate::vote`] | [`judge`] |
-//! | which servers of a route clients get | [`route`] |
-//! | which addresses DNS gives out for them | `dns` |
-//! | which ingress nodes the names of workloads and links lead to | `ingress` |
-//! | every bound of it and its reason | [`limits`] |
+//! | Server records and their verdicts | [`server`] |
+//! | Adding, changing, removing and judging servers | `rules` |
+//! | Which nodes probe which servers | [`sample`] |
+//! | A node's view and report | [`view`] |
+//! | Scheduling probes and tracking their results | [`prober`] |
+//! | The leader's evaluation of the reports, using [`crate::vote`] | [`judge`] |
+//! | The servers that clients get for a route | [`route`] |
+//! | The DNS records of routes | `dns` |
+//! | DNS failover for the host names of workloads and links | `ingress` |
+//! | Limits and their reasons | [`limits`] |
 
 use std::collections::BTreeMap;
 
@@ -45,7 +46,7 @@ pub mod view;
 #[derive(Clone, Copy, Debug)]
 pub struct Health;
 
-/// What changes the servers.
+/// A change to the health-checked servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthAction {
     /// Adds a server.
@@ -53,16 +54,16 @@ pub enum HealthAction {
     /// Changes a server.
     Set {
         name: Name,
-        /// What it becomes, as a whole.
+        /// The new spec, which replaces the old spec completely.
         spec: Box<ServerSpec>,
-        /// The version of it that the proposer changed.
+        /// The version of the server that the change is based on.
         changed: Version,
     },
     /// Removes a server.
     Remove { name: Name },
-    /// The vote has another result for these servers; proposed by the leader.
+    /// Records new vote results for these servers. The leader proposes it.
     Judge { results: BTreeMap<Name, Judged> },
-    /// The leader has found this of the nodes that have a part in DNS.
+    /// Records the leader's findings about the nodes that are involved in DNS.
     #[doc(hidden)]
     Ingress { nodes: ingress::DnsNodes },
 }
@@ -88,7 +89,8 @@ impl Capability for Health {
         }
     }
 
-    /// What the node probes, and the routes: clients may ask any node for them.
+    /// Returns the servers that the node probes. It also includes all routes, because clients may ask any node for
+    /// them.
     fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterInfo) -> HealthView {
         view::view(records, node, cluster)
     }

@@ -1,10 +1,11 @@
-//! Who is reachable: one pure function from what probers have observed to verdicts, marks and discarded probers.
+//! Decides which servers are reachable. One pure function turns the probers' observations into verdicts, marks and a
+//! list of discarded probers.
 //!
-//! Each prober forms an [`Opinion`] of each server from its last attempts to reach it. [`judge`] weighs the opinions: one
-//! voice for each failure domain, without probers that are in doubt themselves.
+//! Each prober forms an [`Opinion`] of each server from its recent probes. [`judge`] counts one vote (a *voice*) per
+//! failure domain, and ignores the claims of probers that appear to be faulty themselves.
 //!
-//! A *claim* is the opinion that a server cannot be reached. A quorum of claims makes a *verdict*, which stops new
-//! connections to the server. A *mark* is milder: other servers are only preferred.
+//! A *claim* is a prober's opinion that a server is unreachable. A quorum of claims produces a *verdict*, which stops
+//! new connections to the server. A *mark* is weaker, and only makes other servers preferred.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,28 +18,30 @@ pub use crate::deprecated::in_vote::*;
 
 mod opinion;
 
-/// The number of voices on a server in a fleet of three hosts, since the server's own host has none.
+/// The number of votes on a server in a fleet of three hosts, because the server's own host does not vote.
 const PAIR: usize = 2;
 
 /// The thresholds of the vote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules {
-    /// Failures in a row that make a claim.
+    /// The number of consecutive failures that make a claim.
     pub run_length: usize,
-    /// How long an opinion counts, and how long a run of failures must last. It exceeds the longest gap between two
-    /// probes, so the last opinions of dead probers have expired when the survivors' claims are complete.
+    /// How long an opinion stays valid, and how long a run of failures must last. It exceeds the longest gap between
+    /// two probes, so the opinions of dead probers have expired by the time the surviving probers make their claims.
     pub fresh: Duration,
-    /// Successes in a row that end a claim against a hidden server, for each time that it was hidden within the hour.
+    /// The number of consecutive successes that clear a claim against a hidden server. It is multiplied by the number
+    /// of times that the server was hidden in the last hour.
     pub clear_length: usize,
-    /// A server without any message for so long gives no data.
+    /// A server that sends no message for this long is reported as having no data.
     pub silence: Duration,
-    /// Voices of one zone that make a verdict.
+    /// The number of votes from one zone that make a verdict.
     pub zone_quorum: usize,
-    /// Voices of all zones that make a verdict, and the fewest that must be heard, unless a pair decides.
+    /// The number of votes from all zones that make a verdict. It is also the minimum number of votes that must be
+    /// cast, unless a pair decides.
     pub quorum: usize,
-    /// How many claims are outweighed by one voice that reaches the server.
+    /// How many claims are outweighed by one vote that the server is reachable.
     pub outweigh: usize,
-    /// A prober of fewer servers is not weighed.
+    /// A prober that probes fewer servers than this is not checked for contradictions.
     pub neighbors_min: usize,
 }
 
@@ -58,8 +61,8 @@ impl Rules {
         }
     }
 
-    /// The fewest independent probers that can make a verdict. An operator who has raised a quorum does not want a pair
-    /// to decide.
+    /// Returns the minimum number of independent probers that can make a verdict. If the operator has changed a quorum,
+    /// a pair is no longer enough.
     #[doc(hidden)]
     #[must_use]
     pub fn probers_min(&self) -> usize {
@@ -74,25 +77,25 @@ impl Default for Rules {
     }
 }
 
-/// What one prober submits.
+/// One prober's input to the vote.
 #[derive(Clone, Debug, Default)]
 pub struct Ballot {
-    /// The number of its failure domain, as [`crate::failure_domain::groups`] gives it. A prober without one has no
-    /// voice in a quorum, but its failures can still mark a server.
+    /// The index of the prober's failure domain, from [`crate::failure_domain::groups`]. A prober without a domain does
+    /// not count toward a quorum, but its failures can still mark a server.
     pub domain: Option<usize>,
     /// Whether its failure domain overlaps several others that are otherwise independent.
     pub links_domains: bool,
-    /// The number of its zone.
+    /// The index of its zone.
     pub zone: Option<usize>,
     /// Whether the prober is a checker, whose probes count more (MH-15).
     pub is_checker: bool,
-    /// Whether its own probes began late, so that their failures may be its own fault (MH-12).
+    /// Whether its probes started late, in which case their failures may be the prober's own fault (MH-12).
     pub is_late: bool,
-    /// What it thinks of each server that it knows anything of.
+    /// Its opinion of each server that it has data for.
     pub opinions: Vec<(usize, Opinion)>,
     /// The servers to which its probes often fail (MH-10).
     pub lossy: BTreeSet<usize>,
-    /// The probers on whose hosts it probes servers, and whether it reaches any of these.
+    /// For each other prober on whose host it probes servers, whether it reaches any of those servers.
     #[doc(hidden)]
     pub hosts: BTreeMap<usize, bool>,
     /// The probers to whose relays it has a session.
@@ -103,28 +106,28 @@ pub struct Ballot {
 /// A server that is judged.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
-    /// The failure domains that it shares something with, its own among them.
+    /// The failure domains that overlap with the server's, including its own.
     pub related: BTreeSet<usize>,
-    /// The number of its zone.
+    /// The index of its zone.
     pub zone: Option<usize>,
-    /// Whether it is a checker itself: other checkers do not judge it.
+    /// Whether the server is itself a checker. Other checkers do not judge it.
     pub is_checker: bool,
-    /// Whether its last report about itself was good, however old that is.
+    /// Whether its last self-report was healthy, regardless of the report's age.
     pub is_healthy: Option<bool>,
-    /// The age of its newest message of any kind; nothing for a server that sends none.
+    /// The age of its latest message of any kind, or `None` for a server that sends no messages.
     pub silent_for: Option<Duration>,
-    /// The verdict before.
+    /// The previous verdict.
     pub verdict: Option<Verdict>,
-    /// The groups that made it.
+    /// The groups that made the previous verdict.
     pub accusers: Vec<Group>,
 }
 
 /// Probers that can make a verdict together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Group {
-    /// Those of one zone.
+    /// The probers of one zone.
     Zone(usize),
-    /// All of them.
+    /// All probers.
     Everyone,
 }
 
@@ -137,21 +140,21 @@ impl Group {
     }
 }
 
-/// Why a server gets no new connections, the mildest reason first. If every server of a route has a verdict, they are
-/// served in this order.
+/// Why a server gets no new connections, ordered from least to most severe. If every server of a route has a verdict,
+/// the servers are used in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// A checker does not reach it.
+    /// A checker cannot reach it.
     Blocked,
-    /// A quorum does not reach it.
+    /// A quorum cannot reach it.
     Unreachable,
-    /// It says itself that its service does not run.
+    /// It reports that its service is not running.
     Unavailable,
 }
 
 impl Verdict {
-    /// The name that people read.
+    /// Returns the display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -165,51 +168,53 @@ impl Verdict {
 /// Why a prober's claims do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Doubt {
-    /// Its probes began late.
+    /// Its probes started late.
     Late,
-    /// Its failure domain overlaps several others, so its claim is not an independent voice.
+    /// Its failure domain overlaps several others, so its claim is not an independent vote.
     LinksDomains,
-    /// It misses, always or often, at least as many servers that others reach as it reaches itself.
+    /// It always or often fails to reach servers that other probers reach, and there are at least as many of those as
+    /// servers that it does reach.
     Contradicted {
-        /// Servers that it alone does not reach.
+        /// The number of servers that it misses although other probers reach them.
         missed: usize,
-        /// Servers that it reaches.
+        /// The number of servers that it reaches.
         reached: usize,
     },
-    /// A checker that does not reach half of all servers.
+    /// It is a checker that cannot reach half of all servers.
     CheckerMissesHalf,
 }
 
-/// A group's voices on one server, one for each failure domain. If the probers of a domain disagree, both sides count,
-/// so a prober cannot cancel another's voice by claiming the same domain.
+/// A group's votes on one server, one per failure domain. If the probers of a domain disagree, both sides count, so a
+/// prober cannot cancel another's vote by claiming the same domain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
     pub voices: usize,
-    /// Those that do not reach it.
+    /// Votes that the server is unreachable.
     pub missing: usize,
-    /// Those that reach it.
+    /// Votes that the server is reachable.
     pub reaching: usize,
-    /// Those that reach it without a recent failure.
+    /// Votes that the server is reachable and has had no recent failure.
     pub steady: usize,
 }
 
-/// What the vote says of one server.
+/// The result of the vote for one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// Why it gets no new connections, if so.
+    /// Why the server gets no new connections, if there is a verdict.
     pub verdict: Option<Verdict>,
-    /// It should send messages and does not.
+    /// The server is expected to send messages but has stopped.
     pub no_data: bool,
-    /// The groups that accuse it, with their voices.
+    /// The groups that voted the server unreachable, with their counts.
     pub accusers: Vec<(Group, Count)>,
-    /// The probers that do not reach the server. Without a verdict these are faults of single paths, which take no
-    /// server out of its routes (MH-14).
+    /// The probers that cannot reach the server. Without a verdict, these are faults of individual network paths, which
+    /// do not remove the server from its routes (MH-14).
     pub unseen_by: Vec<usize>,
-    /// How many independent voices these are, without those in doubt.
+    /// The number of independent votes among those probers, excluding discarded probers.
     pub missing: usize,
     /// Some checkers reach it and others do not.
     pub checkers_disagree: bool,
-    /// The verdict follows from those on its addresses, though each prober may reach one of them (MH-28).
+    /// The verdict was derived from the verdicts on the server's addresses, even though each prober may reach one of
+    /// them (MH-28).
     #[doc(hidden)]
     #[serde(default)]
     pub by_address: bool,
@@ -224,7 +229,7 @@ pub struct Judgement {
     pub discarded: Vec<(usize, Doubt)>,
 }
 
-/// Judges all servers by what all probers think.
+/// Judges all servers based on the opinions of all probers.
 #[must_use]
 pub fn judge(probers: &[Ballot], subjects: &[Subject], rules: &Rules) -> Judgement {
     let mut about = vec![Vec::new(); subjects.len()];
@@ -258,7 +263,7 @@ pub fn judge(probers: &[Ballot], subjects: &[Subject], rules: &Rules) -> Judgeme
     Judgement { findings, discarded }
 }
 
-/// Judges one address of a server by what probers think of it, each with the weight that it has in `judgement` (MH-28).
+/// Judges one address of a server. Each prober has the same weight as in `judgement` (MH-28).
 pub(crate) fn judge_address(
     probers: &[Ballot],
     judgement: &Judgement,
@@ -276,18 +281,19 @@ pub(crate) fn judge_address(
     vote.finding(0, &claims_count, &trusted)
 }
 
-/// What is weighed.
+/// The input of a vote.
 struct Vote<'a> {
     probers: &'a [Ballot],
     subjects: &'a [Subject],
     rules: &'a Rules,
-    /// Who thinks what of each subject.
+    /// For each subject, the probers and their opinions.
     about: Vec<Vec<(usize, Opinion)>>,
 }
 
 impl Vote<'_> {
-    /// Counts one voice for each failure domain except the server's own, since neighbors behind one uplink would vouch
-    /// for each other. A prober that reaches the server always counts, since its own faults cannot cause a success.
+    /// Counts one vote per failure domain. The server's own domain is excluded, because neighbors behind one uplink
+    /// would vouch for each other. A prober that reaches the server always counts, because its own faults cannot cause
+    /// a success.
     fn count(&self, subject: usize, claims_count: &[bool], selects: impl Fn(&Ballot) -> bool) -> Count {
         let related = &self.subjects[subject].related;
         let voice = |(number, opinion): &(usize, Opinion)| {
@@ -309,9 +315,9 @@ impl Vote<'_> {
         }
     }
 
-    /// Whether a prober that misses half of its servers is itself at fault, because its peers mostly reach them
-    /// (MH-12). This does not apply to the survivors of a dead site, whom nobody contradicts, or to the probers of a
-    /// blocked zone, who agree with each other.
+    /// Checks whether a prober that misses half of its servers is itself faulty, because most of its peers reach them
+    /// (MH-12). This does not affect the survivors of a dead site, whom no prober contradicts, or the probers of a
+    /// blocked zone, which agree with each other.
     fn contradiction(&self, number: usize, undoubted: &[bool]) -> Option<Doubt> {
         let prober = &self.probers[number];
         let opinions = &prober.opinions;
@@ -341,7 +347,7 @@ impl Vote<'_> {
         (missed > 0 && missed >= reached).then_some(Doubt::Contradicted { missed, reached })
     }
 
-    /// A checker that does not steadily reach half of all servers is in doubt itself (MH-15).
+    /// A checker is trusted only if it reliably reaches more than half of all servers (MH-15).
     fn is_trusted_checker(&self, number: usize) -> bool {
         let opinions = &self.probers[number].opinions;
         let unsteady = opinions.iter().filter(|(_, opinion)| *opinion != Opinion::Reached).count();
@@ -354,8 +360,9 @@ impl Vote<'_> {
         let of_checkers = || self.about[number].iter().filter(|(prober, _)| trusted.contains(prober));
         let checker_misses = of_checkers().any(|(_, opinion)| *opinion == Opinion::Missed);
         let checker_reaches = of_checkers().any(|(_, opinion)| opinion.is_reached());
-        // A blocked server stays blocked while the checkers report nothing on it (MH-22). If a checker is in doubt,
-        // that silence is not enough: a trusted checker must have an opinion of the server (MH-15).
+        // A blocked server stays blocked while the checkers report nothing about it (MH-22). If any checker is
+        // distrusted, the lack of reports is not enough, and a trusted checker must have an opinion of the server
+        // (MH-15).
         let is_none_suspended =
             || !trusted.is_empty() && trusted.len() == self.probers.iter().filter(|prober| prober.is_checker).count();
         let still_blocked =
@@ -380,8 +387,8 @@ impl Vote<'_> {
         }
     }
 
-    /// The groups in which a quorum does not reach the server. A group's claim holds until one of its probers reaches
-    /// the server again; missing reports or a new leader do not end it (MH-22).
+    /// Returns the groups in which a quorum cannot reach the server. A group's claim stands until one of its probers
+    /// reaches the server again. Missing reports and leader changes do not clear it (MH-22).
     fn accusers(&self, number: usize, claims_count: &[bool]) -> Vec<(Group, Count)> {
         let subject = &self.subjects[number];
         let enough_heard = self.count(number, claims_count, |_| true).voices >= self.rules.quorum;
@@ -399,8 +406,8 @@ impl Vote<'_> {
         groups.into_iter().filter_map(accuses).collect()
     }
 
-    /// Whether only two voices are live, and both miss the server. No third can contradict them, so they must show that
-    /// their own networks work, by reaching each other (MH-16).
+    /// Whether there are only two votes and both say that the server is unreachable. No third prober can contradict
+    /// them, so they must prove that their own networks work by reaching each other (MH-16).
     fn pair_agrees(&self, number: usize, claims_count: &[bool], count: Count) -> bool {
         if (count.voices, count.missing, count.reaching) != (PAIR, PAIR, 0) || self.rules.probers_min() > PAIR {
             return false;
@@ -416,8 +423,8 @@ impl Vote<'_> {
         })
     }
 
-    /// Whether one prober reaches another's host. A session counts only without probes, since a firewall may let it
-    /// pass and drop every probe.
+    /// Whether one prober reaches another's host. A session counts only if there are no probes, because a firewall may
+    /// allow the session and drop every probe.
     fn reaches(&self, from: usize, to: usize) -> bool {
         let one = &self.probers[from];
         let other = &self.probers[to];

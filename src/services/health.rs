@@ -1,4 +1,4 @@
-//! The real side of mesh health: how servers are probed, and how clients find them over DNS.
+//! The real I/O behind health checks: the server probes, and the DNS server through which clients find healthy servers.
 
 pub mod dns;
 pub mod probe;

@@ -31,10 +31,10 @@ use crate::{
     ports::{dns::DnsHost, sleep},
 };
 
-/// The last probes that must have succeeded for an address to count as reached, as bits of its history.
+/// A mask of the recent probes that must all have succeeded for an address to count as reached.
 const REACHED_BITS: u16 = 0b11;
 
-/// Those that must have failed for it to count as missed (MH-10).
+/// A mask of the recent probes that must all have failed for an address to count as missed (MH-10).
 const MISSED_BITS: u16 = 0b111;
 
 pub(super) fn children(health: &Arc<Health>) -> Vec<ChildSpec> {
@@ -61,7 +61,8 @@ pub(super) fn children(health: &Arc<Health>) -> Vec<ChildSpec> {
     children
 }
 
-/// The event that has the prober connect to these addresses. A bare connection costs neither end a handshake.
+/// Builds the event that makes the prober connect to these addresses. It uses plain TCP, so neither side pays for a TLS
+/// handshake.
 pub(super) fn view_event(addresses: &BTreeSet<SocketAddr>) -> prober::Event {
     let mut view = HealthView { period_seconds: INGRESS_PROBE_INTERVAL.as_secs(), ..HealthView::default() };
     for (number, address) in addresses.iter().enumerate() {
@@ -73,7 +74,7 @@ pub(super) fn view_event(addresses: &BTreeSet<SocketAddr>) -> prober::Event {
     prober::Event::View { view }
 }
 
-/// Whether this node reaches each address of which its last probes agree.
+/// Returns whether this node reaches each address, omitting addresses whose recent probes disagree.
 fn opinions(node: &NodeContext) -> BTreeMap<SocketAddr, bool> {
     let mut opinions = BTreeMap::new();
     let published = addresses::ingress_prober(&node.registry).and_then(|prober| prober.published());
@@ -106,7 +107,7 @@ pub(super) fn report(health: &Health) -> IngressReport {
     }
 }
 
-/// Probes as the prober of servers does, and keeps this host's own addresses current.
+/// Probes in the same way as the server prober, and also keeps this host's own addresses up to date.
 struct IngressProberHandler {
     health: Arc<Health>,
     host: Arc<dyn DnsHost>,
@@ -147,7 +148,8 @@ impl PublisherHandler {
         let host = Arc::clone(&self.host);
         let consensus = self.consensus.clone();
         let late = format!("it took longer than {} s", DNS_COMMAND_TIMEOUT.as_secs());
-        // The timeout includes the confirmation, so that a run ends within that time of the next leader's election.
+        // The timeout includes the leadership check, so a run always ends within this time after the next leader is
+        // elected.
         me.spawn_for_event(DNS_COMMAND_TIMEOUT, Event::CommandEnded { error: Some(late) }, async move {
             let is_confirmed = consensus.read_index().await.is_ok();
             if !is_confirmed || !consensus.is_leader() || consensus.leadership().get().term != term {

@@ -1,5 +1,4 @@
-//! The actor of the vote on which servers are reachable. It runs on every control node, and is idle where another one
-//! leads.
+//! The actor that runs the reachability vote. It exists on every control node, but is active only on the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +11,7 @@ use crate::agreement;
 
 type Me = Handle<Judge>;
 
-/// Carries out the effects of the vote.
+/// Performs the judge's effects.
 pub(crate) struct JudgeHandler {
     health: Arc<Health>,
     consensus: Consensus,

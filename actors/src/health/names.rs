@@ -1,4 +1,4 @@
-//! The names of the ingress as people see them, and what is wrong with their records.
+//! Reports the status of the ingress host names and the problems with their DNS records.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -17,10 +17,10 @@ use crate::{
     problem::{ProblemCollector, Severity, at_once, lasting, some},
 };
 
-/// A new address, or that of a host that has booted, is recorded and reached sooner than this.
+/// The time within which a new address, or the address of a rebooted host, is expected to be recorded and reached.
 const FIRST_VERDICT_WITHIN: Duration = Duration::from_secs(30);
 
-/// Every name. `publisher` is that of the leader, if this node leads and has a command.
+/// Describes every name. `publisher` is set if this node is the leader and has a DNS command.
 pub(super) fn describe(state: &ClusterState, publisher: Option<&Publisher>) -> Vec<IngressName> {
     let mut names = Vec::new();
     for (name, serving) in state.ingress_names() {
@@ -80,9 +80,10 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
     }
 }
 
-/// Adds the problems of the control nodes' commands, and returns whether the records can be left to them.
+/// Reports problems with the control nodes' DNS commands, and returns whether the commands can be trusted to update the
+/// records.
 fn check_commands(state: &ClusterState, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) -> bool {
-    // A leader that was just elected has no reports, and must not count on a command.
+    // A newly elected leader has no reports yet, and must not assume that the commands work.
     let mut all_work = state.issuers.keys().any(|id| input.reports.contains_key(id));
     for (id, report) in input.reports.iter().filter(|(id, _)| state.issuers.contains_key(*id)) {
         let node = input.name(*id);
@@ -104,7 +105,8 @@ fn check_commands(state: &ClusterState, input: &StatusInput<'_>, collector: &mut
     all_work
 }
 
-/// Which records lead to a node. A name that has no other node would gain nothing by their removal.
+/// Returns advice on which DNS records to remove for a node. Names that have no other node are omitted, because
+/// removing their records would not help.
 fn removal_advice(state: &ClusterState, names: &IngressNames, id: NodeId, node: &str) -> Option<String> {
     let shared = names.iter().filter(|(_, serving)| serving.len() > 1 && serving.contains_key(&id));
     let shared = some(shared.map(|(name, _)| name));
@@ -116,8 +118,8 @@ fn removal_advice(state: &ClusterState, names: &IngressNames, id: NodeId, node: 
     Some(format!("If you set DNS records by hand, remove those of {shared} that lead to {target}."))
 }
 
-/// The node's addresses that probers miss, and that a name has lost for it. If probers reach no ingress at all, a
-/// firewall probably admits only a CDN, and nothing is wrong.
+/// Returns the node's addresses that were removed from a name because probers cannot reach them. If probers reach no
+/// ingress at all, a firewall probably admits only a CDN, which is not a problem.
 fn unreached(state: &ClusterState, names: &IngressNames, id: NodeId) -> Vec<String> {
     let nodes = &state.health.ingress;
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! The actor that probes servers.
+//! The actor that runs a node's health probes and stores which of the node's own services have responded.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ impl ProberHandler {
         let Some(address) = target.front.take() else { return probes.probe(target, within) };
         let front = probes.probe(Target { address, ..target.clone() }, within);
         let service = probes.probe(target, within);
-        // A silent front must not make the whole check expire.
+        // An unresponsive front listener must not make the entire check time out.
         let expired = sleep(&*self.health.node.clock, within * 3 / 4);
         let front = async move {
             tokio::select! {
@@ -63,7 +63,7 @@ impl ProberHandler {
 /// The key under which the node's store keeps [`Prober::answered`], encoded as the targets of a view.
 const ANSWERED: &[u8] = b"health/answered";
 
-/// The node's own services that had answered before this start.
+/// Loads the node's own services that responded before this start.
 pub(super) fn answered(node: &NodeContext) -> BTreeMap<Name, Target> {
     let read = node.store.get(Table::Setting, ANSWERED).map_err(|error| error.to_string());
     let decode = |bytes: Vec<u8>| codec::decode::<HealthView>(&bytes).map_err(|error| error.to_string());
@@ -75,7 +75,8 @@ pub(super) fn answered(node: &NodeContext) -> BTreeMap<Name, Target> {
 }
 
 fn remember(node: &NodeContext, targets: BTreeMap<Name, Target>) {
-    // Only a cluster at level 3 has fronts. Until then, the previous release must be able to read this.
+    // Fronts exist only at format level 3 and above. Below that level, the previous release must be able to read this
+    // value.
     let level = if targets.values().any(|target| target.front.is_some()) { Level(3) } else { Level::FIRST };
     let value = Some(codec::encode_at(level, &HealthView { targets, ..HealthView::default() }));
     let done = |kept: Result<(), _>| {
@@ -83,7 +84,7 @@ fn remember(node: &NodeContext, targets: BTreeMap<Name, Target>) {
             tracing::warn!(%error, "cannot store which services have answered: a restart will forget it");
         }
     };
-    // An error is also told to `done`.
+    // Errors are also passed to `done`.
     let _ =
         node.store.write_then(vec![KeyWrite { table: Table::Setting, key: ANSWERED.to_vec(), value }], Box::new(done));
 }
@@ -97,8 +98,8 @@ fn measure(node: &NodeContext) -> Option<HostFigures> {
     })
 }
 
-/// Probes a relay of the cluster as nodes do. Only nodes have the certificates for that, so this is no matter of the
-/// port.
+/// Probes one of the cluster's relays by connecting as a node. This needs the node's certificate, so it is implemented
+/// here and not behind the probe port.
 async fn probe_relay(node: Arc<NodeContext>, target: Target) -> Result<ProbeSuccess, ProbeError> {
     let began = node.now();
     let expect = ExpectedPeer { node: None, role: Role::Relay };
@@ -146,7 +147,7 @@ impl EffectHandler<Prober> for ProberHandler {
     }
 
     fn on_start(&mut self, _me: &Me) -> Option<Event> {
-        // After a restart of the actor no snapshot comes until something changes.
+        // After the actor restarts, no snapshot arrives until something changes.
         let view = self.health.node.snapshot()?.content.health.clone();
         Some(Event::View { view })
     }

@@ -1,4 +1,4 @@
-//! Problems of health-checked servers.
+//! Turns the verdicts and marks of health-checked servers into the problems that `status` reports.
 
 use std::collections::BTreeMap;
 
@@ -33,10 +33,11 @@ pub(super) fn find(status: &HealthSummary, input: &StatusInput<'_>, collector: &
     certificates(&state.health.servers, input, collector);
 }
 
-/// A prober's last three probes, as bits of its report.
+/// A mask of a prober's last three probes.
 const RUN_OF_FAILURES: u16 = 0b111;
 
-/// Why a server does not work; nothing if it may. Where probers are too few for any vote, their word is all there is.
+/// Returns why a server is not working, or `None` if it may be working. If there are too few probers for a vote, their
+/// raw reports are used.
 fn failure(name: &Name, record: &ServerRecord, input: &StatusInput<'_>) -> Option<&'static str> {
     if let Some(found) = &record.verdict {
         return Some(found.verdict.as_str());
@@ -63,7 +64,8 @@ fn routes(records: &HealthRecords, input: &StatusInput<'_>, collector: &mut Prob
     }
 }
 
-/// What the server's own node, or else most probers, found last. The evidence of a verdict is from when it began.
+/// Returns the latest error from the server's own node, or else the most common error among the probers. A verdict's
+/// evidence is not used, because it dates from when the verdict was made.
 fn newest_error<'a>(name: &Name, record: &ServerRecord, input: &'a StatusInput<'_>) -> Option<&'a ProbeError> {
     let error = |node| input.reports.get(&node)?.health.probes.get(name)?.last.as_ref().err();
     if let Some(own) = record.spec.node.and_then(error) {
@@ -76,7 +78,7 @@ fn newest_error<'a>(name: &Name, record: &ServerRecord, input: &'a StatusInput<'
     counts.into_values().max_by_key(|(count, _)| *count).map(|(_, found)| found)
 }
 
-/// What the last probes of a server have found, if any has failed.
+/// Describes the failures among a server's latest probes, if there are any.
 fn failures_now(name: &Name, record: &ServerRecord, input: &StatusInput<'_>) -> Option<String> {
     let mut probes = input.reports.iter().filter_map(|(node, report)| {
         let probes = report.health.probes.get(name).filter(|probes| probes.changed == record.changed)?;
@@ -89,13 +91,13 @@ fn failures_now(name: &Name, record: &ServerRecord, input: &StatusInput<'_>) -> 
     describe_failures(others.map(|(node, error)| (input.name(node), error)))
 }
 
-/// What to do about a server that does not work, by the step at which its probes fail.
+/// Returns advice for a failing server, based on the step at which its probes fail.
 fn advice(name: &Name, record: &ServerRecord, newest: Option<&ProbeError>) -> String {
     let verdict = record.verdict.as_ref().map(|found| found.verdict);
     let accusers = record.verdict.as_ref().map_or(&[][..], |found| &found.accusers[..]);
     let zones: Vec<&str> = accusers.iter().flatten().map(Name::as_str).collect();
     let is_of_zones = !zones.is_empty() && zones.len() == accusers.len();
-    // Over QUIC the handshake is the first thing that can stay without an answer.
+    // QUIC has no separate connect step, so an unreachable server first fails at the handshake.
     let is_over_tcp = !matches!(record.spec.probe.protocol, Protocol::Quic | Protocol::Relay);
     let advice = match (newest.map(|error| error.step), verdict) {
         (Some(ProbeStep::Name), _) => "Check the name in its address, and its records in DNS",
@@ -159,7 +161,7 @@ fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector
     }
 }
 
-/// Certificates that end soon, as probers have seen them.
+/// Reports server certificates that expire soon, as seen by the probers.
 fn certificates(servers: &BTreeMap<Name, ServerRecord>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let probes = input.reports.values().flat_map(|report| &report.health.probes);
     let mut seen: BTreeMap<&Name, Vec<WallTime>> = BTreeMap::new();
@@ -170,7 +172,8 @@ fn certificates(servers: &BTreeMap<Name, ServerRecord>, input: &StatusInput<'_>,
     }
     for (name, mut ends) in seen {
         ends.stable_sort();
-        // Where several probers reach a server, two have to agree: a compromised one could accuse every server.
+        // If several probers reach a server, two must agree, because a single compromised prober could accuse every
+        // server.
         let Some(end) = ends.get(1).or(ends.first()) else { continue };
         let left = end.since(input.now);
         if left < CERTIFICATE_ENDS_SOON {

@@ -1,5 +1,5 @@
-//! Only the leader judges servers. A node that hears no leader goes on serving the last verdicts, and says how old they
-//! are (MH-24).
+//! Detects stale verdicts. Only the leader judges servers, so a node that has lost contact with the leader keeps
+//! serving the last verdicts and reports their age (MH-24).
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ impl Health {
         let confirmed = *lock(&self.node.connections.confirmed_report);
         let (age, limit) = match confirmed {
             Some(at) => (self.node.now().duration_since(at), REPORT_STALE),
-            // A node that has restarted has only its snapshot to go by, which a leader renews every minute.
+            // A restarted node can only use the age of its snapshot, which the leader renews every minute.
             None => (self.node.wall().since(snapshot.header.issued), POLICY_STALE_AFTER),
         };
         if age < limit {
@@ -44,7 +44,7 @@ impl Health {
             let hint = "Make sure that most control nodes run, and that this node reaches them";
             collector.add_own(at_once(Severity::AtRisk, "SERVER_VERDICTS_STALE"), "servers", warning, hint);
         }
-        // Below that level no report can say that this node has the command.
+        // Below format level 4, reports cannot indicate that this node has the command.
         if self.has_dns_command() && self.consensus.as_ref().is_some_and(|group| group.state().level < Level(4)) {
             let message = "health.dns_command is not run until the cluster is at format level 4";
             let hint = "Upgrade the nodes that are behind: postroad node list";

@@ -1,4 +1,4 @@
-//! The servers as people see them.
+//! Builds the status of health-checked servers that operators see.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,8 @@ pub(super) fn summary(input: &StatusInput<'_>) -> HealthSummary {
     }
 }
 
-/// Every server, the worst first. Without the leader's judge, only what the cluster has agreed on is known.
+/// Returns every server, worst first. Without the leader's `judge`, the result contains only what is in the cluster
+/// state.
 #[must_use]
 pub fn servers(state: &ClusterState, judge: Option<&Judge>, now: MonotonicTime, wall: WallTime) -> Vec<ServerHealth> {
     let independent = judge.map(|judge| judge.agreed.independent_probers()).unwrap_or_default();
@@ -55,7 +56,7 @@ pub fn servers(state: &ClusterState, judge: Option<&Judge>, now: MonotonicTime, 
     servers
 }
 
-/// What a server is described from.
+/// The inputs for describing a server.
 struct Seen<'a> {
     state: &'a ClusterState,
     judge: Option<&'a Judge>,
@@ -95,7 +96,8 @@ impl Seen<'_> {
         }
     }
 
-    /// A node measures its host with each check of its service, so the figures are as old as that.
+    /// Returns the host's figures. A node measures its host during each check of its service, so they are as old as the
+    /// last check.
     fn host(&self, node: NodeId, server: &Name) -> Option<HostReport> {
         let judge = self.judge?;
         let figures = judge.probers.get(&node)?.host?;
@@ -144,7 +146,7 @@ fn last_return(events: &[VerdictEvent], name: &Name) -> Option<WallTime> {
     events.iter().rev().find(|event| event.server == *name && event.verdict.is_none()).map(|event| event.at)
 }
 
-/// What would end a server's state (MH-24).
+/// Describes what would clear a server's verdict or mark (MH-24).
 fn clears(record: &ServerRecord, now: WallTime) -> Option<String> {
     let Some(verdict) = &record.verdict else {
         if record.is_unreached() {

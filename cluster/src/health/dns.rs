@@ -1,4 +1,5 @@
-//! What a node's DNS responder gives out: it follows the routes, and resolves the host names of their servers.
+//! The behavior of a node's DNS responder. It tracks the routes, resolves their servers' host names, and decides which
+//! records to publish.
 
 use core::{
     net::{IpAddr, SocketAddr},
@@ -15,26 +16,25 @@ use serde::{Deserialize, Serialize};
 use super::{ingress::NameLists, route::RouteServer};
 use crate::id::Name;
 
-/// How often host names are resolved. The system's resolver does not say how long their addresses are valid; those of
-/// servers rarely change.
+/// How often host names are resolved. The system resolver does not report TTLs, and server addresses rarely change.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Responder {
-    /// The servers that some route lists.
+    /// The servers that appear in any route.
     servers: BTreeMap<Name, RouteServer>,
-    /// The addresses that were last found for each `host:port` with a name.
+    /// The last resolved addresses of each `host:port` that has a host name.
     hosts: BTreeMap<String, Vec<IpAddr>>,
-    /// Those that are being resolved, so that look-ups do not pile up behind a slow resolver.
+    /// The hosts with a lookup in flight, so that lookups do not pile up behind a slow resolver.
     resolving: BTreeSet<String>,
-    /// Servers whose names lead to a route of the same name.
+    /// Servers whose DNS name is shadowed by a route with the same name.
     shadowed: BTreeSet<Name>,
 }
 
-/// What clients get for one server.
+/// The DNS data of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Records {
-    /// There are none until its name is resolved.
+    /// Empty until the server's name has been resolved.
     pub addresses: Vec<IpAddr>,
     pub port: u16,
     pub marked: bool,
@@ -62,12 +62,12 @@ pub enum Effect {
         server: Name,
         addresses: Vec<IpAddr>,
     },
-    /// Begin to answer queries.
+    /// Start answering queries.
     Answer,
     Resolve {
         host: String,
     },
-    /// Give the zone's own name the addresses that this host has now.
+    /// Set the addresses of the zone apex to this host's current addresses.
     FindOwnAddresses,
     RefreshAfter {
         after_ms: u64,
@@ -79,7 +79,7 @@ pub enum Effect {
     WarnShadowed {
         servers: BTreeSet<Name>,
     },
-    /// Replace the names of the ingress.
+    /// Replace the records of the ingress host names.
     PublishNames {
         names: NameLists,
     },
@@ -106,7 +106,8 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Responder {
-    /// The state after a restart. It keeps the addresses, since the resolver may be down just then.
+    /// Returns the state after a restart. It keeps the resolved addresses, because the resolver may be down at that
+    /// time.
     #[must_use]
     pub fn restarted(&self) -> Self {
         Self { hosts: self.hosts.clone(), ..Self::default() }
@@ -142,7 +143,7 @@ impl Responder {
             .extend([Effect::FindOwnAddresses, Effect::RefreshAfter { after_ms: REFRESH_INTERVAL.as_millis() as u64 }]);
     }
 
-    /// After a failure the last addresses stay, since they are better than none.
+    /// Records a lookup result. After a failure, the previous addresses are kept, because they are better than none.
     fn resolved(&mut self, host: String, found: Result<Vec<IpAddr>, String>, effects: &mut Vec<Effect>) {
         self.resolving.remove(&host);
         let Some(known) = self.hosts.get_mut(&host) else { return };
@@ -185,7 +186,7 @@ impl Behavior for Responder {
             Event::Started { routes } => {
                 self.follow(&routes, effects);
                 self.refresh(effects);
-                // This is last, because resolvers would keep the answers of an empty zone.
+                // This comes last, because resolvers would cache the responses from an empty zone.
                 effects.push(Effect::Answer);
             }
             Event::Routes { routes } => self.follow(&routes, effects),

@@ -1,4 +1,5 @@
-//! The ingress nodes in DNS: their addresses, which nodes probe them, and which of them each name gets.
+//! DNS failover for ingress nodes. It tracks their addresses, decides which nodes probe them, and selects the addresses
+//! for each host name.
 //!
 //! The leader's part is in [`publisher`].
 
@@ -17,28 +18,28 @@ use crate::{
 
 pub mod publisher;
 
-/// The nodes that have a part in DNS.
+/// The nodes that are involved in DNS.
 pub type DnsNodes = BTreeMap<NodeId, DnsNode>;
 
 /// The addresses of each name. No set is empty.
 pub type NameLists = BTreeMap<String, BTreeSet<IpAddr>>;
 
-/// What the cluster has agreed on of a node. It outlasts the node's reports, because a dead host sends none.
+/// A node's DNS record in the cluster state. It outlives the node's reports, because a dead host sends none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsNode {
-    /// Where clients reach its ingress. There are none while it serves no name.
+    /// The addresses at which clients reach the node's ingress. Empty while the node serves no name.
     pub addresses: BTreeMap<SocketAddr, AddressState>,
     pub has_command: bool,
     pub has_responder: bool,
 }
 
-/// The verdict on an address, the best first.
+/// The verdict on an address, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AddressState {
     Reached,
-    /// Its node runs, and its probers fail or have not succeeded yet.
+    /// The node is running, but probes of the address fail or have not succeeded yet.
     Unreached,
-    /// Its node does not report either.
+    /// The address is not reached, and the node has stopped reporting.
     Dead,
 }
 
@@ -46,20 +47,21 @@ pub enum AddressState {
 pub struct IngressView {
     /// The addresses that the node probes.
     pub targets: BTreeSet<SocketAddr>,
-    /// Only a node with a responder gets these.
+    /// Set only for nodes that run a DNS responder.
     pub names: NameLists,
 }
 
-/// It has no counters or times, so it adds nothing to the deltas of reports while all is well.
+/// A node's report for DNS failover. It has no counters or timestamps, so it adds nothing to report deltas while
+/// everything is healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IngressReport {
-    /// Where clients reach the node's ingress. There are none while it does not know that.
+    /// The addresses at which clients reach the node's ingress. Empty until the node knows them.
     pub addresses: BTreeSet<SocketAddr>,
     pub has_command: bool,
     pub has_responder: bool,
-    /// Whether it reaches each address that it probes. An address is left out while its last probes disagree.
+    /// Whether the node reaches each address that it probes. An address is omitted while its latest probes disagree.
     pub reaches: BTreeMap<SocketAddr, bool>,
-    /// Why its command fails, while it leads.
+    /// Why the DNS command is failing, if the node is the leader.
     pub failure: Option<String>,
 }
 
@@ -72,7 +74,7 @@ pub const fn is_private(ip: IpAddr) -> bool {
     }
 }
 
-/// Whether the address can stand in a record. Nodes probe no other, whatever a peer reports.
+/// Whether the address may appear in a DNS record. Nodes never probe other addresses, whatever a peer reports.
 #[must_use]
 pub const fn is_publishable(ip: IpAddr) -> bool {
     let is_special = match ip {
@@ -82,8 +84,9 @@ pub const fn is_publishable(ip: IpAddr) -> bool {
     !is_special && !ip.is_unspecified() && !ip.is_multicast()
 }
 
-/// The addresses that `prober` probes, each with its node: those of the next few ingress nodes, in a ring by number.
-/// Each family has a ring of its own, because a host without IPv6 would miss every such address.
+/// Returns the addresses that `prober` probes, each with its node. They belong to the next few ingress nodes in a ring
+/// ordered by node id. Each address family has its own ring, because a host without IPv6 would fail to reach every IPv6
+/// address.
 fn targets(nodes: &DnsNodes, prober: NodeId) -> Vec<(NodeId, SocketAddr)> {
     let mut targets = Vec::new();
     for is_ipv4 in [true, false] {
@@ -100,8 +103,8 @@ fn targets(nodes: &DnsNodes, prober: NodeId) -> Vec<(NodeId, SocketAddr)> {
     targets
 }
 
-/// The addresses that DNS gives out for a name: those of the best class, so that the list is never empty (MH-21).
-/// `serving` has the name's nodes, each with whether it is drained.
+/// Returns the addresses to publish for a name. It picks the best available class, so the list is never empty (MH-21).
+/// `serving` maps each node that serves the name to whether it is drained.
 #[must_use]
 pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, bool>) -> BTreeSet<IpAddr> {
     let mut candidates = Vec::new();
@@ -110,7 +113,7 @@ pub fn listed(nodes: &DnsNodes, serving: &BTreeMap<NodeId, bool>) -> BTreeSet<Ip
             candidates.push((*state, *is_drained, address.ip()));
         }
     }
-    // Many clients have no IPv6, so a name must not lose all its A records because only IPv6 is reached.
+    // Many clients have no IPv6, so a name must not lose all its A records because only IPv6 is reachable.
     if !candidates.iter().any(|(state, _, ip)| ip.is_ipv4() && *state == AddressState::Reached) {
         for (state, _, ip) in &mut candidates {
             if ip.is_ipv4() && *state == AddressState::Unreached {
@@ -136,7 +139,7 @@ pub(super) fn view(nodes: &DnsNodes, node: NodeId, cluster: &dyn ClusterInfo) ->
     }
 }
 
-/// Takes over what the leader has found.
+/// Applies the leader's findings.
 pub(super) fn replace(nodes: &mut DnsNodes, found: DnsNodes, cluster: &dyn ClusterInfo) -> Applied {
     if *nodes == found {
         return Applied::Unchanged;

@@ -1,7 +1,7 @@
-//! The leader's judgement of all servers: keeps what probers report, votes, and proposes what has changed.
+//! The leader's health judge. It collects the probers' reports, runs the vote, and proposes changed results.
 //!
-//! Reports are soft state, which a new leader lacks. It changes no verdict until it has received enough reports itself,
-//! since a claim takes several probes.
+//! Reports are soft state that a new leader does not have. Because a claim takes several probes, a new leader changes
+//! no verdict until it has received enough reports itself.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,32 +37,32 @@ mod change;
 pub mod evidence;
 pub mod memory;
 
-/// The state of the judgement.
+/// The state of the judge.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Judge {
-    /// The term in which this node leads.
+    /// The term in which this node is the leader.
     pub term: Option<u64>,
-    /// Since when it does.
+    /// When this node became the leader.
     pub since: MonotonicTime,
-    /// What the cluster has agreed on.
+    /// The relevant part of the cluster state.
     pub agreed: Agreed,
     /// What each node has reported in this term.
     #[serde(rename = "witnesses")]
     pub probers: BTreeMap<NodeId, ProberMemory>,
     pub last: LastVote,
-    /// When each server last had a reason for its mark.
+    /// The last time at which each server's mark was justified.
     pub marked_at: BTreeMap<Name, MonotonicTime>,
-    /// Since when new verdicts wait for others.
+    /// Since when new verdicts have been held back to be batched with others.
     pub holding_since: Option<MonotonicTime>,
-    /// Whether a proposal was not answered yet.
+    /// Whether a proposal is in flight.
     pub is_proposing: bool,
-    /// When the last one was made.
+    /// The time of the last proposal.
     pub proposed_at: Option<MonotonicTime>,
-    /// When the last frame was made.
+    /// When the last history frame was recorded.
     pub framed_at: Option<MonotonicTime>,
 }
 
-/// What the vote needs of the agreed state.
+/// The part of the cluster state that the vote needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Agreed {
     pub servers: BTreeMap<Name, ServerRecord>,
@@ -70,7 +70,7 @@ pub struct Agreed {
     pub nodes: BTreeMap<NodeId, (Name, FailureDomain)>,
     /// The thresholds.
     pub rules: Rules,
-    /// Whether the cluster's format level can record that nobody reaches a marked server.
+    /// Whether the cluster's format level can record that no prober reaches a marked server.
     #[serde(default, with = "Since::<2>")]
     pub records_unreached: bool,
     /// Whether it can record the bad addresses of a server.
@@ -78,37 +78,37 @@ pub struct Agreed {
     pub records_addresses: bool,
 }
 
-/// The result of a vote, for people.
+/// The result of the latest vote, for display.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LastVote {
-    /// What each prober thinks of each server.
+    /// Each prober's opinion of each server.
     pub opinions: BTreeMap<Name, BTreeMap<NodeId, Opinion>>,
-    /// Servers whose node should send messages and does not.
+    /// Servers whose node has stopped reporting.
     pub no_data: BTreeSet<Name>,
     /// Servers about which checkers disagree.
     pub disputed: BTreeSet<Name>,
     /// Probers whose claims did not count.
     pub discarded: BTreeMap<NodeId, Doubt>,
-    /// Servers of which only some addresses are bad.
+    /// Servers that have some bad addresses, but not all.
     #[serde(default, with = "Since::<3>")]
     pub bad_addresses: BTreeMap<Name, BadAddresses>,
 }
 
-/// What was wrong at one moment of the vote, kept for its history.
+/// The failures at one point in time, kept for the vote's history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
-    /// Probers that did not reach a server, or not always.
+    /// The probers that could not reach a server, or not reliably.
     pub opinions: BTreeMap<Name, BTreeMap<NodeId, Opinion>>,
     /// Servers that got no new connections.
     pub verdicts: BTreeMap<Name, Verdict>,
 }
 
-/// What happens.
+/// An input to the judge.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// This node leads in a term, or does not lead.
+    /// This node became the leader in `term`, or is no longer the leader.
     LeadershipChanged { term: Option<u64> },
-    /// Something that concerns the vote has changed in the agreed state.
+    /// The part of the cluster state that the vote needs has changed.
     StateChanged { agreed: Box<Agreed> },
     /// A node has reported.
     Reported {
@@ -121,16 +121,16 @@ pub enum Event {
     },
     /// It is time to vote.
     VoteTimer,
-    /// A proposal was answered, or was not.
+    /// A proposal finished, successfully or not.
     ProposalDone,
 }
 
-/// What the actor is to do.
+/// An action for the judge's actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Propose what has changed.
     Propose { action: HealthAction },
-    /// Keep this moment for people.
+    /// Add this frame to the history.
     Remember { frame: Frame },
     /// Send [`Event::VoteTimer`] later.
     VoteAfter { after_ms: u64 },
@@ -158,7 +158,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Agreed {
-    /// What the vote needs of the agreed state.
+    /// Extracts the part of the cluster state that the vote needs.
     #[must_use]
     pub fn of(records: &HealthRecords, cluster: &dyn ClusterInfo) -> Self {
         let period = Duration::from_secs(cluster.setting(&setting::HEALTH_PROBE_SECONDS));
@@ -182,13 +182,13 @@ impl Agreed {
         }
     }
 
-    /// The name of a node, or its number.
+    /// Returns a node's name, or its id if the name is unknown.
     #[must_use]
     pub fn name(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| node.to_string(), |(name, _)| name.to_string())
     }
 
-    /// Whether the node's reports on the server count, which they do if it was asked to probe it.
+    /// Whether the node was assigned to probe the server. Only then do its reports count.
     fn is_prober(&self, sampler: &Sampler, node: NodeId, server: &Name) -> bool {
         let Some(record) = self.servers.get(server) else { return false };
         let own = record.spec.node;
@@ -231,7 +231,7 @@ impl Judge {
             return;
         }
         let memory = self.probers.entry(from).or_default();
-        // Reports on other servers are ignored, or they would give the node more weight than others.
+        // Ignore reports on unassigned servers, which would give the node more weight than other nodes.
         if !memory.was_asked || !memory.probes.keys().eq(report.probes.keys()) {
             let domains: Vec<_> = self.agreed.nodes.iter().map(|(node, (_, domain))| (*node, domain)).collect();
             let sampler = Sampler::new(&domains);

@@ -1,4 +1,4 @@
-//! A node's probes of servers: when each begins, and what came of the last ones.
+//! The behavior of a node's health prober. It schedules the probes of each server and tracks their recent results.
 
 use core::{net::IpAddr, time::Duration};
 use std::collections::BTreeMap;
@@ -26,20 +26,20 @@ use crate::{
 /// The state of a node's probes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Prober {
-    /// Distinguishes the starts of the node.
+    /// Identifies this start of the node.
     pub run: u64,
     /// The time between two probes of a server.
     pub period: Duration,
-    /// When a probe has last begun or ended late.
+    /// The last time at which a probe started or finished late.
     pub late_at: Option<MonotonicTime>,
     pub servers: BTreeMap<Name, ProbedServer>,
-    /// Timers so far, for unique keys.
+    /// The number of timers created so far, used to make their keys unique.
     pub timers: u64,
-    /// The node's own services that have ever answered its probes, also before this start. An entry has a `front` only
-    /// if that address has answered too.
+    /// The node's own services that have ever responded to its probes, including before this start. An entry has a
+    /// `front` only if that address has responded too.
     #[serde(default, with = "Since::<3>")]
     pub answered: BTreeMap<Name, Target>,
-    /// As [`HealthReport::host`].
+    /// See [`HealthReport::host`].
     #[serde(default, with = "Since::<3>")]
     pub host: Option<HostFigures>,
 }
@@ -50,21 +50,21 @@ pub struct ProbedServer {
     pub target: Target,
     /// The key of its timer.
     pub timer: u64,
-    /// When the next probe begins, or the present one began.
+    /// When the next probe starts, or when the current probe started.
     pub due: MonotonicTime,
-    /// Probes so far.
+    /// The number of finished probes.
     pub count: u64,
-    /// Which of the last probes failed. The lowest bit is the newest probe.
+    /// A bitmask of the recent probes that failed. The lowest bit is the newest probe.
     pub failed: u16,
-    /// What came of the last one.
+    /// The result of the last probe.
     pub last: Option<Result<ProbeFigures, ProbeError>>,
-    /// Whether any has succeeded since the node has started.
+    /// Whether any probe has succeeded since the node started.
     pub has_answered: bool,
     /// How long each step took.
     pub steps: BTreeMap<ProbeStep, Histogram>,
     /// How long all steps together took.
     pub took: Histogram,
-    /// `failed` for each of its addresses, where it has several.
+    /// The `failed` bitmask of each address, if the server has several.
     #[serde(default, with = "Since::<3>")]
     pub addresses: BTreeMap<IpAddr, u16>,
 }
@@ -74,17 +74,18 @@ pub struct ProbedServer {
 pub struct ProbeSuccess {
     /// How long each step took, in microseconds.
     pub steps_us: BTreeMap<ProbeStep, u64>,
-    /// When the server's certificate ends, if it showed one.
+    /// When the server's certificate expires, if it presented one.
     pub certificate_ends: Option<WallTime>,
-    /// Whether each address has answered, where the server has several; without those to which this host has no route.
+    /// Whether each address responded, if the server has several. Addresses to which this host has no route are
+    /// omitted.
     #[serde(default, with = "Since::<3>")]
     pub addresses: BTreeMap<IpAddr, bool>,
-    /// What came of the probe of [`Target::front`], if that has ended in time.
+    /// The result of probing [`Target::front`], if that probe finished in time.
     #[serde(default, with = "Since::<3>")]
     pub front: Option<Result<(), ProbeError>>,
 }
 
-/// What happens.
+/// An input to the prober.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The node has these servers to probe.
@@ -96,20 +97,20 @@ pub enum Event {
         /// The timer's key. A timer with an older key belongs to an earlier specification.
         timer: u64,
     },
-    /// A probe has ended.
+    /// A probe finished.
     #[serde(rename = "Knocked")]
     Probed {
         server: Name,
         /// The version of its specification.
         changed: Version,
-        /// What came of it.
+        /// The result.
         outcome: Result<ProbeSuccess, ProbeError>,
     },
-    /// The host was measured.
+    /// New load and memory figures for the host.
     Measured { host: HostFigures },
 }
 
-/// What the actor is to do.
+/// An action for the prober's actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Probe a server.
@@ -117,7 +118,7 @@ pub enum Effect {
     Probe {
         server: Name,
         target: Target,
-        /// How long it may take.
+        /// The timeout in milliseconds.
         timeout_ms: u64,
     },
     /// Send [`Event::ProbeTimer`] later.
@@ -128,7 +129,7 @@ pub enum Effect {
         timer: u64,
         after_ms: u64,
     },
-    /// Keep [`Prober::answered`] on disk, for the next start.
+    /// Persist [`Prober::answered`] for the next start.
     Remember { answered: BTreeMap<Name, Target> },
 }
 
@@ -151,7 +152,7 @@ impl postroad_core::behavior::Event for Event {
     }
 }
 
-/// The bits of a history of failures.
+/// The mask for the bits that a failure history keeps.
 const KEPT: u16 = (1 << PROBES_KEPT) - 1;
 
 /// Whether two versions of a server are checked in the same way.
@@ -159,9 +160,9 @@ fn is_same_check(one: &Target, other: &Target) -> bool {
     (&one.address, &one.probe, one.is_own) == (&other.address, &other.probe, other.is_own)
 }
 
-/// Turns a successful local check into a failure if the clients' address, which has answered before, refuses the
-/// connection or fails the handshake. Other errors there are left to the vote, because a host may be unable to resolve
-/// or reach its own public address.
+/// Turns a successful local check into a failure if the client-facing address, which responded before, refuses the
+/// connection or fails the handshake. Other errors are left to the vote, because a host may be unable to resolve or
+/// reach its own public address.
 fn with_front(success: ProbeSuccess) -> Result<ProbeSuccess, ProbeError> {
     match &success.front {
         Some(Err(error)) if error.step == ProbeStep::Handshake || error.is_connection_refused() => {
@@ -172,14 +173,14 @@ fn with_front(success: ProbeSuccess) -> Result<ProbeSuccess, ProbeError> {
 }
 
 impl ProbedServer {
-    /// Whether the node's own service is up. It is `None` if the service has never answered, not even in an `earlier`
+    /// Whether the node's own service is up. Returns `None` if the service has never responded, even in an `earlier`
     /// run, because the address may be wrong. A single failure does not count (MH-10).
     fn is_healthy(&self, earlier: bool) -> Option<bool> {
         let is_down = self.failed.trailing_ones() >= OWN_FAILURES;
         (self.target.is_own && (self.has_answered || earlier && is_down)).then_some(!is_down)
     }
 
-    /// `room` is how many addresses the node's report can still take.
+    /// `room` is the number of addresses that still fit in the node's report.
     fn report(&self, earlier: bool, room: &mut usize) -> Option<ProbeReport> {
         let left = room.checked_sub(self.addresses.len());
         *room = left.unwrap_or(*room);
@@ -195,13 +196,13 @@ impl ProbedServer {
 }
 
 impl Prober {
-    /// One that probes nothing yet.
+    /// Creates a prober without any servers.
     #[must_use]
     pub fn new(run: u64) -> Self {
         Self { run, ..Self::default() }
     }
 
-    /// What the leader should know.
+    /// Builds the report for the leader.
     #[must_use]
     pub fn report(&self, now: MonotonicTime) -> HealthReport {
         if self.servers.is_empty() {
@@ -241,7 +242,7 @@ impl Prober {
             }
             self.timers += 1;
             let timer = self.timers;
-            // Spread, so that a server does not get all probers at once.
+            // Spread the first probes, so that a server is not hit by all probers at the same time.
             let after_ms = turn.random_below(timer, FIRST_PROBE_WITHIN.as_millis() as u64);
             let due = turn.now.saturating_add(Duration::from_millis(after_ms));
             let server = ProbedServer {
@@ -298,7 +299,7 @@ impl Prober {
             self.answered.insert(name.clone(), Target { front, ..server.target.clone() });
             effects.push(Effect::Remember { answered: self.answered.clone() });
         }
-        // Jittered, so that no fault hides between probes; after a failure the next one follows in half the time (MH-10).
+        // Add jitter, so that a periodic fault cannot hide between probes. After a failure, halve the interval (MH-10).
         let fifth = period.as_millis() as u64 / 5;
         let interval_ms = 4 * fifth + turn.random_below(server.timer, 2 * fifth + 1);
         let interval_ms = if server.failed & 1 == 1 { interval_ms / 2 } else { interval_ms };
@@ -313,8 +314,8 @@ impl ProbedServer {
     fn note(&mut self, outcome: Result<ProbeSuccess, ProbeError>) {
         self.count += 1;
         self.failed = ((self.failed << 1) | u16::from(outcome.is_err())) & KEPT;
-        // If the first probe of an address fails, its whole history counts as failed. So a restart of the prober
-        // withdraws no claim.
+        // If the first probe of an address fails, its entire history counts as failed. This way, restarting the prober
+        // does not withdraw a claim.
         let next = |(address, answered): (&IpAddr, &bool)| {
             let before = self.addresses.get(address).copied().unwrap_or(if *answered { 0 } else { KEPT });
             (*address, ((before << 1) | u16::from(!answered)) & KEPT)

@@ -1,4 +1,5 @@
-//! Routes: names under which clients find servers.
+//! Selects the servers that clients receive for each route. A route is a name under which clients look up a group of
+//! servers.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::server::{HealthRecords, ServerRecord};
 use crate::{id::Name, vote::Verdict};
 
-/// A server as clients get it.
+/// A server as it is presented to clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteServer {
     pub name: Name,
@@ -20,12 +21,12 @@ pub struct RouteServer {
     pub address: String,
     /// Whether others are preferred to it.
     pub marked: bool,
-    /// Why it should get no connections; only where all servers of the route are bad (MH-21).
+    /// Why it should get no connections. This is set only if all servers of the route are bad (MH-21).
     pub verdict: Option<Verdict>,
-    /// Whether no prober reaches it, though they are too few for a verdict (MH-27).
+    /// Whether no prober reaches it, although there are too few probers for a verdict (MH-27).
     #[serde(default, with = "Since::<2>")]
     pub unreached: bool,
-    /// The addresses of its name that clients should not get (MH-28).
+    /// The resolved addresses that must not be given to clients (MH-28).
     #[serde(default, with = "Since::<3>")]
     pub bad_addresses: Vec<IpAddr>,
 }
@@ -48,7 +49,8 @@ pub fn members(records: &HealthRecords) -> BTreeMap<Name, Vec<(&Name, &ServerRec
     members
 }
 
-/// The best class of servers, so that a route is never empty (MH-20, MH-21). Marked ones are last.
+/// Returns the servers of the best available class, so that a route is never empty (MH-20, MH-21). Marked servers come
+/// last.
 fn served(members: &[(&Name, &ServerRecord)]) -> Vec<RouteServer> {
     let verdict = |record: &ServerRecord| record.verdict.as_ref().map(|verdict| verdict.verdict);
     let best = members.iter().map(|(_, record)| verdict(record)).min().flatten();

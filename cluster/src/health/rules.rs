@@ -1,4 +1,4 @@
-//! Servers: added, changed, removed and judged.
+//! Validates and applies the actions that add, change, remove and judge health-checked servers.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(super) fn add(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     if let Some(known) = records.servers.get(&name) {
-        // A retry after a lost answer gets the same answer.
+        // Adding is idempotent, so a retry after a lost reply succeeds.
         if known.spec == spec {
             return Ok(Applied::Unchanged);
         }
@@ -113,7 +113,7 @@ pub(super) fn remove(records: &mut HealthRecords, name: &Name) -> Result<Applied
     Ok(Applied::audited(format!("server {name} removed")))
 }
 
-/// Takes the results of a vote. Those about a server that was changed meanwhile are outdated.
+/// Applies the results of a vote. Results for a server that has changed since the vote are ignored.
 pub(super) fn judge(records: &mut HealthRecords, entry: Entry, results: BTreeMap<Name, Judged>) -> Applied {
     let mut has_changed = false;
     let mut news = BTreeMap::<_, Vec<_>>::new();
@@ -142,7 +142,8 @@ pub(super) fn judge(records: &mut HealthRecords, entry: Entry, results: BTreeMap
     }
 }
 
-/// One audit line for the servers that have the same new verdict. For many servers, the evidence is only in the events.
+/// Builds one audit line for the servers that have the same new verdict. If there are several servers, the evidence
+/// appears only in the events.
 fn tell((verdict, servers): (&Option<Verdict>, &Vec<(Name, String)>)) -> String {
     let state = verdict.map_or("gets connections again", |verdict| match verdict {
         Verdict::Blocked => "is blocked",
@@ -196,7 +197,7 @@ fn take(record: &mut ServerRecord, entry: Entry, judged: &Judged) -> bool {
     before != (record.verdict.clone(), record.mark.clone())
 }
 
-/// Refuses to remove a node that a server names.
+/// Rejects the removal of a node that a server refers to.
 pub(super) fn check_removal(records: &HealthRecords, node: NodeId, name: &Name) -> Result<(), Refusal> {
     let Some((server, _)) = records.servers.iter().find(|(_, record)| record.spec.node == Some(node)) else {
         return Ok(());
@@ -310,7 +311,7 @@ fn describe(spec: &ServerSpec, cluster: &dyn ClusterInfo) -> String {
     format!("{address}{node} by {}{checker}", spec.probe.protocol)
 }
 
-/// Whether the records fit each other and the state.
+/// Checks that the records are consistent with each other and with the cluster state.
 pub(super) fn check(records: &HealthRecords, cluster: &dyn ClusterInfo) -> Result<(), String> {
     let bounded = records.servers.len() <= SERVERS_MAX && records.events.len() <= EVENTS_MAX;
     holds(bounded, || "there are too many servers, or events of them".to_owned())?;

@@ -1,4 +1,5 @@
-//! Which nodes probe which servers: everybody in a small cluster, else a sample of probers for each server (MH-2).
+//! Decides which nodes probe which servers. In a small cluster, every node probes every server. In a large cluster,
+//! each server gets a sample of probers (MH-2).
 
 use std::collections::BTreeMap;
 
@@ -14,14 +15,14 @@ use crate::{
 /// or removing a node changes few samples.
 #[derive(Debug)]
 pub struct Sampler {
-    /// Each node with the number of its zone.
+    /// Each node with the index of its zone.
     nodes: BTreeMap<NodeId, usize>,
     /// How many nodes each zone has.
     zones: Vec<usize>,
 }
 
 impl Sampler {
-    /// A sampler of these nodes.
+    /// Creates a sampler for these nodes.
     #[must_use]
     pub fn new(domains: &[(NodeId, &FailureDomain)]) -> Self {
         let mut numbers = BTreeMap::new();
@@ -37,8 +38,8 @@ impl Sampler {
         Self { nodes, zones }
     }
 
-    /// Whether `node` is a prober of the server that runs on the node `own`. In a large cluster these are the first three
-    /// nodes of each zone, and then the next ones until there are ten.
+    /// Whether `node` probes the server that runs on the node `own`. In a large cluster, the probers are the first
+    /// three nodes of each zone, followed by further nodes until there are ten.
     #[must_use]
     pub fn is_prober(&self, node: NodeId, server: &Name, own: Option<NodeId>) -> bool {
         let Some(zone) = self.nodes.get(&node) else { return false };
@@ -72,7 +73,7 @@ fn hash(name: &Name) -> u64 {
         .fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3))
 }
 
-/// The place of a node in the order of a server.
+/// Returns a node's sort key in a server's order.
 const fn mix(seed: u64, node: NodeId) -> (u64, NodeId) {
     // SplitMix64's finalizer (Steele, Lea, Flood 2014).
     let mut bits = seed ^ node.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -117,7 +118,7 @@ mod tests {
         }
     }
 
-    // Another node changes one prober in a sample at most, and few samples at all.
+    // Adding a node changes at most one prober per sample, and changes only a few samples.
     #[test]
     fn samples_are_stable_and_spread() {
         let mut changed = 0;

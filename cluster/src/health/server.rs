@@ -1,4 +1,5 @@
-//! Servers as the cluster has agreed on them: how clients reach them, and the last result of the vote.
+//! The records of health-checked servers in the cluster state: how clients reach each server, and the latest result of
+//! the vote.
 
 use core::{fmt, net::IpAddr};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +21,11 @@ use crate::{
     vote::Verdict,
 };
 
-/// All that the cluster agrees on of its servers.
+/// All health-related records in the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthRecords {
     pub servers: BTreeMap<Name, ServerRecord>,
-    /// The last changes of verdicts, oldest first (MH-25).
+    /// The most recent verdict changes, oldest first (MH-25).
     pub events: Vec<VerdictEvent>,
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
@@ -42,24 +43,26 @@ pub struct ServerRecord {
     pub made: WallTime,
     /// The entry that last changed its specification.
     pub changed: Version,
-    /// Why it gets no new connections, if so.
+    /// Why the server gets no new connections, if there is a verdict.
     pub verdict: Option<VerdictRecord>,
     /// Why other servers are preferred to this one, if they are (MH-14).
     pub mark: Option<Mark>,
-    /// When it was hidden, within the last hour.
+    /// The times at which it was hidden within the last hour.
     pub hidden: Vec<WallTime>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerSpec {
-    /// The node that runs on it, if one does. It reports whether the service is up, and has its own failure domain.
+    /// The node that runs on the server, if any. That node reports whether the service is up, and has its own failure
+    /// domain.
     pub node: Option<NodeId>,
-    /// `host:port` as clients dial it. Without one nobody probes, and its node is a checker alone.
+    /// The `host:port` that clients connect to. Without an address, the server is not probed and its node acts only as
+    /// a checker.
     pub address: Option<String>,
-    /// How clients begin.
+    /// How to probe the server.
     #[serde(rename = "knock")]
     pub probe: ProbeSpec,
-    /// `host:port` at which its own node checks the service.
+    /// The `host:port` at which its own node checks the service.
     pub local: Option<String>,
     /// The failure domain and zone of a server without a node.
     pub domain: FailureDomain,
@@ -69,19 +72,19 @@ pub struct ServerSpec {
     pub checker: bool,
 }
 
-/// How a client begins, and what it expects.
+/// How a probe connects and what response it expects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeSpec {
     pub protocol: Protocol,
-    /// The name in the certificate and in HTTP's `Host`; the address's own host where nothing is given.
+    /// The name to expect in the certificate and to send as the HTTP `Host`. It defaults to the host of the address.
     pub name: Option<String>,
-    /// The application protocol that is asked for in the handshake; over QUIC that is HTTP/3 where nothing is given.
+    /// The ALPN protocol to request in the handshake. For QUIC, it defaults to HTTP/3.
     pub alpn: Option<String>,
     /// The path that is requested over HTTP.
     pub path: Option<String>,
-    /// The status that HTTP has to answer; any below 400 where nothing is given.
+    /// The expected HTTP status. By default, any status below 400 is accepted.
     pub status: Option<u16>,
-    /// A text that HTTP's answer has to contain.
+    /// Text that the HTTP response must contain.
     pub text: Option<String>,
 }
 
@@ -89,20 +92,20 @@ pub struct ProbeSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Protocol {
-    /// A connection over TCP.
+    /// A TCP connection.
     #[default]
     Tcp,
     /// TLS over TCP, with a valid certificate.
     Tls,
     /// QUIC, with a valid certificate.
     Quic,
-    /// An answer over HTTP.
+    /// An HTTP request.
     Http,
-    /// An answer over HTTP and TLS.
+    /// An HTTPS request.
     Https,
-    /// A PostgreSQL server that answers.
+    /// A PostgreSQL server that responds.
     Postgres,
-    /// A MariaDB or MySQL server that answers.
+    /// A MariaDB or MySQL server that responds.
     Mysql,
     /// A relay of this cluster.
     Relay,
@@ -112,7 +115,7 @@ impl Protocol {
     pub const ALL: [Self; 8] =
         [Self::Tcp, Self::Tls, Self::Quic, Self::Http, Self::Https, Self::Postgres, Self::Mysql, Self::Relay];
 
-    /// The name that people write.
+    /// Returns the name used in commands and output.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -145,12 +148,12 @@ pub struct VerdictRecord {
     pub evidence: String,
 }
 
-/// How the evidence begins if a verdict follows from those on the server's addresses. Records up to level 3 have no
-/// field for that, so these words are part of the format.
+/// The prefix of the evidence for a verdict that was derived from per-address verdicts. Records up to format level 3
+/// have no field for this, so the exact text is part of the format.
 pub(super) const NO_GOOD_ADDRESS: &str = "each of its addresses is bad";
 
 impl VerdictRecord {
-    /// Whether the verdict follows from those on the server's addresses.
+    /// Whether the verdict was derived from the verdicts on the server's addresses.
     #[doc(hidden)]
     #[must_use]
     pub fn is_by_address(&self) -> bool {
@@ -162,9 +165,9 @@ impl VerdictRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     pub since: WallTime,
-    /// Who does not reach it, or not always, as a sentence.
+    /// A sentence that says which probers cannot reach the server reliably.
     pub evidence: String,
-    /// Whether several independent probers fail and none reaches it, though they are too few for a verdict (MH-27).
+    /// Whether several independent probers fail and none succeeds, although they are too few for a verdict (MH-27).
     #[serde(default, with = "Since::<2>")]
     pub unreached: bool,
     #[serde(default, with = "Since::<3>")]
@@ -174,8 +177,8 @@ pub struct Mark {
 /// The addresses of a server that DNS leaves out, each with its accusers as in [`VerdictRecord::accusers`] (MH-28).
 pub type BadAddresses = BTreeMap<IpAddr, Vec<Option<Name>>>;
 
-/// The evidence of a server's first mark. Records up to level 3 tell that mark only by these words, so they are part of
-/// the format.
+/// The evidence of a server's initial mark. Records up to format level 3 identify that mark only by this text, so it is
+/// part of the format.
 const NOT_REACHED_YET: &str = "no node has reached it yet";
 
 impl Mark {
@@ -185,14 +188,14 @@ impl Mark {
         Self { since, evidence: NOT_REACHED_YET.to_owned(), unreached: false, bad_addresses: BadAddresses::new() }
     }
 
-    /// Whether nobody has reached the server since it was described.
+    /// Whether no prober has reached the server since it was added or its service was changed.
     #[must_use]
     pub fn is_of_new_server(&self) -> bool {
         self.evidence == NOT_REACHED_YET
     }
 }
 
-/// What the vote says of a server.
+/// The result of the vote for one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Judged {
     /// The version of its specification that was judged.
@@ -201,7 +204,7 @@ pub struct Judged {
     pub verdict: Option<(Verdict, Vec<Option<Name>>)>,
     /// Whether others are preferred to it.
     pub marked: bool,
-    /// As [`Mark::unreached`].
+    /// See [`Mark::unreached`].
     #[serde(default, with = "Since::<2>")]
     pub unreached: bool,
     #[serde(default, with = "Since::<3>")]
@@ -215,7 +218,7 @@ pub struct Judged {
 pub struct VerdictEvent {
     pub at: WallTime,
     pub server: Name,
-    /// The new verdict; nothing when it gets connections again.
+    /// The new verdict, or `None` if the server gets connections again.
     pub verdict: Option<Verdict>,
     /// The votes, as a sentence.
     pub evidence: String,
@@ -234,7 +237,7 @@ impl ServerRecord {
         if self.verdict.is_some() { lately.clamp(1, HIDDEN_MAX) } else { 0 }
     }
 
-    /// The server's failure domain. A server with a node has that node's.
+    /// Returns the server's failure domain, which is its node's domain if it has a node.
     #[must_use]
     pub fn domain<'a>(&'a self, nodes: &BTreeMap<NodeId, &'a FailureDomain>) -> &'a FailureDomain {
         self.spec.node.and_then(|node| nodes.get(&node).copied()).unwrap_or(&self.spec.domain)

@@ -1,4 +1,5 @@
-//! What a node sees of the servers, and what it reports of them.
+//! The health data in a node's snapshot (its probe targets and the routes), and the probe results that the node
+//! reports.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ use crate::{
     setting::HEALTH_PROBE_SECONDS,
 };
 
-/// What a node sees of the servers.
+/// The health data in a node's snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthView {
     /// Seconds between two probes of a server.
@@ -52,27 +53,27 @@ pub struct Target {
     pub changed: Version,
     /// `host:port`.
     pub address: String,
-    /// How clients begin.
+    /// How to probe the server.
     #[serde(rename = "knock")]
     pub probe: ProbeSpec,
     /// Whether the node checks its own service, whose state it reports.
     pub is_own: bool,
-    /// The clients' `host:port`, where the node's own service is behind a listener on another port (MH-1).
+    /// The client-facing `host:port`, if the node's own service is behind a listener on a different port (MH-1).
     #[serde(default, with = "Since::<3>")]
     pub front: Option<String>,
 }
 
-/// What a node reports of the servers that it probes.
+/// A node's report on the servers that it probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthReport {
-    /// Distinguishes the starts of the node: probes are counted from each.
+    /// Identifies the node's current start. Probe counts restart with each start.
     pub run: u64,
-    /// Whether its probes have begun late lately.
+    /// Whether its probes recently started late.
     pub is_late: bool,
     /// Its probes of each server.
     #[serde(rename = "knocks")]
     pub probes: BTreeMap<Name, ProbeReport>,
-    /// Its host at the last check of a service of its own.
+    /// The host's load and memory at the last check of one of the node's own services.
     #[serde(default, with = "Since::<3>")]
     pub host: Option<HostFigures>,
     #[doc(hidden)]
@@ -80,10 +81,10 @@ pub struct HealthReport {
     pub ingress: IngressReport,
 }
 
-/// How busy a server's host is. It is shown to people, and decides nothing.
+/// The load and memory of a server's host. These figures are only displayed, and affect no decision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostFigures {
-    /// The load average of five minutes, in percent of the processors. It exceeds 100 where processes wait.
+    /// The five-minute load average as a percentage of the CPU count. It exceeds 100 when processes are waiting.
     pub load_percent: u32,
     pub memory_free_bytes: u64,
     pub memory_bytes: u64,
@@ -98,28 +99,28 @@ impl Message for HealthReport {
 pub struct ProbeReport {
     /// The version of the server's specification.
     pub changed: Version,
-    /// Probes since the node has started.
+    /// The number of probes since the node started.
     pub count: u64,
-    /// Which of the last probes failed. The lowest bit is the newest probe.
+    /// A bitmask of the recent probes that failed. The lowest bit is the newest probe.
     pub failed: u16,
-    /// What came of the last one.
+    /// The result of the last probe.
     pub last: Result<ProbeFigures, ProbeError>,
     /// Whether the node's own service is up. It is `None` until the service was first seen up.
     #[serde(rename = "is_well")]
     pub is_healthy: Option<bool>,
-    /// `failed` for each address, where the server has several (MH-28).
+    /// The `failed` bitmask of each address, if the server has several (MH-28).
     #[serde(default, with = "Since::<3>")]
     pub addresses: BTreeMap<IpAddr, u16>,
 }
 
-/// The figures of a successful probe.
+/// The measurements of a successful probe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeFigures {
     /// How long it took, in milliseconds.
     pub took_ms: u32,
-    /// The usual duration of the node's probes there: the median.
+    /// The median duration of the node's probes of this server.
     pub usual_ms: u32,
-    /// When the server's certificate ends.
+    /// When the server's certificate expires.
     pub certificate_ends: Option<WallTime>,
 }
 
@@ -128,15 +129,16 @@ pub struct ProbeFigures {
 pub struct ProbeError {
     /// The step that failed.
     pub step: ProbeStep,
-    /// What was found, for people; at most [`super::limits::PROBE_ERROR_BYTES_MAX`].
+    /// A human-readable description of at most [`super::limits::PROBE_ERROR_BYTES_MAX`] bytes.
     pub detail: String,
 }
 
 impl ProbeError {
-    // Reports up to level 3 have a cause only within `detail`, so the words that are read here are part of the format.
+    // Reports up to format level 3 carry the cause only in `detail`, so the strings that are matched here are part of
+    // the format.
     #[doc(hidden)]
     pub const CONNECTION_REFUSED: &'static str = "connection refused";
-    /// What stands before the number of an HTTP status.
+    /// The prefix of an HTTP status code in `detail`.
     #[doc(hidden)]
     pub const STATUS: &'static str = "status ";
 
@@ -147,28 +149,28 @@ impl ProbeError {
         self.detail.contains(Self::CONNECTION_REFUSED)
     }
 
-    /// Whether the server has answered over HTTP, but not as expected.
+    /// Whether the server sent an HTTP response that was not the expected one.
     #[doc(hidden)]
     #[must_use]
     pub fn has_http_status(&self) -> bool {
         self.detail.contains(Self::STATUS)
     }
 
-    /// Whether the server's certificate was refused. The word may also come from the TLS library.
+    /// Whether the server's certificate was rejected. The matched word may also come from the TLS library.
     #[doc(hidden)]
     #[must_use]
     pub fn is_about_certificate(&self) -> bool {
         self.detail.contains("certificate")
     }
 
-    /// This error with a text that is safe to show and send, since some texts quote the server.
+    /// Sanitizes the text so that it is safe to display and send, because some errors quote the server.
     #[must_use]
     pub fn cleaned(self) -> Self {
         Self { detail: cleaned(&self.detail, PROBE_ERROR_BYTES_MAX), ..self }
     }
 }
 
-/// A step of a probe, in their order.
+/// The steps of a probe, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProbeStep {
@@ -176,16 +178,16 @@ pub enum ProbeStep {
     Name,
     /// Connecting.
     Connect,
-    /// The handshake of TLS or QUIC.
+    /// The TLS or QUIC handshake.
     Handshake,
-    /// The service's answer.
+    /// The service's response.
     Answer,
 }
 
 impl ProbeStep {
     pub const ALL: [Self; 4] = [Self::Name, Self::Connect, Self::Handshake, Self::Answer];
 
-    /// The name that people read.
+    /// Returns the display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -225,7 +227,8 @@ pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterI
     }
 }
 
-/// On the clients' port, the local check covers the listener too. A relay is its own listener.
+/// Returns the client-facing address if it needs a separate probe. It does not if the local check uses the same port,
+/// which covers the listener too, or if the server is a relay, which is its own listener.
 fn front(spec: &ServerSpec) -> Option<String> {
     let address = spec.address.as_ref()?;
     let local = spec.local.as_ref()?;
@@ -233,8 +236,8 @@ fn front(spec: &ServerSpec) -> Option<String> {
     (is_apart && spec.probe.protocol != Protocol::Relay).then(|| address.clone())
 }
 
-/// How a node probes its own service: at the local address, but under the name that clients use, which the certificate
-/// is for.
+/// Returns the probe for a node's own service. It connects to the local address but uses the client-facing name, which
+/// the certificate was issued for.
 fn own_probe(spec: &ServerSpec) -> ProbeSpec {
     let address = spec.address.as_deref().and_then(|address| host_and_port("the address", address).ok());
     let host = address.map(|(host, _)| host);

@@ -1,4 +1,4 @@
-//! What a prober thinks of a server, by its last attempts to reach it.
+//! Derives a prober's opinion of a server from its recent probes.
 
 use core::time::Duration;
 
@@ -6,30 +6,30 @@ use serde::{Deserialize, Serialize};
 
 use super::Rules;
 
-/// The probes that an opinion is formed from, at most.
+/// The maximum number of probes that an opinion is based on.
 pub const PROBES_KEPT: usize = 10;
 
-/// So many failures among the last [`PROBES_KEPT`] make a path lossy (MH-10).
+/// The number of failures among the last [`PROBES_KEPT`] probes at which a network path counts as lossy (MH-10).
 const LOSSY_FAILURES: usize = 4;
 
-/// A finished attempt to reach a server.
+/// A finished probe of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// Whether the server answered as a client needs it.
+    /// Whether the server responded in the way that a client needs.
     pub answered: bool,
-    /// How long ago the judge heard of it, by its own clock: no sender's time is ever read (MH-16).
+    /// How long ago the judge received the result, by its own clock. The sender's clock is never used (MH-16).
     pub age: Duration,
 }
 
-/// What a prober thinks of a server.
+/// A prober's opinion of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Opinion {
-    /// The last probe failed, and that is no run of failures yet.
+    /// The last probe failed, but the failures do not amount to a claim yet.
     Unsure,
-    /// Does not reach it: a claim.
+    /// The prober claims that the server is unreachable.
     Missed,
-    /// Reaches it, and a probe has failed lately.
+    /// The server is reachable, but a probe failed recently.
     ReachedAgain,
     Reached,
 }
@@ -42,9 +42,11 @@ impl Opinion {
     }
 }
 
-/// The opinion that follows from the last probes, given oldest first; `None` if the newest is too old. `times_hidden`
-/// is 0 for a server that gets connections, and otherwise how often it was hidden in the last hour: a flapping server
-/// must answer for longer each time.
+/// Derives the opinion from the recent probes, which are ordered oldest first. Returns `None` if the newest probe is
+/// too old.
+///
+/// `times_hidden` is 0 for a server that receives connections. Otherwise it is the number of times that the server was
+/// hidden in the last hour, so a flapping server must stay up for longer each time.
 #[must_use]
 pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<Opinion> {
     let newest = probes.last().filter(|probe| probe.age <= rules.fresh)?;
@@ -67,7 +69,7 @@ pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<O
             is_claim |= failures >= rules.run_length && run_began.saturating_sub(run_ended) >= rules.fresh;
         }
     }
-    // One failed probe after a success means nothing.
+    // A single failed probe after a success is ignored.
     let is_hiccup = failures == 1 && probes.iter().rev().nth(1).is_some_and(|probe| probe.age <= 2 * rules.fresh);
     let is_steady = probes.iter().all(|probe| probe.answered || probe.age > rules.fresh);
     Some(if is_claim {
@@ -81,7 +83,7 @@ pub fn opinion(probes: &[Probe], times_hidden: usize, rules: &Rules) -> Option<O
     })
 }
 
-/// Whether probes fail often and repeatedly. A single outage that is over does not make a path lossy.
+/// Whether probes fail often and in separate runs. A single past outage does not make a path lossy.
 #[must_use]
 pub fn is_lossy(probes: impl IntoIterator<Item = bool>) -> bool {
     let mut failures = 0;

@@ -1,4 +1,4 @@
-//! The rule of the vote, case by case, and over all patterns of four servers.
+//! Tests of the voting rules, both case by case and exhaustively over all opinion patterns of four servers.
 
 use super::*;
 
@@ -8,7 +8,7 @@ const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// A mesh of so many servers, each a prober of all others, in its own failure domain.
+/// A mesh in which each server has its own failure domain and probes all others.
 struct Mesh {
     probers: Vec<Ballot>,
     subjects: Vec<Subject>,
@@ -68,15 +68,16 @@ fn a_run_of_failures_is_a_claim_and_less_is_none() {
     };
     for (list, times_hidden, expected) in [
         (vec![(true, 60), (true, 30), (true, 1)], 0, Some(Opinion::Reached)),
-        // One failure means nothing, three in a row over 45 s are a claim.
+        // One failure is ignored. Three consecutive failures over 45 s make a claim.
         (vec![(true, 40), (true, 10), (false, 1)], 0, Some(Opinion::ReachedAgain)),
         (vec![(true, 40), (false, 16), (false, 1)], 0, Some(Opinion::Unsure)),
         (vec![(false, 46), (false, 31), (false, 16)], 0, Some(Opinion::Missed)),
         (vec![(false, 44), (false, 29), (false, 14)], 0, Some(Opinion::Unsure)),
-        // What arrives at once is no run, whatever the sender's clock said; nothing new is silence.
+        // Failures that arrive together are not a run, regardless of the sender's clock. Without recent probes, there
+        // is no opinion.
         (vec![(false, 3); 10], 0, Some(Opinion::Unsure)),
         (vec![(false, 160), (false, 145), (false, 130)], 0, None),
-        // Two successes end a claim, and twice as many if it was hidden twice.
+        // Two successes clear a claim, or four if the server was hidden twice.
         (vec![(false, 90), (false, 60), (false, 45), (true, 15)], 1, Some(Opinion::Missed)),
         (vec![(false, 90), (false, 60), (false, 45), (true, 30), (true, 1)], 1, Some(Opinion::ReachedAgain)),
         (vec![(false, 90), (false, 60), (false, 45), (true, 30), (true, 1)], 2, Some(Opinion::Missed)),
@@ -87,7 +88,7 @@ fn a_run_of_failures_is_a_claim_and_less_is_none() {
     assert!(!is_lossy([true, false, false, false, false, false, true, true]), "an outage that is over");
 }
 
-// MH-11: one opinion is no verdict, and neither are the last two, unless they reach each other.
+// MH-11: one opinion does not make a verdict. Neither do the last two, unless those probers reach each other.
 #[test]
 fn only_a_quorum_of_independent_probers_hides_a_server() {
     let mut mesh = Mesh::new(&[0; 5]);
@@ -99,7 +100,7 @@ fn only_a_quorum_of_independent_probers_hides_a_server() {
     mesh.silence(&[2, 3]);
     assert_eq!(mesh.hidden(), [] as [usize; 0], "two probers are left");
 
-    // Behind one uplink they are one voice, and without a complete domain none at all.
+    // Probers behind one uplink share one vote, and probers without a complete failure domain have none.
     for domain in [Some(0), None] {
         let mut mesh = Mesh::new(&[0; 5]);
         mesh.say(&ALL, &[4], Opinion::Missed);
@@ -108,7 +109,7 @@ fn only_a_quorum_of_independent_probers_hides_a_server() {
     }
 }
 
-// A compromised prober has one voice, whatever failure domain it claims to have.
+// A compromised prober has one vote, whatever failure domain it claims.
 #[test]
 fn no_prober_takes_a_voice_from_another() {
     for (domain, links_domains) in [(3, false), (0, false), (1, false), (3, true)] {
@@ -164,7 +165,7 @@ fn all_servers_of_a_dead_site_get_their_verdict() {
     assert_eq!(mesh.judge().discarded, []);
 }
 
-// They count once, and what they claim of the others is contradicted.
+// They count as one vote, and their claims about other servers are contradicted.
 #[test]
 fn servers_behind_a_dead_uplink_hide_nobody() {
     let mut mesh = Mesh::new(&[0, 0, 1, 1, 2, 2]);
@@ -176,8 +177,8 @@ fn servers_behind_a_dead_uplink_hide_nobody() {
     assert_eq!(mesh.hidden(), [0, 1, 2]);
 }
 
-// A prober that sees nobody, or whose probes were late, hides nobody.
-// MH-12, with `all_servers_of_a_dead_site_get_their_verdict`, `a_prober_that_loses_most_of_its_probes_marks_nobody` and
+// A prober that reaches no server, or whose probes were late, hides no server. MH-12, with
+// `all_servers_of_a_dead_site_get_their_verdict`, `a_prober_that_loses_most_of_its_probes_marks_nobody` and
 // `a_prober_that_was_stopped_says_that_it_is_late`.
 #[test]
 fn the_claims_of_a_sick_prober_do_not_count() {
@@ -191,7 +192,7 @@ fn the_claims_of_a_sick_prober_do_not_count() {
     assert_eq!(mesh.judge().discarded, [(0, Doubt::Late)]);
 }
 
-// MH-13: a zone that does not reach a server is enough, though all others reach it.
+// MH-13: one zone that cannot reach a server is enough, even if all other zones can.
 #[test]
 fn a_zone_that_blocks_a_server_is_named() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2]);
@@ -202,7 +203,7 @@ fn a_zone_that_blocks_a_server_is_named() {
     assert_eq!(mesh.hidden(), [5]);
 }
 
-// MH-22: silence neither hides nor returns anybody; a sighting in the accusing group returns it.
+// MH-22: a lack of reports neither hides nor restores a server. A successful probe from the accusing group restores it.
 #[test]
 fn a_verdict_lasts_until_its_accusers_reach_the_server() {
     let mut mesh = Mesh::new(&[0, 0, 0, 1, 1, 1]);
@@ -225,7 +226,8 @@ fn a_verdict_lasts_until_its_accusers_reach_the_server() {
     assert_eq!(verdicts, [Some(Verdict::Unavailable), None, None]);
 }
 
-// A checker accuses alone; two that disagree accuse nobody, and one that sees too few is suspended.
+// One checker is enough to block a server, two that disagree block nothing, and a checker that reaches too few servers
+// is suspended.
 #[test]
 fn a_checker_that_misses_a_server_blocks_it() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 0]);
@@ -272,7 +274,7 @@ fn a_block_ends_when_its_checker_is_suspended_and_outlasts_its_silence() {
     }
 }
 
-// In whatever order servers are listed, the vote is the same, and nobody is hidden on one prober's word.
+// The result does not depend on the order of the servers, and one prober alone never hides a server.
 #[test]
 fn no_pattern_of_opinions_hides_a_server_on_one_word() {
     const SAID: [Opinion; 2] = [Opinion::Missed, Opinion::Reached];

@@ -1,13 +1,13 @@
-//! Routes over DNS: the names under which clients find the servers that are healthy. It answers for one zone from what
-//! this node knows, so it needs no control node.
+//! An authoritative DNS server through which clients find the healthy servers of each route. It serves one zone from this
+//! node's snapshot, so it works without a control node.
 //!
-//! | name | records |
+//! | Name | Records |
 //! |---|---|
-//! | `ROUTE.ZONE` | the addresses of the route's servers, without those that nobody reaches while it has better ones |
-//! | `SERVER.ZONE` | the addresses of a server that some route has, unless a route has the same name |
-//! | `_ROUTE._tcp.ZONE` | SRV: the route's servers with their ports |
-//! | `ZONE` | the addresses of this DNS server |
-//! | `NAME.ZONE`, or `NAME` within the zone | the addresses of a host name of the ingress |
+//! | `ROUTE.ZONE` | The addresses of the route's servers. Unreached servers are omitted if there are better ones. |
+//! | `SERVER.ZONE` | The addresses of a server that is in a route, unless a route has the same name. |
+//! | `_ROUTE._tcp.ZONE` | SRV records for the route's servers and their ports. |
+//! | `ZONE` | The addresses of this DNS server. |
+//! | `NAME.ZONE`, or `NAME` within the zone | The addresses of an ingress host name. |
 
 mod actor;
 #[doc(hidden)]
@@ -45,7 +45,7 @@ use self::{
     zone::Zone,
 };
 
-/// How often a server without a node asks for its routes: a fraction of the time that clients keep answers.
+/// How often a standalone DNS server polls its routes. It is a fraction of the TTL.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Every route with its servers, as far as the node knows.
@@ -56,16 +56,16 @@ pub type Routes = Vec<(Name, Vec<RouteServer>)>;
 pub struct DnsServer {
     address: SocketAddr,
     supervisor: SupervisorHandle,
-    /// Without a node it has a tree of its own, and a task that asks for the routes.
+    /// A standalone server's own actor tree, and the task that polls the routes.
     alone: Option<(ActorTree, JoinHandle<()>)>,
-    /// The next worker gets them only if they are still open when this one leaves, also after its actors have failed.
+    /// Held here so that the sockets are still open for the next worker at a handover, even if the actors have failed.
     _sockets: Arc<Sockets>,
 }
 
-/// Checks the keys of `[health]` together. Returns the address and the empty zone, if a DNS server is configured.
+/// Validates the DNS keys of `[health]`. Returns the listen address and an empty zone if a DNS server is configured.
 ///
-/// # Errors
-/// `HEALTH_DNS_INCOMPLETE` when only one of the two is set, or the zone cannot be made of its keys.
+/// # Errors Returns `HEALTH_DNS_INCOMPLETE` if only one of the address and the zone is set, or if the zone's keys are
+/// invalid.
 pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Failure> {
     let refused = |message: String, hint: &str| Failure::refused("HEALTH_DNS_INCOMPLETE", message).hint(hint);
     let (listen, name) = match (config.dns_listen, &config.dns_zone) {
@@ -86,11 +86,10 @@ pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Fail
     Ok(Some((listen, zone)))
 }
 
-/// Starts the DNS server, if it is configured. Without its address the node runs all the same, since its flows matter
-/// more.
+/// Starts the DNS server if it is configured. If the address is unavailable, the node runs without DNS, because its
+/// flows are more important.
 ///
-/// # Errors
-/// Those of [`check`].
+/// # Errors See [`check`].
 pub async fn serve(config: &config::Health, health: &Arc<Health>) -> Result<Option<DnsServer>, Failure> {
     let Some((listen, zone)) = check(config)? else { return Ok(None) };
     match DnsServer::of_node(listen, zone, Arc::clone(health)).await {
@@ -106,10 +105,9 @@ pub async fn serve(config: &config::Health, health: &Arc<Health>) -> Result<Opti
 }
 
 impl DnsServer {
-    /// Answers for `zone` on this address, over UDP and TCP.
+    /// Starts a standalone server for `zone` on this address, over UDP and TCP.
     ///
-    /// # Errors
-    /// When the address cannot be used, or the zone's name is none.
+    /// # Errors Fails if the address cannot be bound or the zone name is invalid.
     pub async fn start(
         listen: SocketAddr,
         zone: &str,
@@ -145,7 +143,7 @@ impl DnsServer {
         Ok(Self { address: sockets.address, supervisor, alone: None, _sockets: sockets })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
@@ -175,7 +173,7 @@ mod tests {
     #[tokio::test]
     async fn a_responder_that_fails_is_restarted_on_its_sockets_and_frees_them_at_its_end() {
         let steps = async {
-            // On an address of its own, no other test has the TCP port that belongs to the UDP port.
+            // Use a dedicated address, so that no other test can hold the TCP port that matches the UDP port.
             let server = DnsServer::start(([127, 0, 77, 53], 0).into(), "test", Vec::new).await.unwrap();
             let (address, client) = (server.address(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
             let responder = server.alone.as_ref().unwrap().0.registry().find::<Responder, ()>("root/dns").unwrap();

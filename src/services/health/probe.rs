@@ -1,12 +1,12 @@
-//! Probes servers as their clients would: by the same name, address and protocol, up to the first answer.
+//! Probes servers as their clients would, using the same name, address and protocol, up to the first response.
 //!
-//! | protocol | where |
+//! | Protocol | Implementation |
 //! |---|---|
-//! | TCP, TLS | here, by `system/dial.rs`, with the sessions in `probe/sessions.rs` |
+//! | TCP, TLS | This file, using `system/dial.rs`. TLS sessions are cached in `probe/sessions.rs`. |
 //! | QUIC | `probe/quic.rs` |
-//! | HTTP, with and without TLS | `probe/http.rs` |
-//! | PostgreSQL, MariaDB and MySQL | `probe/database.rs`, with the pauses between logins in `probe/quiet.rs` |
-//! | a relay of the cluster | `actors/src/health/prober.rs`, since only nodes have the certificates |
+//! | HTTP, HTTPS | `probe/http.rs` |
+//! | PostgreSQL, MariaDB, MySQL | `probe/database.rs`. The pauses between logins are in `probe/quiet.rs`. |
+//! | Postroad relay | `actors/src/health/prober.rs`, because only nodes have the required certificates. |
 
 mod database;
 mod http;
@@ -43,22 +43,22 @@ use self::{
     sessions::Sessions,
 };
 
-/// A probe leaves its timeout divided by this number unused. It has to end before its caller cancels it, to name the
-/// step that got no answer.
+/// A probe leaves its timeout divided by this number unused. It must finish before the caller cancels it, so that it
+/// can report which step timed out.
 const SPARE_DIVISOR: u32 = 20;
 
-/// The probes of this host.
+/// The real implementation of server probes.
 #[derive(Clone, Debug, Default)]
 pub struct SystemServerProbes {
     trust: Arc<TrustStore>,
     sessions: Arc<Sessions>,
     pauses: Arc<Pauses>,
-    /// The address that they come from, on a host with several: firewalls tell nodes by it.
+    /// The source address on a host with several addresses. Firewalls identify nodes by it.
     source: Option<IpAddr>,
 }
 
 impl SystemServerProbes {
-    /// Probes that come from the address of the node's other outgoing connections, where one is configured.
+    /// Creates probes that use the same source address as the node's other outgoing connections, if one is configured.
     pub fn new(outbound: IpAddr) -> Self {
         Self { source: Some(outbound).filter(|outbound| !outbound.is_unspecified()), ..Self::default() }
     }
@@ -70,13 +70,13 @@ impl ServerProbes for SystemServerProbes {
     }
 }
 
-/// Whether this host has a route to an address. One without IPv6, for example, knows nothing of such addresses.
+/// Whether this host has a route to an address. For example, a host without IPv6 cannot judge IPv6 addresses.
 fn has_route(source: Option<IpAddr>, address: SocketAddr) -> bool {
-    // Connecting over UDP sends nothing.
+    // Connecting a UDP socket sends nothing.
     UdpSocket::bind(dial::local_end(source, address)).and_then(|socket| socket.connect(address)).is_ok()
 }
 
-/// The steps of a probe so far.
+/// Tracks the current step of a probe and the durations of the finished steps.
 #[derive(Clone)]
 struct Steps {
     current: ProbeStep,
@@ -89,7 +89,7 @@ impl Steps {
         Self { current: ProbeStep::Name, began: Instant::now(), took_us: BTreeMap::new() }
     }
 
-    /// Ends the present step and begins the next one.
+    /// Finishes the current step and starts the next one.
     fn next(&mut self, step: ProbeStep) {
         self.took_us.insert(self.current, self.began.elapsed().as_micros() as u64);
         self.current = step;
@@ -103,14 +103,16 @@ impl Steps {
 }
 
 impl SystemServerProbes {
-    /// Probes each address of a server by itself, since blocking hits an address (MH-28). One answer is a success.
+    /// Probes each address of a server separately, because network blocking applies to individual addresses (MH-28).
+    /// The probe succeeds if any address responds.
     async fn probe_server(self, target: Target, within: Duration) -> Result<ProbeSuccess, ProbeError> {
         let steps = Steps::new();
         let resolved = timeout(within, dial::resolve(&target.address)).await;
         let resolved = resolved.unwrap_or_else(|_| Err(dial::NO_ANSWER.to_owned()));
         let addresses = resolved.map_err(|detail| ProbeError { step: ProbeStep::Name, detail })?;
         let left = within.saturating_sub(steps.began.elapsed());
-        // Nobody gets the addresses at which a node checks its own service.
+        // The addresses at which a node checks its own service are never given to clients, so they are not judged
+        // separately.
         if target.is_own || addresses.len() == 1 {
             return self.probe_at(&target, &addresses, steps, left).await;
         }
@@ -138,7 +140,7 @@ impl SystemServerProbes {
         }
         match outcomes.into_iter().find(|(address, _)| Some(address) == routed.first()) {
             Some((_, preferred)) => preferred,
-            // The attempt says why this host reaches none.
+            // No address has a route. Try anyway, to get an error that explains why.
             None => self.probe_at(&target, &addresses, steps, left).await,
         }
     }
@@ -161,7 +163,7 @@ impl SystemServerProbes {
         Err(ProbeError { step: steps.current, detail })
     }
 
-    /// Returns when the server's certificate ends, if it has shown one. An error is that of the present step.
+    /// Returns the expiry time of the server's certificate, if it presented one. An error belongs to the current step.
     async fn probe_once(
         &self,
         target: &Target,
@@ -210,7 +212,7 @@ impl SystemServerProbes {
         }
     }
 
-    /// Logs in to a database, unless that was refused lately.
+    /// Logs in to a database, unless a login was rejected recently.
     async fn database(
         &self,
         target: &Target,
@@ -244,7 +246,8 @@ impl SystemServerProbes {
         Ok(())
     }
 
-    /// Shakes hands with the server of this address and name, and returns when its certificate ends.
+    /// Performs the TLS handshake with the server of this address and name. Returns the stream and the certificate's
+    /// expiry time.
     async fn encrypt(
         &self,
         server: (&str, &str),

@@ -1,7 +1,8 @@
-//! The leader's care of the names of the ingress: it judges their addresses, and runs the operator's command for each.
+//! The leader's behavior for DNS failover. It judges the ingress addresses, and runs the operator's DNS command for
+//! each host name.
 //!
-//! Verdicts enter the log, and runs of the command do not. A new leader runs it for every name, which also completes
-//! whatever its predecessor has left undone.
+//! Verdicts are written to the Raft log, but runs of the command are not. A new leader runs the command for every name,
+//! which also completes any work that the previous leader left unfinished.
 
 use core::net::{IpAddr, SocketAddr};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,14 +27,14 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publisher {
     has_command: bool,
-    /// The term in which this node leads, and since when it does.
+    /// The term in which this node is the leader. `since` is when that term started.
     term: Option<u64>,
     since: MonotonicTime,
     agreed: Agreed,
-    /// The last report of each node in this term, with the time of its arrival.
+    /// The last report from each node in this term, with its arrival time.
     reports: BTreeMap<NodeId, (MonotonicTime, IngressReport)>,
     is_proposing: bool,
-    /// The name and the addresses with which the command runs now.
+    /// The name and addresses of the command that is currently running.
     running: Option<(String, BTreeSet<IpAddr>)>,
     /// The last run for each name in this term.
     runs: BTreeMap<String, Run>,
@@ -46,7 +47,8 @@ struct Run {
     error: Option<String>,
 }
 
-/// What the publisher needs of the agreed state. It is empty below format level 4, so that nothing is proposed.
+/// The part of the cluster state that the publisher needs. It is empty below format level 4, so that nothing is
+/// proposed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agreed {
     nodes: DnsNodes,
@@ -83,9 +85,9 @@ pub enum Effect {
     Propose {
         nodes: DnsNodes,
     },
-    /// Send [`Event::VoteTimer`] after the interval of the vote.
+    /// Send [`Event::VoteTimer`] after the vote interval.
     VoteLater,
-    /// Run the command, if a majority still follows this node in that term.
+    /// Run the command if a quorum confirms that this node is still the leader in `term`.
     RunCommand {
         term: u64,
         name: String,
@@ -115,10 +117,10 @@ impl postroad_core::behavior::Event for Event {
     }
 }
 
-/// What the probers of one address say.
+/// The votes on one address.
 #[derive(Clone, Copy, Default)]
 struct Votes {
-    /// Those that are not silent, whether or not they have an opinion.
+    /// The number of probers that are still reporting, whether or not they have an opinion.
     probers: usize,
     reaching: usize,
     missing: usize,
@@ -130,13 +132,13 @@ impl Publisher {
         Self { has_command, ..Self::default() }
     }
 
-    /// Whether the last run for the name had these addresses, and has succeeded.
+    /// Whether the last run for the name used these addresses and succeeded.
     #[must_use]
     pub fn has_published(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> bool {
         self.runs.get(name).is_some_and(|run| run.addresses == *addresses && run.error.is_none())
     }
 
-    /// The first name whose last run has failed, with the reason.
+    /// Returns the first name whose last run failed, with the reason.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.runs.iter().find_map(|(name, run)| Some(format!("{name}: {}", run.error.as_ref()?)))
@@ -155,7 +157,8 @@ impl Publisher {
         }
     }
 
-    /// A node that has not reported in this term gets as long for that as any other.
+    /// Whether a node has stopped reporting. If it has not reported in this term, the timeout counts from the start of
+    /// the term.
     fn is_silent(&self, node: NodeId, now: MonotonicTime) -> bool {
         let heard = self.reports.get(&node).map_or(self.since, |(at, _)| *at);
         now.duration_since(heard) >= REPORT_STALE
@@ -178,18 +181,18 @@ impl Publisher {
     }
 
     fn verdict(&self, node: NodeId, before: AddressState, votes: Votes, now: MonotonicTime) -> AddressState {
-        // A host that has only lost the control nodes still serves its clients.
+        // A host that has only lost contact with the control nodes still serves its clients.
         if votes.reaching > 0 && votes.missing <= Rules::default().outweigh * votes.reaching {
             return AddressState::Reached;
         }
         if self.is_silent(node, now) {
             return AddressState::Dead;
         }
-        // A change of leader brings nobody back (MH-22).
+        // A leader change must not restore an address (MH-22).
         if !self.reports.contains_key(&node) {
             return before;
         }
-        // Nobody could confirm that the last host works.
+        // The last remaining host has no prober that could confirm that it works.
         if votes.probers == 0 {
             return AddressState::Reached;
         }
@@ -199,7 +202,7 @@ impl Publisher {
         before
     }
 
-    /// The record of a node by its last report, before the vote.
+    /// Builds a node's record from its last report, before the vote is applied.
     fn described(&self, id: NodeId, serves_name: bool) -> DnsNode {
         let mut node = self.agreed.nodes.get(&id).cloned().unwrap_or_default();
         if let Some((_, report)) = self.reports.get(&id) {
@@ -243,10 +246,10 @@ impl Publisher {
         }
     }
 
-    /// Runs the command for the name that is due and has waited longest, so that one that fails holds up no other.
+    /// Runs the command for the due name that has waited longest, so that a failing name does not block the others.
     fn run_next(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(term) = self.term else { return };
-        // A run of the previous leader may last this long, and must not overwrite a newer list.
+        // A run by the previous leader may last this long, and it must not overwrite a newer list.
         let may_overlap = now.duration_since(self.since) < DNS_COMMAND_TIMEOUT;
         if !self.has_command || self.running.is_some() || may_overlap {
             return;

@@ -1,4 +1,5 @@
-//! The vote on each address of a server that has several, since blocking hits an address (MH-28).
+//! Votes separately on each address of a server that has several, because network blocking applies to individual
+//! addresses (MH-28).
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use crate::{
     vote::{self, Ballot, Count, Group, Judgement, Opinion, Subject, Verdict},
 };
 
-/// The vote on whole servers, from which that on their addresses goes on.
+/// The input of the per-address vote, which builds on the per-server vote.
 pub(super) struct AddressVote<'a> {
     pub(super) judge: &'a Judge,
     pub(super) now: MonotonicTime,
@@ -27,17 +28,17 @@ pub(super) struct AddressVote<'a> {
 
 type Accusers = Vec<(Group, Count)>;
 
-/// What the vote on addresses has found.
+/// The result of the per-address vote.
 #[derive(Default)]
 pub(super) struct AddressFindings {
-    /// The bad addresses of the servers that have some and no verdict.
+    /// The bad addresses of each server that has no verdict.
     bad: BTreeMap<Name, BadAddresses>,
     /// The servers that are unreachable, with the groups that miss one of their addresses.
     unreachable: Vec<(usize, Accusers)>,
 }
 
 impl AddressFindings {
-    /// Adds the verdicts to those on whole servers, and returns the bad addresses of the others.
+    /// Merges these verdicts into the per-server verdicts, and returns the bad addresses of the remaining servers.
     pub(super) fn amend(self, judgement: &mut Judgement) -> BTreeMap<Name, BadAddresses> {
         for (server, accusers) in self.unreachable {
             let finding = &mut judgement.findings[server];
@@ -78,7 +79,7 @@ impl AddressVote<'_> {
         let marked = record.mark.as_ref().map(|mark| mark.bad_addresses.clone());
         let before = marked.unwrap_or_else(|| self.behind_verdict(server, &heard));
         let reported = || heard.iter().flat_map(|(_, probes)| &probes.addresses);
-        // An address that the name has lost is forgotten. Silence does not show that (MH-22).
+        // Forget an address that the name no longer resolves to. A lack of reports is no evidence of that (MH-22).
         let is_known = heard.iter().any(|(_, probes)| probes.last.is_ok());
         let kept = before.keys().copied().filter(|_| !is_known);
         let all: BTreeSet<IpAddr> = reported().map(|(address, _)| *address).chain(kept).collect_set();
@@ -90,12 +91,13 @@ impl AddressVote<'_> {
         let bad = suspects.filter_map(accused).take(ADDRESSES_PER_SERVER_MAX).collect_map();
         let mut accusers: Accusers = bad.values().flatten().copied().collect();
         if self.judgement.findings[server].verdict.is_some() {
-            // A group that is silent upholds the verdict. The others stay on record for when it reports again.
+            // A group that has stopped reporting upholds the verdict. The other groups stay on record for when it
+            // reports again.
             accusers.retain(|(group, _)| self.subjects[server].accusers.contains(group));
             found.unreachable.push((server, accusers));
             return;
         }
-        // A prober that reaches the server and names no address may know one that is not among these.
+        // A prober that reaches the server but lists no addresses may be using an address that is not in this set.
         let is_complete = heard.iter().all(|(_, probes)| probes.last.is_err() || !probes.addresses.is_empty());
         let names = |groups: &Accusers| groups.iter().map(|(group, _)| self.numbers.group_name(*group)).collect();
         let bad: BadAddresses = if bad.len() < all.len() {
@@ -111,9 +113,9 @@ impl AddressVote<'_> {
         }
     }
 
-    /// Reconstructs the bad addresses behind a verdict, which records its groups but not which address each has missed.
-    /// Each group goes on accusing the addresses at which it fails now. So a new leader, which has seen no run of
-    /// failures yet, does not put the server back into service (MH-22).
+    /// Reconstructs the bad addresses behind a verdict, which records its groups but not the addresses that each group
+    /// missed. Each group keeps accusing the addresses that it currently fails to reach. This prevents a new leader,
+    /// which has not seen a run of failures yet, from returning the server to service (MH-22).
     fn behind_verdict(&self, server: usize, heard: &[(usize, &ProbeMemory)]) -> BadAddresses {
         let mut accused = BadAddresses::new();
         for group in &self.subjects[server].accusers {
@@ -126,8 +128,8 @@ impl AddressVote<'_> {
         accused
     }
 
-    /// The groups that accuse an address, or `None` if the address is good. The list is empty if the address is bad
-    /// only because a checker misses it, or because nobody reaches it.
+    /// Returns the groups that accuse an address, or `None` if the address is good. The list is empty if the address is
+    /// bad only because a checker misses it or because no prober reaches it.
     fn accusers(
         &self,
         server: usize,

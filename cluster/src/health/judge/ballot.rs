@@ -1,4 +1,5 @@
-//! The input of the vote: numbered probers and servers, each prober's opinions, and what is known of each server.
+//! Builds the input of the vote: indexes for probers and servers, each prober's opinions, and the known state of each
+//! server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +13,14 @@ use crate::{
     vote::{self, Ballot, Group, Judgement, Subject, Verdict},
 };
 
-/// The numbers under which the vote knows nodes, servers, zones and failure domains.
+/// The indexes by which the vote refers to nodes, servers, zones and failure domains.
 pub(super) struct Numbers<'a> {
     pub(super) servers: Vec<(&'a Name, &'a ServerRecord)>,
     pub(super) nodes: Vec<NodeId>,
     zones: Vec<&'a Name>,
-    /// The domains of the nodes, and then of the servers.
+    /// The failure domains of the nodes, followed by those of the servers.
     domains: Vec<&'a FailureDomain>,
-    /// How these domains belong together.
+    /// How these domains overlap.
     memberships: Vec<Membership>,
 }
 
@@ -49,7 +50,7 @@ impl<'a> Numbers<'a> {
         self.zones.binary_search(&zone).ok()
     }
 
-    /// A group by the name of its zone; nothing is everyone.
+    /// Returns the group for a zone name. `None` means all probers.
     pub(super) fn group(&self, zone: Option<&Name>) -> Option<Group> {
         match zone {
             Some(zone) => self.zone(zone).map(Group::Zone),
@@ -64,7 +65,7 @@ impl<'a> Numbers<'a> {
         }
     }
 
-    /// The same for people.
+    /// Converts the vote's result back to names, for display.
     pub(super) fn describe(&self, ballots: &[Ballot], judgement: &Judgement) -> LastVote {
         let mut last = LastVote::default();
         for (node, ballot) in self.nodes.iter().zip(ballots) {
@@ -86,7 +87,7 @@ impl<'a> Numbers<'a> {
 }
 
 impl Agreed {
-    /// How many independent probers each server has. With too few it is never found unreachable.
+    /// Counts the independent probers of each server. A server with too few can never be found unreachable.
     #[must_use]
     pub fn independent_probers(&self) -> BTreeMap<Name, usize> {
         let numbers = Numbers::new(self);
@@ -109,7 +110,7 @@ impl Agreed {
 impl Judge {
     pub(super) fn ballots(&self, turn: Turn, numbers: &Numbers<'_>) -> Vec<Ballot> {
         let place = |node: &NodeId| numbers.nodes.binary_search(node).ok();
-        // A service that is known to be down says nothing of the path to its host.
+        // A service that is known to be down gives no information about the network path to its host.
         let host = |(name, record): &(&Name, &ServerRecord)| {
             place(&record.spec.node?).filter(|_| self.is_healthy(name, record) != Some(false))
         };
@@ -117,7 +118,7 @@ impl Judge {
         let ballot = |(number, node): (usize, &NodeId)| {
             let memory = self.probers.get(node);
             let opinion = |(server, (name, record)): (usize, &(&Name, &ServerRecord))| {
-                // A node's check of its own service is a report and not a vote.
+                // A node's check of its own service is a self-report, not a vote.
                 let probes = memory?.probes.get(*name)?;
                 if record.spec.node == Some(*node) {
                     return None;
@@ -157,7 +158,7 @@ impl Judge {
                 zone: numbers.domains[place].zone.as_ref().and_then(|zone| numbers.zone(zone)),
                 is_checker: record.spec.checker,
                 is_healthy: self.is_healthy(name, record),
-                // A node that never reported in this term has been silent for all of it.
+                // A node that has not reported in this term has been silent since the term started.
                 silent_for: own.map(|own| now.duration_since(own.map_or(self.since, |own| own.heard))),
                 verdict: verdict.map(|verdict| verdict.verdict),
                 accusers: verdict
@@ -170,8 +171,8 @@ impl Judge {
         numbers.servers.iter().enumerate().map(subject).collect()
     }
 
-    /// What the server's own node reported last. An unavailable server stays so until a good report arrives, even
-    /// across a change of leader (MH-22).
+    /// Returns the last health report from the server's own node. An unavailable server stays unavailable until a
+    /// healthy report arrives, even across a leader change (MH-22).
     fn is_healthy(&self, name: &Name, record: &ServerRecord) -> Option<bool> {
         let probes = self.probes(record.spec.node?, name);
         let reported = probes.filter(|probes| probes.changed == record.changed).and_then(|probes| probes.is_healthy);

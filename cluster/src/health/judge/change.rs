@@ -1,4 +1,4 @@
-//! The results of a vote that must be committed: changed verdicts and marks.
+//! Determines which results of a vote must be committed, namely the verdicts and marks that changed.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +15,11 @@ use crate::{
     vote::{Doubt, Finding, Judgement, Opinion},
 };
 
-/// What differs from the agreed state.
+/// The differences between the vote and the cluster state.
 pub(super) struct News {
     /// The results to propose.
     pub(super) results: BTreeMap<Name, Judged>,
-    /// Whether further ones are held back.
+    /// Whether further results are being held back.
     pub(super) held: bool,
 }
 
@@ -29,8 +29,8 @@ fn is_reached(last: &LastVote, name: &Name) -> bool {
 }
 
 impl Judge {
-    /// The results of the vote that differ from the agreed state. New verdicts are held back for a while if more
-    /// servers seem about to fail, so that clients get one change of their routes and not one for each server.
+    /// Returns the vote results that differ from the cluster state. New verdicts are held back for a while if more
+    /// servers seem about to fail, so that clients see one route change instead of one per server.
     pub(super) fn news(
         &self,
         now: MonotonicTime,
@@ -88,7 +88,7 @@ impl Judge {
             && (begins || record.is_unreached())
     }
 
-    /// Whether some server has no verdict yet, and nobody reaches it any more.
+    /// Whether any server has no verdict yet but is no longer reached by any prober.
     fn is_any_failing(&self, numbers: &Numbers<'_>, judgement: &Judgement, last: &LastVote) -> bool {
         let is_failing = |((name, _), finding): (&(&Name, &ServerRecord), &Finding)| {
             let opinions = last.opinions.get(*name).map_or(0, BTreeMap::len);
@@ -97,8 +97,9 @@ impl Judge {
         numbers.servers.iter().zip(&judgement.findings).any(is_failing)
     }
 
-    /// The marked servers, each with the last time that its mark had a reason. A server is marked when a prober does
-    /// not always reach it but there is no verdict (MH-10, MH-14). A mark outlasts its reason for a while.
+    /// Returns the marked servers, each with the last time at which its mark was justified. A server is marked if it
+    /// has no verdict but some prober cannot reach it reliably (MH-10, MH-14). A mark persists for a while after its
+    /// cause is gone.
     pub(super) fn marks(
         &self,
         now: MonotonicTime,
@@ -118,7 +119,7 @@ impl Judge {
                 || finding.checkers_disagree
                 || self.is_unreached(name, record, finding, last)
                 || self.is_lossy(name, last, &sick);
-            // A new leader does not know when the reason of a mark has gone.
+            // A new leader does not know when the cause of a mark ended.
             let before = self.marked_at.get(*name).copied().or(record.mark.as_ref().map(|_| self.since));
             let before = if is_new { None } else { before };
             let at = if has_reason { Some(now) } else { before };
@@ -129,9 +130,11 @@ impl Judge {
         marks
     }
 
-    /// The probers whose failures are probably their own fault, and so mark no server (MH-12). These are the ones that
-    /// the vote has discarded as late or contradicted, and the ones that have trouble with half of their servers while
-    /// most probers reach those servers well.
+    /// Returns the probers whose failures are probably their own fault, and which therefore mark no server (MH-12).
+    /// These are:
+    ///
+    /// - probers that the vote discarded as late or contradicted
+    /// - probers that have trouble with half of their servers while most probers reach those servers reliably
     fn sick_probers(&self, numbers: &Numbers<'_>, judgement: &Judgement, last: &LastVote) -> BTreeSet<NodeId> {
         let discarded =
             judgement.discarded.iter().filter(|(_, doubt)| matches!(doubt, Doubt::Late | Doubt::Contradicted { .. }));
@@ -156,7 +159,7 @@ impl Judge {
         discarded.map(|(prober, _)| numbers.nodes[*prober]).chain(troubled.map(|(node, _)| *node)).collect_set()
     }
 
-    /// Whether the probes of a prober that reaches the server fail often.
+    /// Whether some prober reaches the server but loses many probes.
     fn is_lossy(&self, name: &Name, last: &LastVote, sick: &BTreeSet<NodeId>) -> bool {
         let mut opinions = last.opinions.get(name).into_iter().flatten();
         opinions.any(|(node, opinion)| {

@@ -1,4 +1,4 @@
-//! Why a server has its verdict or mark, as a sentence (MH-24, MH-25).
+//! Writes the sentence that explains a server's verdict or mark (MH-24, MH-25).
 
 use postroad_core::collect::StableSort;
 
@@ -14,7 +14,7 @@ use crate::{
     vote::{Count, Doubt, Finding, Group, Opinion, Verdict},
 };
 
-/// The votes about a server.
+/// Summarizes the votes on a server.
 pub(super) fn sentence(
     judge: &Judge,
     last: &LastVote,
@@ -108,13 +108,13 @@ pub fn describe(doubt: Doubt) -> String {
 }
 
 impl Judge {
-    /// What a node has last reported of its probes of a server.
+    /// Returns a node's last reported probes of a server.
     #[must_use]
     pub fn probes(&self, node: NodeId, server: &Name) -> Option<&ProbeMemory> {
         self.probers.get(&node)?.probes.get(server)
     }
 
-    /// The names of probers, with each error once behind all that have it.
+    /// Lists probers grouped by error, with each error shown once after its group.
     fn with_errors(&self, nodes: &[NodeId], server: &Name) -> String {
         let mut by_error = std::collections::BTreeMap::<String, Vec<String>>::new();
         for node in nodes {

@@ -1,4 +1,4 @@
-//! What the leader remembers of each prober's probes.
+//! The probe history that the leader keeps for each prober.
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,21 +19,21 @@ use crate::{
 /// What a node has reported.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProberMemory {
-    /// The start of the node that its probes are counted from.
+    /// Identifies the node's current start. Probe counts restart with each start.
     pub run: u64,
-    /// Whether its probes have begun late lately.
+    /// Whether its probes recently started late.
     pub is_late: bool,
-    /// When it has reported last.
+    /// The time of its last report.
     pub heard: MonotonicTime,
     /// Its probes of each server.
     #[serde(rename = "knocks")]
     pub probes: BTreeMap<Name, ProbeMemory>,
-    /// Whether it was asked to probe all of these, by the present state.
+    /// Whether the current cluster state assigns all of these servers to the node.
     pub was_asked: bool,
     /// The relays to which it has a session.
     #[serde(default, with = "Since::<3>")]
     pub sessions: BTreeSet<NodeId>,
-    /// As [`HealthReport::host`].
+    /// See [`HealthReport::host`].
     #[serde(default, with = "Since::<3>")]
     pub host: Option<HostFigures>,
 }
@@ -43,18 +43,18 @@ pub struct ProberMemory {
 pub struct ProbeMemory {
     /// The version of the server's specification.
     pub changed: Version,
-    /// Probes that the node had counted then.
+    /// The node's probe count in its last report.
     pub count: u64,
-    /// Whether each of the last ones was answered, and when this node heard of it, oldest first.
+    /// Whether each recent probe succeeded and when its result arrived, oldest first.
     pub recent: VecDeque<(bool, MonotonicTime)>,
-    /// What came of the last one.
+    /// The result of the last probe.
     pub last: Result<ProbeFigures, ProbeError>,
-    /// Since when all have failed.
+    /// When the current run of failures started.
     pub failing_since: Option<MonotonicTime>,
-    /// Whether the service runs, where it is the node's own.
+    /// Whether the service is up, if it is the node's own service.
     #[serde(rename = "is_well")]
     pub is_healthy: Option<bool>,
-    /// As [`ProbeReport::addresses`].
+    /// See [`ProbeReport::addresses`].
     #[serde(default, with = "Since::<3>")]
     pub addresses: BTreeMap<IpAddr, u16>,
 }
@@ -82,7 +82,7 @@ impl ProberMemory {
 
 impl ProbeMemory {
     fn after(known: Option<Self>, same_run: bool, now: MonotonicTime, report: ProbeReport) -> Self {
-        // This leader saw no probe before the first report, so only the newest counts.
+        // This leader has no history before the first report, so only the newest probe counts.
         let new = match &known {
             Some(known) => report.count.saturating_sub(if same_run { known.count } else { 0 }),
             None => 1,
@@ -103,7 +103,7 @@ impl ProbeMemory {
         Self { changed, count, recent, last, failing_since, is_healthy, addresses }
     }
 
-    /// The last probes as the vote takes them.
+    /// Returns the recent probes in the form that the vote uses.
     #[must_use]
     pub fn probes(&self, now: MonotonicTime) -> Vec<Probe> {
         let probe =
@@ -111,7 +111,7 @@ impl ProbeMemory {
         self.recent.iter().map(probe).collect()
     }
 
-    /// The same for one address of the server. All of them are probed at the same moments.
+    /// Returns the recent probes of one address of the server. All addresses are probed at the same times.
     pub(super) fn probes_at(&self, address: IpAddr, now: MonotonicTime) -> Option<Vec<Probe>> {
         let failed = self.addresses.get(&address)?;
         let mut probes = self.probes(now);
@@ -121,7 +121,7 @@ impl ProbeMemory {
         Some(probes)
     }
 
-    /// Whether many of them failed.
+    /// Whether the recent probes show a lossy path.
     #[must_use]
     pub fn is_lossy(&self) -> bool {
         is_lossy(self.recent.iter().map(|(answered, _)| *answered))

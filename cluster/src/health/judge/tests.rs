@@ -1,4 +1,4 @@
-//! A server that dies, fails with others, or is lost to one prober; and leaders that change meanwhile.
+//! Tests the judge with servers that die alone or together, servers that one prober cannot reach, and leader changes.
 
 use core::net::IpAddr;
 
@@ -32,7 +32,7 @@ struct Fleet {
     blocked: Vec<(u64, u8)>,
 }
 
-/// What is wrong: whether a probe from a node to a server fails, and which nodes are silent.
+/// Returns whether a probe from a node to a server fails.
 type Fails<'a> = &'a dyn Fn(u64, u64) -> bool;
 
 impl Fleet {
@@ -94,8 +94,8 @@ impl Fleet {
         effects
     }
 
-    /// Every node that is not silent probes every 15 s and reports at once; the leader votes, and what it proposes is
-    /// applied. Returns the servers whose verdict has changed, by the seconds since the beginning.
+    /// Runs the fleet. Every node that is not silent probes every 15 s and reports immediately. The leader votes, and
+    /// its proposals are applied. Returns the servers whose verdict changed, with the seconds since the start.
     fn run(&mut self, seconds: u64, fails: Fails<'_>, silent: &[u64]) -> Vec<(u64, Vec<String>)> {
         let nodes = self.judge.agreed.nodes.len() as u64;
         let (began, mut changes) = (self.now_s, Vec::new());
@@ -152,8 +152,8 @@ impl Fleet {
     }
 }
 
-// A dead server gets its verdict once, with its evidence, and comes back by itself.
-// MH-23, with `a_run_of_failures_is_a_claim_and_less_is_none`, `a_broken_pair_is_a_mark_that_lasts` and
+// A dead server gets one verdict with evidence, and is restored automatically. MH-23, with
+// `a_run_of_failures_is_a_claim_and_less_is_none`, `a_broken_pair_is_a_mark_that_lasts` and
 // `a_service_that_stops_is_unavailable_until_it_runs_again`.
 #[test]
 fn a_dead_server_is_hidden_and_returns() {
@@ -184,7 +184,7 @@ fn servers_that_fail_together_leave_the_routes_together() {
     assert_eq!(changes[0].1, ["s3", "s5", "s8"]);
 }
 
-// MH-14, MH-18: a broken pair marks the server that is not reached, and hides nobody.
+// MH-14, MH-18: a broken path between two nodes marks the unreached server but hides no server.
 #[test]
 fn a_broken_pair_is_a_mark_that_lasts() {
     let mut fleet = Fleet::new(4);
@@ -206,7 +206,7 @@ fn a_broken_pair_is_a_mark_that_lasts() {
     assert!(fleet.records.servers[&name("s4")].mark.is_none());
 }
 
-// Neither while it loses packets, nor while its losses are still among its last probes.
+// This holds both while it loses packets and while the losses are still in its recent history.
 #[test]
 fn a_prober_that_loses_most_of_its_probes_marks_nobody() {
     for (seed, percent) in (1..=8_u64).flat_map(|seed| [(seed, 80), (seed, 100)]) {
@@ -349,13 +349,13 @@ fn each_change_of_a_verdict_has_its_votes_and_those_that_were_discarded() {
     }
 }
 
-// Each change of marks is an entry of the log and a snapshot for every node.
+// Each change of marks costs a log entry and a new snapshot for every node.
 #[test]
 fn paths_that_fail_now_and_then_do_not_fill_the_log() {
     let mut fleet = Fleet::new(12);
     fleet.run(120, &|_, _| false, &[]);
     let before = fleet.entries;
-    // Each minute another node does not reach four servers, so that marks come and go all the time.
+    // Each minute, a different node fails to reach four servers, so marks change constantly.
     for minute in 0..60 {
         let fails = |from: u64, server: u64| from == 1 + minute % 12 && (server + minute).is_multiple_of(3);
         assert_eq!(fleet.run(60, &fails, &[]), []);
@@ -364,7 +364,7 @@ fn paths_that_fail_now_and_then_do_not_fill_the_log() {
     assert!((1..=60).contains(&entries), "{entries} entries in an hour");
 }
 
-// A new leader, or silence, changes no verdict.
+// Neither a new leader nor a lack of reports changes a verdict.
 #[test]
 fn a_new_leader_decides_nothing_before_it_has_heard_enough() {
     let mut fleet = Fleet::new(6);
@@ -398,7 +398,7 @@ fn nobody_speaks_about_servers_that_it_does_not_watch() {
     assert!(fleet.judge.probers.is_empty(), "it is no node");
     fleet.on(Event::Reported { from: NodeId(1), report: report("unknown"), sessions: BTreeSet::new() });
     assert!(fleet.judge.probers[&NodeId(1)].probes.is_empty());
-    // Only a server's own node says how its service is.
+    // Only a server's own node can report the state of its service.
     fleet.on(Event::Reported { from: NodeId(1), report: report("s2"), sessions: BTreeSet::new() });
     assert_eq!(fleet.run(10, &|_, _| false, &[1, 2, 3, 4, 5, 6]), []);
     fleet.on(Event::Reported { from: NodeId(2), report: report("s2"), sessions: BTreeSet::new() });

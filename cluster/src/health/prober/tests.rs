@@ -1,4 +1,4 @@
-//! When probes begin, what is reported of them, and when a node says that it is late.
+//! Tests probe scheduling, the prober's reports, and how a node detects that it is running late.
 
 use super::*;
 use crate::health::{server::ProbeSpec, view::ProbeStep};
@@ -23,7 +23,7 @@ fn on(prober: &mut Prober, at_ms: u64, event: Event) -> Vec<Effect> {
     effects
 }
 
-/// Runs until `end_ms`. Each probe takes 20 ms, or the whole timeout if it fails. Returns when each has begun.
+/// Runs until `end_ms`, and returns the start time of each probe. A probe takes 20 ms, or the full timeout if it fails.
 fn run(prober: &mut Prober, first: Vec<Effect>, end_ms: u64, answers: impl Fn(u64) -> bool) -> Vec<u64> {
     let (mut began, mut queue) = (Vec::new(), first.into_iter().map(|effect| (0, effect)).collect::<Vec<_>>());
     while let Some((at, effect)) = queue.pop() {

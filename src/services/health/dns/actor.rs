@@ -1,4 +1,4 @@
-//! The actor of the DNS responder: it publishes the zone, and owns the tasks that answer from it.
+//! The DNS responder's actor. It publishes the zone and owns the tasks that answer queries from it.
 
 use std::{
     collections::BTreeMap,
@@ -37,13 +37,13 @@ use super::{
 
 pub(super) const ID: &str = "dns";
 
-/// Look-ups take turns, so the last of a thousand may wait for minutes behind a slow resolver.
+/// Lookups are queued, so the last of a thousand may wait for minutes behind a slow resolver.
 const RESOLVE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Reads the present routes, and the names of the ingress.
+/// Reads the current routes and ingress host names.
 pub(super) type Source = Arc<dyn Fn() -> (BTreeMap<Name, Vec<RouteServer>>, NameLists) + Send + Sync>;
 
-/// The sockets outlast the actor's restarts, so queries wait in the kernel meanwhile.
+/// The sockets survive actor restarts, during which queries queue in the kernel.
 #[derive(Debug)]
 pub(super) struct Sockets {
     pub(super) address: SocketAddr,
@@ -146,13 +146,13 @@ impl EffectHandler<Responder> for Handler {
     }
 }
 
-/// The addresses by which clients reach a socket that listens on `listen`: where that is every address, those from which
-/// this host would reach others.
+/// Returns the addresses at which clients reach a socket bound to `listen`. For a wildcard address, these are the
+/// source addresses of this host's outgoing connections.
 pub(super) fn own_addresses(listen: IpAddr) -> Vec<IpAddr> {
     if !listen.is_unspecified() {
         return vec![listen];
     }
-    // Connecting over UDP sends nothing; these are addresses for documentation.
+    // Connecting a UDP socket sends nothing. The targets are addresses reserved for documentation.
     let towards = |from: IpAddr, far: IpAddr| {
         let socket = std::net::UdpSocket::bind((from, 0)).ok()?;
         socket.connect((far, 53)).ok()?;

@@ -1,4 +1,4 @@
-//! This host's part in the names of the ingress: its public addresses, and the operator's command.
+//! The host's side of DNS failover. It finds the host's public addresses and runs the operator's DNS command.
 
 use std::{
     collections::BTreeSet,
@@ -54,7 +54,8 @@ impl SystemDnsHost {
         if let Some(advertised) = &self.advertised
             && listen.is_unspecified()
         {
-            // While the resolver fails, the cluster keeps the last addresses, which is better than a part of them.
+            // Report nothing while the resolver fails. The cluster then keeps the previous addresses, which is better
+            // than a partial list.
             let Ok(found) = dial::resolve(advertised).await else { return Vec::new() };
             candidates.extend(found.iter().map(SocketAddr::ip));
         }
@@ -81,8 +82,8 @@ fn parse_addresses(text: &str) -> Result<Vec<IpAddr>, Failure> {
     Ok(addresses)
 }
 
-/// The first public address of each family that the ingress takes. A private one is never guessed, since it would replace
-/// the working records of a host behind NAT.
+/// Picks the first public address of each family that the ingress listens on. A private address is never picked,
+/// because it would replace the working records of a host behind NAT.
 fn choose_public(listen: IpAddr, candidates: &[IpAddr]) -> Vec<IpAddr> {
     let public = || candidates.iter().copied().filter(|ip| is_publishable(*ip) && !is_private(*ip));
     let mut chosen = Vec::from_iter(public().find(IpAddr::is_ipv4));

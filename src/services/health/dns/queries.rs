@@ -1,4 +1,5 @@
-//! Queries over UDP and TCP. They are answered from the published zone, and pass through no mailbox.
+//! Serves DNS queries over UDP and TCP. Queries are answered directly from the published zone, without passing through
+//! an actor's mailbox.
 
 use std::{
     collections::BTreeMap,
@@ -21,41 +22,44 @@ use tokio::{
 
 use super::zone::{Room, Zone};
 
-/// The most full answers per second over UDP, to all clients together. Resolvers ask for a name once in its TTL of 5 s,
-/// so this is enough for thousands of them. Beyond that, the senders are probably forged in order to flood others. Each
-/// further answer is as short as its question and sends the client to TCP, where nobody can forge an address.
+/// The maximum number of full UDP responses per second, across all clients. A resolver queries a name once per 5 s TTL,
+/// so this is enough for thousands of resolvers. A higher rate is probably an amplification attack with spoofed source
+/// addresses. Further responses are truncated to the size of the query, which sends the client to TCP, where addresses
+/// cannot be spoofed.
 const ANSWERS_PER_SECOND: u32 = 2_000;
 
-/// The part of these answers that one network gets, so that a single client does not send all others to TCP.
+/// The per-network share of that limit, so that a single client cannot force all others onto TCP.
 const ANSWERS_PER_NETWORK: u32 = 200;
 
-/// Clients over TCP at a time; more wait in the listener's backlog. Each has at most 64 KiB of request and answer.
+/// The maximum number of concurrent TCP clients. Further clients wait in the backlog. Each request and response is at
+/// most 64 KiB.
 const CLIENTS_MAX: usize = 64;
 
-/// The part of these places that one network gets; its further clients are turned away.
+/// The per-network share of that limit. Further clients from the network are disconnected.
 const CLIENTS_PER_NETWORK: usize = 16;
 
-/// How long a client over TCP may take for each question and its answer. Only a whole message starts it again (RFC 7766).
+/// The timeout for each query and response over TCP. Only a complete message resets it (RFC 7766).
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After this time a busy client's connection is closed after its next answer, so that it cannot lock others out.
+/// After this time, a busy connection is closed after its next response, so that it cannot starve other clients.
 const CLIENT_STAY_MAX: Duration = Duration::from_mins(2);
 
-/// The largest request over UDP that is read whole: a question has up to 300 bytes, and its options some more.
+/// The largest UDP request that is read completely. A question takes up to 300 bytes, plus some more for options.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
-/// The pause after an error of a socket, such as too many open files.
+/// The pause after a socket error, such as too many open files.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) type Current = Arc<Mutex<Arc<Zone>>>;
 
-/// Anybody can send a query. If one could fail the actor, a few would use up its restarts and stop the node.
+/// Answers a query and catches panics. Anyone can send a query, and if queries could crash the actor, a few of them
+/// would exhaust its restarts and stop the node.
 fn answer(current: &Current, request: &[u8], room: Room) -> Option<Vec<u8>> {
     let zone = Arc::clone(&lock(current));
     catch_unwind(|| zone.answer(request, room)).ok()?
 }
 
-/// One task: an answer takes microseconds, and the kernel's buffer holds the requests meanwhile.
+/// Serves UDP in a single task. A response takes microseconds, and the kernel buffers requests in the meantime.
 pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
     let mut request = vec![0; REQUEST_BYTES_MAX];
     let mut second = Instant::now();
@@ -84,7 +88,7 @@ pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
         };
         answered += u32::from(room == Room::Udp);
         if let Some(answer) = answer(&current, &request[..length], room) {
-            // A client without an answer asks again.
+            // If the response is lost, the client retries.
             let _ = socket.send_to(&answer, from).await;
         }
     }
@@ -93,7 +97,7 @@ pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
 pub(super) async fn answer_tcp(listener: &TcpListener, current: Current) {
     let places = Arc::new(Semaphore::new(CLIENTS_MAX));
     let mut by_network = BTreeMap::<IpAddr, Arc<Semaphore>>::new();
-    // Its clients end with this task.
+    // The client tasks are aborted when this task ends.
     let mut clients = JoinSet::new();
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         while clients.try_join_next().is_some() {}
@@ -106,7 +110,7 @@ pub(super) async fn answer_tcp(listener: &TcpListener, current: Current) {
                 let current = Arc::clone(&current);
                 clients.spawn(async move {
                     let _places = (place, of_network);
-                    // A client that leaves or is too slow is none of our errors.
+                    // A client that disconnects or is too slow is not an error.
                     let _ = answer_client(stream, current).await;
                 });
             }
@@ -118,7 +122,8 @@ pub(super) async fn answer_tcp(listener: &TcpListener, current: Current) {
     }
 }
 
-/// The network of a client, as far as one owner usually has it: a client may have all its addresses, and forge them.
+/// Returns the client's network, at the size that one owner typically controls. A client may use or spoof any address
+/// in it.
 fn network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() & (u32::MAX << 8)).into(),
@@ -135,7 +140,7 @@ async fn answer_client(mut stream: TcpStream, current: Current) -> io::Result<()
     Ok(())
 }
 
-/// Each message follows its length.
+/// Answers one request. Each message is prefixed with its length.
 async fn answer_request(stream: &mut TcpStream, current: &Current) -> io::Result<()> {
     let mut request = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut request).await?;

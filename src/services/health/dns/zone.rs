@@ -1,4 +1,4 @@
-//! The zone at one moment, and its answer to a request: a pure function.
+//! A snapshot of the DNS zone, and the pure function that answers a request from it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,64 +15,64 @@ use hickory_proto::{
 };
 use postroad_cluster::id::Name;
 
-/// How long an answer may be cached, in seconds. For that long, clients may still get a server that has left its
-/// routes.
+/// The TTL of all records in seconds. Clients may keep using a removed server for this long.
 const TTL: u32 = 5;
 
-/// The largest answer over UDP: it crosses every network in one piece, and is what resolvers have agreed on.
+/// The largest UDP response. This size avoids fragmentation on every network, and is the value that resolvers have
+/// agreed on.
 pub const UDP_BYTES_MAX: u16 = 1_232;
 
-/// The weights of servers in SRV records, by which clients share out their connections. A marked server gets a lower
-/// weight, and not a lower priority, which would give it no connections at all. A single prober can mark a server, and
-/// could then send all clients to another one.
+/// The SRV weights by which clients distribute their connections. A marked server gets a lower weight instead of a
+/// lower priority, which would give it no connections at all. A single prober can mark a server, and could then
+/// redirect all clients to another server.
 const PREFERRED: u16 = 10;
 const MARKED: u16 = 1;
 
-/// The name servers of the zone: as many as registries accept.
+/// The maximum number of name servers for the zone, which is the most that registries accept.
 const NAME_SERVERS_MAX: usize = 13;
 
-/// The room for an answer.
+/// The size limit of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// As much as a TCP message has.
+    /// The maximum size of a TCP message.
     Tcp,
-    /// As much as the client takes over UDP.
+    /// The size that the client accepts over UDP.
     Udp,
-    /// None but for the question, with the request to ask over TCP.
+    /// Only the question, with the truncation flag that tells the client to retry over TCP.
     Question,
 }
 
 /// A server of the zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Its addresses; none while its name has not been resolved yet.
+    /// Its addresses. Empty until its name has been resolved.
     pub addresses: Vec<IpAddr>,
     pub port: u16,
     /// Whether others are preferred to it.
     pub marked: bool,
 }
 
-/// What the zone has at one moment.
+/// A snapshot of the zone's contents.
 #[derive(Clone, Debug)]
 pub struct Zone {
     name: DnsName,
-    /// The addresses of this DNS server, which the zone's own name has.
+    /// The addresses of this DNS server, which are published at the zone apex.
     pub own: Vec<IpAddr>,
-    /// The names in its NS records; without any, its own name.
+    /// The names in the NS records. If this is empty, the zone's own name is used.
     name_servers: Vec<DnsName>,
     /// The servers of each route, the preferred ones first.
     pub routes: BTreeMap<Name, Vec<Name>>,
     /// All servers of these routes.
     pub servers: BTreeMap<Name, Server>,
-    /// Those of them that no prober reaches.
+    /// The servers that no prober reaches.
     pub unreached: BTreeSet<Name>,
-    /// The addresses of the host names of the ingress.
+    /// The addresses of the ingress host names.
     #[doc(hidden)]
     pub ingress: BTreeMap<String, BTreeSet<IpAddr>>,
 }
 
 impl Zone {
-    /// An empty zone; none if `name` is no DNS name.
+    /// Creates an empty zone. Returns `None` if `name` is not a valid DNS name.
     pub fn new(name: &str) -> Option<Self> {
         let mut name = DnsName::from_ascii(name).ok()?;
         name.set_fqdn(true);
@@ -88,10 +88,9 @@ impl Zone {
         })
     }
 
-    /// The same with NS records of these names, which commas separate.
+    /// Sets the zone's NS records from a comma-separated list of names.
     ///
-    /// # Errors
-    /// Why one of them cannot be used.
+    /// # Errors Returns the reason why a name cannot be used.
     pub fn served_by(mut self, names: &str) -> Result<Self, String> {
         for text in names.split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let name = DnsName::from_ascii(text).ok().filter(|name| !name.is_root() && text.parse::<IpAddr>().is_err());
@@ -114,7 +113,7 @@ impl Zone {
         if self.name_servers.is_empty() { std::slice::from_ref(&self.name) } else { &self.name_servers }
     }
 
-    /// The answer to a request; none to what is no request at all.
+    /// Returns the response to a request, or `None` if the input is not a DNS query.
     pub fn answer(&self, request: &[u8], room: Room) -> Option<Vec<u8>> {
         let Ok(request) = Message::from_vec(request) else {
             let Header { metadata, .. } = Header::read(&mut BinDecoder::new(request)).ok()?;
@@ -122,7 +121,7 @@ impl Zone {
             let error = Message::error_msg(metadata.id, metadata.op_code, ResponseCode::FormErr);
             return is_request.then(|| encode(&error, u16::MAX)).flatten();
         };
-        // Servers that answered answers would never stop.
+        // Never reply to a response, because two servers could loop forever.
         if request.metadata.message_type != MessageType::Query {
             return None;
         }
@@ -131,7 +130,7 @@ impl Zone {
         if let Some(asked) = &request.edns {
             let mut edns = Edns::new();
             edns.set_max_payload(UDP_BYTES_MAX);
-            // RFC 3225: it is copied, also where nothing is signed.
+            // RFC 3225 requires copying this bit even if the zone is unsigned.
             edns.set_dnssec_ok(asked.flags().dnssec_ok);
             response.set_edns(edns);
         }
@@ -183,12 +182,13 @@ impl Zone {
         }
     }
 
-    /// The zone's name as the ingress writes host names.
+    /// Returns the zone's name in the form that the ingress uses for host names.
     fn host_name(&self) -> String {
         self.name.to_ascii().trim_end_matches('.').to_ascii_lowercase()
     }
 
-    /// The records of a host name of the ingress. It lies within the zone, or is an alias of itself before the zone's name.
+    /// Returns the records of an ingress host name. The name is either inside the zone, or is queried as an alias with
+    /// the zone's name appended.
     fn find_ingress(&self, relative: &str) -> Result<Vec<RData>, ResponseCode> {
         let whole = format!("{relative}.{}", self.host_name());
         let names = [whole.as_str(), relative];
@@ -197,7 +197,7 @@ impl Zone {
         if let Some(addresses) = exact.or_else(|| names.iter().find_map(wildcard)) {
             return Ok(addresses.iter().copied().map(RData::from).collect());
         }
-        // Resolvers take NXDOMAIN to mean that nothing lies below a name either (RFC 8020).
+        // Resolvers take NXDOMAIN to mean that no subdomains exist either (RFC 8020).
         let is_parent =
             |known: &String| names.iter().any(|name| known.strip_suffix(*name).is_some_and(|rest| rest.ends_with('.')));
         if self.ingress.keys().any(is_parent) { Ok(Vec::new()) } else { Err(ResponseCode::NXDomain) }
@@ -208,7 +208,7 @@ impl Zone {
         match *labels {
             [] => {
                 let servers = self.name_servers().iter().map(|name| RData::NS(NS(name.clone())));
-                // Without other name servers, the zone's name must lead to this one.
+                // Without separate name servers, the zone's name must resolve to this server.
                 let own: Vec<IpAddr> = match self.ingress.get(&self.host_name()) {
                     Some(addresses) if !self.name_servers.is_empty() => addresses.iter().copied().collect(),
                     _ => self.own.clone(),
@@ -216,7 +216,7 @@ impl Zone {
                 let own = own.into_iter().map(RData::from);
                 Ok([self.authority()].into_iter().chain(servers).chain(own).collect())
             }
-            // It has names below it.
+            // This name exists because it has subdomains.
             ["_tcp"] => Ok(Vec::new()),
             [service, "_tcp"] => {
                 let route = service.strip_prefix('_').and_then(|route| route.parse::<Name>().ok());
@@ -237,12 +237,12 @@ impl Zone {
         };
         let addresses = |name: &Name| self.servers.get(name).map_or(&[][..], |server| &server.addresses[..]);
         let is_reached = |name: &Name| !self.unreached.contains(name);
-        // MH-27: unreached servers are left out and not listed last, because resolvers shuffle the records.
+        // MH-27: unreached servers are omitted instead of listed last, because resolvers shuffle records.
         let has_better = names.iter().any(|name| is_reached(name) && !addresses(name).is_empty());
         let served = names.iter().filter(|name| !has_better || is_reached(name)).flat_map(addresses);
         let mut seen = BTreeSet::new();
         let found: Vec<RData> = served.copied().filter(|address| seen.insert(*address)).map(RData::from).collect();
-        // Without an address the answer is SERVFAIL, since resolvers would cache an empty answer.
+        // Return SERVFAIL if there is no address, because resolvers would cache an empty response.
         if found.is_empty() { Err(ResponseCode::ServFail) } else { Ok(found) }
     }
 
@@ -253,14 +253,14 @@ impl Zone {
         Some(RData::SRV(SRV::new(0, weight, server.port, target)))
     }
 
-    /// Nobody copies the zone, so its version and times mean nothing but how long a missing name is remembered.
+    /// Returns the SOA record. The zone is never transferred, so only the negative caching TTL matters.
     fn authority(&self) -> RData {
         let contact = self.name.prepend_label("hostmaster").unwrap_or_else(|_| self.name.clone());
         RData::SOA(SOA::new(self.name_servers()[0].clone(), contact, 1, 3_600, 600, 86_400, TTL))
     }
 }
 
-/// Encodes as many records as there is room for; if some are left out, the answer says so.
+/// Encodes as many records as fit, and sets the truncation flag if any are omitted.
 fn encode(response: &Message, bytes_max: u16) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut encoder = BinEncoder::new(&mut bytes);

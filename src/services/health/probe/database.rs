@@ -1,5 +1,5 @@
-//! Probes whether a database server accepts sessions, without using an account. Nothing that is sent counts as a
-//! failure of this host, and [`Login`] says whether the server has logged the attempt.
+//! Checks whether a database server accepts sessions, without needing an account. The server does not count anything
+//! that is sent as a connection error of this host. [`Login`] says whether the server logged the attempt.
 
 use postroad_host::system::dial::plain;
 use tokio::{
@@ -7,35 +7,35 @@ use tokio::{
     net::TcpStream,
 };
 
-/// How a server that accepts sessions has answered a login.
+/// How a server that accepts sessions responded to a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Login {
-    /// It has let the probe in, or asked for a password. That leaves no line in its log.
+    /// It accepted the login or asked for a password. Neither is logged.
     Quiet,
     Refused,
 }
 
-/// PostgreSQL's request for encryption by GSSAPI: 8 bytes with this number. The server answers in one byte, and logs
-/// nothing when the connection is closed then. After the request for TLS it would log a failed handshake.
+/// PostgreSQL's 8-byte GSSAPI encryption request. The server replies with one byte, and logs nothing if the connection
+/// is then closed. After a TLS request, it would log a failed handshake.
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
 const NOT_POSTGRES: &str = "the answer is not PostgreSQL's";
 
-/// Messages that PostgreSQL may send before a session is ready: its settings are some twenty.
+/// The maximum number of messages before a session is ready. PostgreSQL sends about twenty settings.
 const MESSAGES_MAX: usize = 100;
 
-/// Asks a PostgreSQL server for encryption, which it answers also while it rejects sessions.
+/// Sends an encryption request, to which PostgreSQL responds even while it rejects sessions.
 pub(super) async fn postgres_answers(mut stream: TcpStream) -> Result<(), String> {
     stream.write_all(&GSS_REQUEST).await.map_err(|error| plain(&error))?;
     match stream.read_u8().await.map_err(|error| plain(&error))? {
-        // Yes, no, or an error, which an old server sends.
+        // Yes, no, or an error from an old server.
         b'G' | b'N' | b'E' => Ok(()),
         _ => Err(NOT_POSTGRES.to_owned()),
     }
 }
 
-/// Begins a session with a PostgreSQL server, as `pg_isready` does. A server that is starting, recovering or shutting
-/// down says so before it checks the account.
+/// Starts a PostgreSQL session, as `pg_isready` does. A server that is starting, recovering or shutting down reports
+/// that before it checks the account.
 pub(super) async fn postgres(mut stream: TcpStream) -> Result<Login, String> {
     const VERSION_3: &[u8] = &[0, 3, 0, 0];
     const TERMINATE: &[u8] = b"X\0\0\0\x04";
@@ -46,13 +46,15 @@ pub(super) async fn postgres(mut stream: TcpStream) -> Result<Login, String> {
         let kind = stream.read_u8().await.map_err(|error| plain(&error))?;
         let length = stream.read_u32().await.map_err(|error| plain(&error))? as usize;
         if !(4..=PACKET_BYTES_MAX).contains(&length) {
-            // A server that cannot start a process says so in the oldest protocol, which has no length.
+            // A server that cannot start a process reports the error in the oldest protocol version, which has no
+            // length field.
             return Err(if kind == b'E' { "it cannot start a session" } else { NOT_POSTGRES }.to_owned());
         }
         let mut body = vec![0; length - 4];
         stream.read_exact(&mut body).await.map_err(|error| plain(&error))?;
         match kind {
-            // It asks for a password. It logs nothing of a client that leaves now, as psql does to ask its user.
+            // The server asks for a password. It logs nothing if the client disconnects now, because psql does the same
+            // to prompt its user.
             b'R' if body != [0; 4] => return Ok(Login::Quiet),
             b'R' | b'S' | b'K' | b'N' => {}
             b'Z' => return stream.write_all(TERMINATE).await.map(|()| Login::Quiet).map_err(|error| plain(&error)),
@@ -73,35 +75,36 @@ pub(super) async fn postgres(mut stream: TcpStream) -> Result<Login, String> {
     Err(NOT_POSTGRES.to_owned())
 }
 
-/// The account of the logins. Where it exists, it has no password and is logged out at once.
+/// The account name for logins. If it exists without a password, the probe logs out immediately.
 const ACCOUNT: &[u8] = b"postroad";
 
-/// The largest packet that is read: greetings and errors have some hundred bytes.
+/// The largest packet that is read. Greetings and errors are a few hundred bytes.
 const PACKET_BYTES_MAX: usize = 4 << 10;
 
-/// The beginning of MySQL's error 3032.
+/// The first bytes of MySQL error 3032 (offline mode).
 const OFFLINE: [u8; 3] = [0xff, 0xd8, 0x0b];
 
-/// Packets that a server may send during a login; the longest one has five.
+/// The maximum number of server packets during a login. The longest exchange has five.
 const PACKETS_MAX: usize = 8;
 
-/// The capabilities of our login: the protocol since MySQL 4.1, passwords as hashes, and methods of authentication.
+/// The client capability flags: the MySQL 4.1 protocol, hashed passwords and authentication plugins.
 const CAPABILITIES: u32 = 0x0000_0200 | 0x0000_8000 | 0x0008_0000;
 
-/// Logs in to a MariaDB or MySQL server, which is expected to refuse. A server blocks a host after a hundred abandoned
-/// logins, so this function completes the login with whatever method the server asks for. The driver of the balancer's
-/// probes cannot be used: it abandons a login with an unknown method, and servers choose a random method for accounts
-/// that do not exist.
+/// Logs in to a MariaDB or MySQL server, which is expected to reject the login.
+///
+/// A server blocks a host after 100 abandoned logins, so this function completes the login with whichever method the
+/// server requests. The driver that the balancer's probes use is unsuitable, because it abandons a login with an
+/// unknown method, and servers choose a random method for nonexistent accounts.
 pub(super) async fn mysql(mut stream: TcpStream) -> Result<Login, String> {
     let (mut number, greeting) = packet(&mut stream).await?;
     match greeting.first() {
         Some(10) => {}
-        // It has too many connections, or refuses this host: it is there.
+        // The server has too many connections or rejects this host, but it is alive.
         Some(0xff) => return Ok(Login::Refused),
         _ => return Err("the greeting is not that of MariaDB or MySQL".to_owned()),
     }
     let mut answer = [&CAPABILITIES.to_le_bytes()[..], &(PACKET_BYTES_MAX as u32).to_le_bytes()].concat();
-    // The character set utf8mb4, and what is reserved.
+    // The utf8mb4 character set, followed by the reserved bytes.
     answer.push(45);
     answer.extend([0; 23]);
     // An empty password.
@@ -117,7 +120,7 @@ pub(super) async fn mysql(mut stream: TcpStream) -> Result<Login, String> {
                 const QUIT: u8 = 1;
                 return send(&mut stream, 0, &[QUIT]).await.map(|()| Login::Quiet);
             }
-            // A signature has a fixed length. All other methods take nothing for an empty password.
+            // A signature has a fixed length. All other methods accept an empty reply for an empty password.
             _ if said.starts_with(b"\xfeclient_ed25519") => answer = vec![0; 64],
             _ => answer = Vec::new(),
         }
@@ -125,7 +128,7 @@ pub(super) async fn mysql(mut stream: TcpStream) -> Result<Login, String> {
     Err("the login does not end".to_owned())
 }
 
-/// The next packet, with its number.
+/// Reads the next packet, and returns its sequence number and payload.
 async fn packet(stream: &mut TcpStream) -> Result<(u8, Vec<u8>), String> {
     let mut header = [0; 4];
     stream.read_exact(&mut header).await.map_err(|error| plain(&error))?;

@@ -1,4 +1,4 @@
-//! A request over HTTP/1.1, and whether its answer is the expected one.
+//! The HTTP probe. It sends one HTTP/1.1 request and checks the status and text of the response.
 
 use std::io::Read;
 
@@ -9,14 +9,14 @@ use postroad_cluster::health::{server::ProbeSpec, view::ProbeError};
 use postroad_host::system::http::USER_AGENT;
 use postroad_http::{Answer, Stream};
 
-/// As much of an answer is read, and as much is inflated, to find the expected text: more than the largest pages have, and
-/// each prober fetches it twice a minute.
+/// The limit for both reading and decompressing a response while searching for the expected text. It exceeds the
+/// largest typical pages, and each prober fetches the page twice a minute.
 const SEARCHED_BYTES_MAX: usize = 4 << 20;
 
-/// Clients take any other `Content-Encoding`, such as a misplaced `utf-8`, for none.
+/// The known compressions. Clients ignore any other `Content-Encoding`, such as a misplaced `utf-8`.
 const COMPRESSIONS: [&str; 5] = ["gzip", "deflate", "br", "zstd", "compress"];
 
-/// How the server appears in `Host`: without the port that clients leave out.
+/// Builds the `Host` header value, omitting the default port as clients do.
 pub(super) fn authority(name: &str, port: u16, usual: u16) -> String {
     let name = if name.contains(':') { format!("[{name}]") } else { name.to_owned() };
     if port == usual { name } else { format!("{name}:{port}") }
@@ -42,7 +42,8 @@ pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -
     search(answer, text).await.map_err(|why| format!("{}{}, but {why}", ProbeError::STATUS, status.as_u16()))
 }
 
-/// Reads an answer until it has the text. Some servers compress although nobody has asked for it; that is read whole first.
+/// Reads a response until the text is found. Some servers compress without being asked, and such a response is read
+/// completely first.
 async fn search(mut answer: Answer, text: &str) -> Result<(), String> {
     let has_text = |bytes: &[u8]| bytes.windows(text.len().max(1)).any(|part| part == text.as_bytes());
     let encoding = answer.headers().get(header::CONTENT_ENCODING);
@@ -52,7 +53,7 @@ async fn search(mut answer: Answer, text: &str) -> Result<(), String> {
     while body.len() < SEARCHED_BYTES_MAX
         && let Some(chunk) = answer.chunk().await.map_err(|error| format!("the answer breaks off: {error}"))?
     {
-        // What was searched before can only hold the beginning of the text.
+        // Rescan only the tail of the earlier data, where the text may start.
         let searched = body.len().saturating_sub(text.len());
         body.extend_from_slice(&chunk[..chunk.len().min(SEARCHED_BYTES_MAX - body.len())]);
         if encoding.is_none() && has_text(&body[searched..]) {
@@ -79,7 +80,7 @@ async fn search(mut answer: Answer, text: &str) -> Result<(), String> {
 }
 
 fn decoder<'a>(encoding: &str, body: &'a [u8]) -> Result<Box<dyn Read + 'a>, String> {
-    // RFC 1950. Some servers leave this header out, and browsers accept that.
+    // Detect the zlib header (RFC 1950). Some servers omit it, and browsers accept that.
     let has_header = matches!(body, [first, second, ..] if first % 16 == 8 && u16::from_be_bytes([*first, *second]).is_multiple_of(31));
     Ok(match encoding {
         "gzip" | "x-gzip" => Box::new(MultiGzDecoder::new(body)),
@@ -130,7 +131,7 @@ mod tests {
             tokio::spawn(async move {
                 assert!(server.read(&mut [0; 1_024]).await.unwrap() > 0);
                 let head = format!("HTTP/1.1 200 OK\r\nContent-Encoding: {encoding}\r\n\r\n");
-                // The client leaves once it has read enough.
+                // The client disconnects once it has read enough.
                 let _ = server.write_all(&[head.as_bytes(), &body].concat()).await;
             });
             let found =

@@ -1,4 +1,4 @@
-//! A handshake over QUIC.
+//! The QUIC probe, which completes a handshake and closes the connection.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -9,11 +9,11 @@ use std::{
 use postroad_host::system::dial::{self, tls::TlsClient};
 use quinn::{ClientConfig, Endpoint, VarInt, crypto::rustls::QuicClientConfig};
 
-/// The application protocol that is asked for where the operator has named none. QUIC has no handshake without one: a
-/// server that does not know it declines before it shows its certificate.
+/// The default ALPN protocol. A QUIC handshake requires one, and a server that does not support it rejects the
+/// handshake before presenting its certificate.
 pub(super) const HTTP_3: &str = "h3";
 
-/// Shakes hands with the server `name` at the first of the addresses that answers.
+/// Performs a handshake with the server `name` at the first address that responds.
 pub(super) async fn connect(
     tls: &TlsClient,
     name: &str,
@@ -30,7 +30,7 @@ pub(super) async fn connect(
             let connecting = endpoint.connect_with(config, address, name).map_err(|error| error.to_string())?;
             let unspoken = || "the server does not speak this application protocol (--alpn)".to_owned();
             let connection = connecting.await.map_err(|error| tls.quic_failure(&error, unspoken))?;
-            // Tasks of the endpoint send this, and end with it.
+            // The endpoint's background tasks send the close frame and then exit.
             connection.close(VarInt::from_u32(0), b"");
             Ok(())
         }

@@ -1,5 +1,5 @@
-//! Keeps probes out of the logs of databases. A server logs each login that it refuses, and log watchers ban hosts for that.
-//! So after a refusal, the next probes check only what leaves no trace.
+//! Keeps probes out of database logs. A server logs every rejected login, and log watchers ban hosts for those. After a
+//! rejection, the next probes therefore use only checks that leave no trace.
 
 use std::{
     collections::BTreeMap,
@@ -15,21 +15,22 @@ use postroad_runtime::locks::lock;
 use rustix::net::sockopt::{set_socket_linger, set_tcp_quickack};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Probes between two refused logins: with the usual interval there is one every five minutes.
+/// The number of quiet probes between two rejected logins. At the default interval, there is one login every five
+/// minutes.
 const QUIET_PROBES: u32 = 9;
 
-/// For how long the server certainly knows nothing of a half-open connection: half of the 200 ms that Linux waits before it
-/// sends the last packet of the handshake.
+/// How long the server process is certain not to see a half-open connection. This is half of the 200 ms for which Linux
+/// delays the final ACK of the handshake.
 const UNSEEN_FOR: Duration = Duration::from_millis(100);
 
-/// The servers that have refused the last login, by their addresses.
+/// The servers that rejected the last login, by address.
 #[derive(Debug, Default)]
 pub(super) struct Pauses(Mutex<BTreeMap<String, Pause>>);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pause {
     left: u32,
-    /// How long the connection of that login took.
+    /// How long it took to connect for that login.
     round_trip: Duration,
 }
 
@@ -40,7 +41,8 @@ impl Pause {
 }
 
 impl Pauses {
-    /// Takes a server's pause for one probe. Only a success puts it back, so that a login follows each failure.
+    /// Removes a server's pause for the duration of one probe. Only a success puts it back, so a failure is always
+    /// followed by a login.
     pub(super) fn take(&self, address: &str) -> Option<Pause> {
         let pause = lock(&self.0).remove(address)?;
         Some(Pause { left: pause.left.checked_sub(1)?, ..pause })
@@ -55,10 +57,11 @@ impl Pauses {
     }
 }
 
-/// Finds out whether a port listens, and resets the connection before the last packet of the handshake. So the server's
-/// program never gets it: MariaDB logs every connection that ends without a login, and blocks the host after a hundred.
+/// Checks whether a port is listening, and resets the connection before the final ACK of the handshake. The server
+/// process therefore never sees the connection. This matters because MariaDB logs every connection that ends without a
+/// login, and blocks the host after 100 of them.
 ///
-/// Returns the connection if this host was too slow for that. Then it needs a whole login.
+/// Returns the connection if this host was too slow to reset it in time. The caller must then perform a full login.
 pub(super) async fn half_open(
     source: Option<IpAddr>,
     addresses: &[SocketAddr],

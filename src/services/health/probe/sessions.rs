@@ -1,5 +1,5 @@
-//! TLS sessions that probes resume, as clients do. A full handshake carries about 5 KB of certificates, and ten probers
-//! make one with each server twice a minute. A resumed handshake is a quarter of that size.
+//! Caches TLS sessions so that probes can resume them, as clients do. A full handshake carries about 5 KB of
+//! certificates, and ten probers connect to each server twice a minute. A resumed handshake is a quarter of that size.
 
 use std::{
     collections::BTreeMap,
@@ -12,11 +12,11 @@ use postroad_host::system::dial::tls::{Encrypted, TlsClient, TrustStore};
 use postroad_runtime::locks::lock;
 use tokio::{io::AsyncReadExt, net::TcpStream, time::timeout};
 
-/// Handshakes with a server between two whole ones, which alone show its certificate: with the usual interval it is
-/// checked every five minutes.
+/// The number of resumed handshakes between two full handshakes. Only a full handshake shows the certificate, so at the
+/// default interval it is checked every five minutes.
 const RESUMED_MAX: u32 = 9;
 
-/// An address, with the server's name and the application protocol that is asked for there.
+/// The address, the server name and the ALPN protocol.
 type Key = (String, String, Option<String>);
 
 /// The last session with each server.
@@ -30,7 +30,8 @@ struct Session {
 }
 
 impl Sessions {
-    /// Encrypts a connection to the server `name` at `address`, and returns the client too, which knows the certificate.
+    /// Performs a TLS handshake with the server `name` at `address`. It also returns the TLS client, which knows the
+    /// certificate.
     pub(super) async fn encrypt(
         &self,
         trust: &TrustStore,
@@ -39,7 +40,7 @@ impl Sessions {
         stream: TcpStream,
     ) -> Result<(Encrypted, Arc<TlsClient>), String> {
         let key = (address.to_owned(), name.to_owned(), protocol.map(str::to_owned));
-        // It is put back only after a success, so that a whole handshake follows each failure.
+        // The session is put back only on success, so a failure is always followed by a full handshake.
         let known = lock(&self.0).remove(&key).filter(|session| session.resumed < RESUMED_MAX);
         let session = match known {
             Some(Session { client, resumed }) => Session { client, resumed: resumed + 1 },
@@ -56,8 +57,8 @@ impl Sessions {
     }
 }
 
-/// Reads the tickets for the next handshake, which a server sends once it has heard the end of this one. Nothing tells
-/// that they have come, so it waits as long as the handshake took.
+/// Reads the session tickets that a server sends after the handshake. Their arrival cannot be detected, so this waits
+/// for as long as the handshake took.
 pub(super) async fn read_tickets(mut stream: Encrypted, handshake: Duration) {
     let _ = timeout(handshake, stream.read(&mut [0])).await;
 }

@@ -1,4 +1,4 @@
-//! What the publisher agrees on, and when it runs the command.
+//! Tests the publisher's verdicts and when it runs the DNS command.
 
 use super::{
     AddressState::{Dead, Reached, Unreached},
