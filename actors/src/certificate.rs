@@ -1,8 +1,8 @@
-//! Certificates of the ingress, as a capability of a node: what the node shows and answers, and what the leader knows
-//! of all nodes. The service that speaks TLS builds on this.
+//! A node's certificate component. It tracks which certificates the node serves, answers ACME challenges, and on the
+//! leader collects the reports of all nodes. The ingress's TLS code builds on it.
 //!
-//! - `orderer`: the actor that orders them by ACME
-//! - [`status`]: the certificate of each name as people see it, and its problems
+//! - `orderer` is the actor that orders certificates with ACME.
+//! - [`status`] describes each name's certificate and its problems for operators.
 
 mod orderer;
 pub mod status;
@@ -45,11 +45,11 @@ use crate::{
 
 pub struct Certificates {
     node: Arc<NodeContext>,
-    /// On a control node that can reach authorities.
+    /// Set on a control node that has an ACME client.
     means: Option<Means>,
-    /// What this node's ingress shows.
+    /// The certificates that this node's ingress serves.
     shown: Mutex<CertificateReport>,
-    /// The last report of each node that serves a name, and when it came; on the control node that leads.
+    /// On the leader, the last report from each node that serves a name, with its arrival time.
     heard: Mutex<BTreeMap<NodeId, (MonotonicTime, CertificateReport)>>,
     news: Notify,
     report_soon: Arc<Notify>,
@@ -80,18 +80,18 @@ impl Certificates {
         })
     }
 
-    /// The answer to a request for this path of this host, if that is the challenge of the order under way.
+    /// Returns the challenge response if this host and path match the current order's challenge.
     pub fn answer(&self, host: &str, path: &str) -> Option<String> {
-        // Every request comes by here, and most need no look at the snapshot.
+        // This runs for every request, so avoid reading the snapshot when possible.
         path.starts_with(CHALLENGE_PATH).then(|| self.node.snapshot()?.content.certificates.answer(host, path))?
     }
 
-    /// What this node's ingress shows.
+    /// Returns the certificates that this node's ingress serves.
     pub fn shown(&self) -> CertificateReport {
         lock(&self.shown).clone()
     }
 
-    /// Notes what this node's ingress shows from now on.
+    /// Records the certificates that this node's ingress serves from now on.
     pub fn note_shown(&self, shown: CertificateReport) {
         let mut known = lock(&self.shown);
         let is_news = known.hosts != shown.hosts || known.unusable_files != shown.unusable_files;
@@ -101,12 +101,12 @@ impl Certificates {
         }
     }
 
-    /// Waits until, after this call, a node reports something else of its certificates than before.
+    /// Waits until a node reports a change in its certificates after this call.
     pub fn next_news(&self) -> Notified<'_> {
         self.news.notified()
     }
 
-    /// Decides by this state and by what the leader has heard lately.
+    /// Calls `decide` with this state and the recent reports.
     pub fn decide<T>(&self, state: &ClusterState, decide: impl FnOnce(&Situation<'_>) -> T) -> T {
         let now = self.node.now();
         let mut heard = lock(&self.heard);
@@ -130,7 +130,8 @@ impl Component for Certificates {
         })]
     }
 
-    /// Reports at once when the order has changed, because the leader waits to hear that this node has the challenge.
+    /// Reports immediately when the order changes, because the leader is waiting for confirmation that this node has
+    /// the challenge.
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
         let order = &after.content.certificates.order;
         if order.is_some() && before.is_none_or(|before| before.content.certificates.order != *order) {

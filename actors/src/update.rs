@@ -1,9 +1,9 @@
-//! Updates, as a capability of a node: the leader coordinates a run, and each node replaces its own program.
+//! The actors for rolling updates. The leader coordinates a run, and each node replaces its own binary.
 //!
-//! - `coordinator`: the leader's actor
-//! - `installer`: every node's actor
-//! - `restarts`: workers that keep ending
-//! - [`status`]: a run as people see it, and its problems
+//! - `coordinator` is the leader's actor.
+//! - `installer` is the actor on every node.
+//! - `restarts` reports workers that keep crashing.
+//! - [`status`] describes a run and its problems for operators.
 
 mod coordinator;
 mod installer;
@@ -39,18 +39,19 @@ use crate::{
     problem::ProblemCollector,
 };
 
-/// What the actors of updates share.
+/// State shared by the update actors.
 pub struct Updates {
     node: Arc<NodeContext>,
     /// The member of the Raft group, on control nodes.
     consensus: Option<Consensus>,
-    /// Nothing on a node that cannot install releases.
+    /// `None` on a node that cannot install releases.
     store: Option<Arc<dyn ReleaseStore>>,
     fetcher: Arc<dyn ArchiveFetcher>,
-    /// What the installer reports. Its published state may be older than the report that it asks for.
+    /// The installer's progress. It is kept here because the installer's published state may be older than the report
+    /// that it triggers.
     progress: Mutex<Option<(Version, Progress)>>,
     report_soon: Arc<Notify>,
-    /// As [`Installer::restart`].
+    /// See [`Installer::restart`].
     restart: Option<(Version, String)>,
 }
 
@@ -90,7 +91,7 @@ impl Component for Updates {
                 Ok((Coordinator::default(), CoordinatorHandler::new(Arc::clone(&node), consensus.clone())))
             }));
         }
-        // RP-47: a protected relay takes no order that touches its host.
+        // RP-47: a protected relay accepts no order that modifies its host.
         if let Some(store) = self.store.clone()
             && !self.node.settings.is_protected
         {

@@ -1,16 +1,19 @@
-//! Certificates of the host names that the ingress serves with TLS, and how they are ordered by ACME (RFC 8555).
+//! TLS certificates for the host names that the ingress serves, and how they are ordered with ACME (RFC 8555).
 //!
-//! The leader orders them, one at a time. An ingress node gets the challenge and the certificate of the names that it
-//! serves, and changes nothing. It never gets the account's key, which could obtain certificates for all names.
+//! In this module, an *authority* is an ACME certificate authority (CA), not the cluster's root CA.
 //!
-//! | what | where |
+//! The leader orders certificates one at a time. An ingress node receives only the challenges and certificates for the
+//! names that it serves, and cannot change the records. It never receives the account key, which could obtain
+//! certificates for all names.
+//!
+//! | Topic | Module |
 //! |---|---|
-//! | the authority, the order under way, and the certificate of each name | [`record`] |
-//! | how they change | `rules` |
-//! | what a node sees and reports | [`view`] |
-//! | which name is ordered next, and when | [`schedule`] |
-//! | the steps of an order | `orderer` |
-//! | every bound of it and its reason | [`limits`] |
+//! | The CA, the current order and each name's certificate | [`record`] |
+//! | Changes to those records | `rules` |
+//! | A node's view and report | [`view`] |
+//! | Which name is ordered next, and when | [`schedule`] |
+//! | The steps of an order | `orderer` |
+//! | Limits and their reasons | [`limits`] |
 
 use postroad_core::{level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
@@ -38,33 +41,33 @@ pub mod view;
 #[derive(Clone, Copy, Debug)]
 pub struct Certificate;
 
-/// What changes the certificates.
+/// A change to the certificate records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CertificateAction {
-    /// An operator agrees to the terms of an authority, and lets the cluster order from it.
+    /// An operator accepts the terms of a certificate authority (CA), and lets the cluster order from it.
     Enable(Authority),
-    /// Ends all contact with the authority. The certificates stay in use.
+    /// Stops all contact with the CA. Existing certificates stay in use.
     Disable,
-    /// Has a name ordered now, with a new key.
+    /// Orders a new certificate for a name immediately, with a new key.
     Renew { host: String },
-    /// Begins the cluster's only order. The entry's version identifies it.
+    /// Starts an order. The cluster runs only one at a time, and the log entry's version identifies it.
     Begin { host: String, by: NodeId },
-    /// What the node that runs an order has achieved. It is refused once that order has ended.
+    /// Records the progress of an order. This is rejected if the order has ended.
     Advance { order: Version, progress: Progress },
 }
 
-/// A step of an order, in their sequence.
+/// The steps of an order that the cluster records, in sequence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Progress {
     /// The key of a new account.
     Account(Sealed),
-    /// The authority has accepted the order, so its rate limits count it from now on.
+    /// The CA accepted the order, which counts toward its rate limits from now on.
     Accepted,
-    /// What the ingress nodes are to answer.
+    /// The challenge that the ingress nodes must answer.
     Challenge(Challenge),
     /// The private key and the chain, in PEM. This ends the order.
     Issued { sealed: Sealed, expires: WallTime },
-    /// This ends the order too.
+    /// The order failed. This also ends the order.
     Failed(OrderFailure),
 }
 
@@ -107,7 +110,7 @@ impl Capability for Certificate {
         rules::check(records)
     }
 
-    /// The order of a node that is removed times out.
+    /// Removal is always allowed. An order that the removed node was running times out.
     fn check_removal(_records: &CertificateRecords, _node: NodeId, _name: &Name) -> Result<(), Refusal> {
         Ok(())
     }

@@ -1,15 +1,15 @@
-//! Updates: one run replaces the program on every node, a few nodes at a time.
+//! Rolling updates. An update *run* replaces the binary on every node, a few nodes at a time.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | the run as the cluster has agreed on it | [`record`] |
-//! | how operators and the leader change it | `rules` |
-//! | a node's order, and what it reports | [`view`] |
-//! | what the leader knows of the fleet, and what may go out of service | [`fleet`] |
-//! | what a run would do | [`plan`] |
-//! | the leader's part | [`coordinator`] |
-//! | each node's part | [`installer`] |
-//! | every bound of it and its reason | [`limits`] |
+//! | The run's record in the cluster state | [`record`] |
+//! | Changes to the run by operators and the leader | `rules` |
+//! | A node's order and report | [`view`] |
+//! | The leader's view of the fleet, and which nodes may be taken out of service | [`fleet`] |
+//! | Planning a run | [`plan`] |
+//! | The leader's behavior | [`coordinator`] |
+//! | Each node's behavior | [`installer`] |
+//! | Limits and their reasons | [`limits`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,28 +39,29 @@ pub mod view;
 #[derive(Clone, Copy, Debug)]
 pub struct Update;
 
-/// What changes the run.
+/// A change to the update run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpdateAction {
-    /// Begins a run, in place of one that has stopped.
+    /// Starts a run, replacing a stopped run if there is one.
     Start {
         /// One archive for each architecture, all of one release.
         archives: Vec<Archive>,
         options: Options,
     },
-    /// Begins no further node.
+    /// Pauses the run, so that no further node starts its update.
     Pause,
-    /// Continues a run, with the nodes that failed or were skipped.
+    /// Resumes a run, including the nodes that failed or were skipped.
     Retry { skip: BTreeSet<NodeId>, force: bool },
     /// Ends a run, and leaves each node on the release that it runs.
     Abandon,
-    /// Takes every node that the run has changed back to its previous release.
+    /// Rolls back every node that the run changed to its previous release.
     Restore { force: bool },
-    /// Gives up the way back.
+    /// Confirms the update, which makes a rollback impossible.
     Confirm,
     /// The leader moves nodes to their next phase.
     Advance {
-        /// The run's last change as the leader saw it. A decision about an earlier state is dropped.
+        /// The version of the run that the leader based its decision on. The action is ignored if the run has changed
+        /// since.
         seen: Version,
         transitions: BTreeMap<NodeId, Transition>,
     },
@@ -107,7 +108,7 @@ impl Capability for Update {
         records.run.as_deref().map_or(Ok(()), rules::check)
     }
 
-    /// The run skips a node that is removed.
+    /// Removal is always allowed. The run skips a removed node.
     fn check_removal(_records: &UpdateRecords, _node: NodeId, _name: &Name) -> Result<(), Refusal> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The actor that orders certificates. It runs on every control node, and is idle where another one leads.
+//! The actor that orders certificates. It exists on every control node, but only the leader starts orders.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ type Me = Handle<Orderer>;
 const TIMER: u64 = 0;
 const DEADLINE: u64 = 1;
 
-/// What a control node orders with.
+/// The dependencies that a control node needs to order certificates.
 #[derive(Clone)]
 pub(super) struct Means {
     pub(super) consensus: Consensus,
@@ -38,13 +38,13 @@ pub(super) struct Means {
     pub(super) client: Arc<dyn AcmeClient>,
 }
 
-/// The secrets of the order under way. They are here so that no journal has them.
+/// The secrets of the current order. They are kept outside the behavior so that they never appear in a journal.
 #[derive(Default)]
 struct Secrets {
     order: Option<Box<dyn AcmeOrder>>,
     account: Option<SecretValue>,
     issued: Option<(SecretValue, WallTime)>,
-    /// The same, encrypted. The cluster knows a repeated proposal by it.
+    /// The encrypted form of `issued`. It is kept so that the cluster can recognize a retried proposal.
     sealed: Option<Sealed>,
 }
 
@@ -158,8 +158,8 @@ impl Means {
     }
 }
 
-/// What the orderer needs to know of this state. It is empty on a follower, unless the order under way is this node's:
-/// a node that has lost the lead finishes its order.
+/// Builds the orderer's view of this state. It is empty on a follower unless the current order belongs to this node,
+/// because a node that loses leadership still finishes its order.
 fn survey(certificates: &Certificates, state: &ClusterState, leads: bool) -> Survey {
     let order = state.certificates.order.as_deref();
     if !state.certificates.is_enabled || !leads && order.is_none_or(|order| order.by != certificates.node.me) {

@@ -1,4 +1,4 @@
-//! The certificate of each host name as people see it: where it comes from, when it ends, and what is wrong.
+//! Builds the certificate status of each host name for operators: its source, its expiry time and any problems.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +21,11 @@ use crate::{
     problem::{Kind, ProblemCollector, Severity, at_once, lasting, plural, some},
 };
 
-/// All names, on control nodes.
+/// The status of all names. It is available only on control nodes.
 #[derive(Default)]
 pub(crate) struct Summary {
     pub(crate) names: Vec<CertificateStatus>,
-    /// Each with its subject.
+    /// The problems, each with its subject.
     troubles: Vec<(String, Trouble)>,
 }
 
@@ -83,7 +83,7 @@ fn describe(
     let nodes: Vec<NodeCertificate> = nodes.collect();
     let records = situation.records;
     let obstacle = situation.obstacle(host);
-    // The failures of a name that is no longer ordered say nothing.
+    // Past failures are irrelevant for a name that is no longer ordered.
     let record = if matches!(obstacle, None | Some(Obstacle::Unreported)) { records.hosts.get(host) } else { None };
     let order = records.order.as_ref().filter(|order| order.host == host);
     let mut status = CertificateStatus {
@@ -104,7 +104,7 @@ fn describe(
     (status, trouble)
 }
 
-/// The worst that is wrong with a name. Having no certificate is expected until the first order has ended.
+/// Returns a name's most serious problem. A missing certificate is expected until the first order has finished.
 fn trouble(
     status: &CertificateStatus,
     shown: &[(String, Option<Shown>)],
@@ -138,7 +138,7 @@ fn trouble(
         match nodes(&ending) {
             Some(nodes) => (kind, format!("the certificate of {host} on {nodes} expires in {left}")),
             None if status.failures > 0 => {
-                // An order replaces no file.
+                // An order does not replace a file, so only ACME certificates count here.
                 let ordered = status.nodes.iter().filter(|node| node.source == Some(Source::Acme));
                 let left = ordered.filter_map(|node| node.expires).min().map_or(left, |end| time_left(end, now));
                 (kind, format!("the certificate of {host} expires in {left}"))
@@ -190,7 +190,8 @@ mod tests {
 
     const DAY: u64 = 86_400_000;
 
-    /// The problem and the hint of a name whose only node shows a certificate of the days 0 to 90, or none.
+    /// Returns the problem and hint for a name whose only node serves a certificate that is valid from day 0 to day 90,
+    /// or no certificate.
     fn found(host: &str, source: Source, day: u64, is_enabled: bool, error: Option<&str>) -> String {
         let validity = Validity { starts: WallTime(0), expires: WallTime(90 * DAY) };
         let shown = Shown { source, validity: matches!(source, Source::File | Source::Acme).then_some(validity) };

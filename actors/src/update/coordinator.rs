@@ -1,4 +1,5 @@
-//! The actor that leads a run. It runs on every control node, and is idle without a run or where another one leads.
+//! The actor that coordinates an update run. It exists on every control node, but is active only on the leader during a
+//! run.
 
 use std::{collections::BTreeMap, sync::Arc};
 

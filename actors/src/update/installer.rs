@@ -1,4 +1,4 @@
-//! The actor that prepares and installs a release on its node, when the node's snapshot orders that.
+//! The actor that prepares and installs a release on its node when the node's snapshot orders an update.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -48,7 +48,7 @@ async fn prepare(
     store.prepare(archive).await
 }
 
-/// Sends the actor the event that `work` ends with. The leader's time limits bound the wait.
+/// Runs `work` and sends the resulting event to the actor. The leader's timeouts limit the wait.
 fn finish(me: &Me, work: impl Future<Output = Event> + Send + 'static) {
     let back = me.clone();
     me.spawn(async move {

@@ -1,5 +1,5 @@
-//! Workers that keep ending. The supervisor replaces each at once, so hardly anything else shows it. The same goes
-//! for a host whose own program is older than its node's worker.
+//! Reports workers that keep crashing. The supervisor replaces each one immediately, so the crashes are otherwise hard
+//! to notice. It also reports a host whose own binary is older than its node's worker.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::{
     problem::{ProblemCollector, Severity, at_once, lasting},
 };
 
-/// Passes on what the supervisor says of this node's workers.
+/// Reports the supervisor's information about this node's workers.
 #[derive(Debug)]
 pub struct Workers {
     node: Arc<NodeContext>,
@@ -32,7 +32,7 @@ pub struct Workers {
 
 pub(crate) struct WorkersStatus {
     restarts: Option<Restarts>,
-    /// The path of the host's own program, if an update is over and has left that as it was.
+    /// The path of the host's own binary, if an update has finished without replacing it.
     outdated_program: Option<String>,
 }
 
@@ -76,7 +76,8 @@ impl Component for Workers {
             collector.add_own(lasting(Severity::AtRisk, "UPDATE_NODE_BEHIND"), subject, message, hint);
         }
         let own = &status.restarts;
-        // Where reports carry restarts, every control node says the same, so that a new leader opens no second alert.
+        // If reports include restarts, every control node raises the same problem, so that a new leader does not open a
+        // second alert.
         let is_shared = input.agreed.as_ref().is_some_and(|state| state.level >= Level(3));
         let others = input.reports.iter().filter(|(node, _)| **node != input.me);
         for (node, restarts) in others.map(|(node, report)| (*node, &report.updates.restarts)).chain([(input.me, own)])

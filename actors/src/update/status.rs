@@ -1,4 +1,4 @@
-//! A run as people see it, and its problems. Every control node says the same.
+//! Builds the status of an update run and its problems for operators. Every control node reports the same status.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ pub fn run(state: &ClusterState) -> Option<RunStatus> {
     })
 }
 
-/// Adds what the nodes run. Nobody changes a run that has stopped, so its record does not know who has gone back since.
+/// Adds the version that each node currently runs. A stopped run is no longer updated, so its record does not show
+/// which nodes have rolled back since.
 #[doc(hidden)]
 pub fn add_releases(run: &mut RunStatus, reports: &BTreeMap<NodeId, FleetReport>) {
     for node in &mut run.nodes {

@@ -1,9 +1,11 @@
-//! How a control node orders certificates: when it begins an order, and when it ends one that nobody runs.
+//! The behavior that orders certificates on a control node. It decides when to start an order, and when to abandon an
+//! order that no node is running.
 //!
-//! Nothing here has a key, not even an encrypted one. Those stay with the actor, and a [`Task`] only says what to do
-//! with them.
+//! This module never holds a key, not even an encrypted one. Keys stay in the actor, and a [`Task`] only says what to
+//! do with them.
 //!
-//! - `run`: the steps of one order; `setback`: why a step has failed
+//! - `run` has the steps of one order.
+//! - `setback` describes why a step failed.
 
 mod run;
 mod setback;
@@ -30,7 +32,7 @@ use crate::{
     refusal::Refusal,
 };
 
-/// The longest wait without a look at the wall clock, which may jump.
+/// The longest wait before the wall clock is checked again, because that clock may jump.
 const WAIT_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,16 +42,16 @@ pub struct Orderer {
     /// The version of the state that `survey` was made from.
     version: Version,
     phase: Phase,
-    /// The number of the only call whose result counts.
+    /// The number of the current call. Results of other calls are ignored.
     call: u64,
-    /// The order whose end this node has recorded last. A survey may still show it.
+    /// The last order whose end this node recorded. A survey may still show it.
     ended: Option<Version>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Phase {
     Idle,
-    /// The cluster has not recorded a step.
+    /// Waiting, because the cluster failed to record a step.
     Paused,
     Beginning {
         host: String,
@@ -58,20 +60,20 @@ enum Phase {
     Running(Box<Run>),
 }
 
-/// What matters of the agreed state and of the nodes' reports. It is empty on a node that has nothing to do.
+/// The relevant parts of the cluster state and the nodes' reports. It is empty on a node that has nothing to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
     pub leads: bool,
     pub agenda: Agenda,
-    /// How many nodes answer the challenge of the order under way.
+    /// The number of nodes that are ready to answer the current order's challenge.
     pub confirmed: usize,
-    /// The names of those that may not yet.
+    /// The names of the nodes that may not be ready yet.
     pub silent: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// `version` and `time` are those of the agreed state.
+    /// `version` and `time` come from the cluster state.
     Surveyed {
         version: Version,
         time: WallTime,
@@ -81,7 +83,7 @@ pub enum Event {
         call: u64,
         answer: Answer,
     },
-    /// `retry_after` is how long the authority has asked to be left alone.
+    /// `retry_after` is the delay that the CA requested.
     Failed {
         call: u64,
         setback: Setback,
@@ -95,26 +97,26 @@ pub enum Event {
 pub enum Effect {
     /// Send a survey, even if nothing has changed.
     Survey,
-    /// Have the cluster record that this node begins an order.
+    /// Record in the cluster state that this node is starting an order.
     Begin {
         call: u64,
         host: String,
     },
-    /// Do this, and give up the call before it.
+    /// Perform this task, and cancel the previous call.
     Call {
         call: u64,
         order: Version,
         task: Task,
     },
-    /// Give up the last call and the deadline, and forget the order's keys.
+    /// Cancel the last call and the deadline, and discard the order's keys.
     Close,
-    /// It replaces the timer before it.
+    /// Set the timer, replacing the previous one.
     SetTimer(Duration),
     SetDeadline(MonotonicTime),
     Log(Notice),
 }
 
-/// What an operator reads in the node's log.
+/// A message for the node's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
     Issued { host: String },
@@ -150,7 +152,7 @@ impl Orderer {
         Self { me, survey: Survey::default(), version: Version(0), phase: Phase::Idle, call: 0, ended: None }
     }
 
-    /// Decides what a node without an order does.
+    /// Decides what to do next while this node has no order.
     fn plan(&mut self, turn: Turn, time: WallTime, effects: &mut Vec<Effect>) {
         let agenda = &self.survey.agenda;
         if !self.survey.leads || agenda.order.as_ref().is_some_and(|order| Some(order.id) == self.ended) {
@@ -215,7 +217,7 @@ impl Behavior for Orderer {
                 return effects.push(Effect::Survey);
             }
             (Phase::Beginning { host, at }, Event::Answered { answer: Answer::Recorded(order), .. }) => {
-                // The deadline counts from before the log entry, so this node gives up before another may take over.
+                // The deadline counts from before the log entry, so this node aborts before another node may take over.
                 effects.push(Effect::SetDeadline(at.saturating_add(ORDER_TIMEOUT)));
                 let run = Run::new(order, host.clone(), *at);
                 let next = run.surveyed(self.version, &self.survey);

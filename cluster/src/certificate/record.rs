@@ -1,4 +1,5 @@
-//! What the cluster has agreed on of certificates.
+//! The certificate records in the cluster state: the ACME certificate authority (CA), the current order, and each
+//! name's certificate and retry state.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,20 +18,20 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateRecords {
-    /// The authority that an operator has chosen last.
+    /// The CA that an operator chose most recently.
     pub authority: Option<Authority>,
     /// Whether the cluster may contact it.
     pub is_enabled: bool,
-    /// The private key of the account there.
+    /// The private key of the ACME account.
     pub account: Option<Sealed>,
-    /// Whether the next order is to deactivate that account, and create another.
+    /// Whether the next order must deactivate that account and create a new one.
     pub is_account_outdated: bool,
-    /// The order under way.
+    /// The order in progress.
     pub order: Option<Box<Order>>,
-    /// When an order has last failed. All names pause after that.
+    /// When an order last failed. Orders for all names pause after a failure.
     pub failed_at: WallTime,
-    /// The names that were ordered. A name that nobody serves any more stays while its certificate is valid, so that
-    /// serving it again needs no new one.
+    /// The names that have been ordered. A name that is no longer served is kept while its certificate is valid, so
+    /// that serving it again needs no new certificate.
     pub hosts: BTreeMap<String, HostRecord>,
 }
 
@@ -40,7 +41,7 @@ impl Message for CertificateRecords {
 }
 
 impl CertificateRecords {
-    /// The authority, if the cluster may contact it.
+    /// Returns the CA if the cluster may contact it.
     #[must_use]
     pub fn enabled(&self) -> Option<&Authority> {
         if self.is_enabled { self.authority.as_ref() } else { None }
@@ -51,7 +52,7 @@ impl CertificateRecords {
         self.account.iter().chain(self.hosts.values().filter_map(|host| Some(&host.issued.as_ref()?.sealed)))
     }
 
-    /// When a name is to be ordered next, which may be in the past.
+    /// Returns when the next order for a name is due, which may be in the past.
     #[must_use]
     pub fn due(&self, host: &str) -> WallTime {
         let record = self.hosts.get(host);
@@ -66,7 +67,8 @@ impl CertificateRecords {
         self.order = None;
     }
 
-    /// Follows the cluster's time back to `now`. A pause that began in the future would otherwise last until then.
+    /// Handles the cluster's time being reset back to `now`. Otherwise a pause that started in the future would last
+    /// until that time.
     pub(crate) fn reset_time(&mut self, now: WallTime) {
         self.failed_at = self.failed_at.min(now);
         for record in self.hosts.values_mut() {
@@ -78,29 +80,29 @@ impl CertificateRecords {
     }
 }
 
-/// An authority that speaks ACME.
+/// An ACME certificate authority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
     /// The URL of its directory.
     pub directory: String,
-    /// The certificates by which its server is checked, in DER. Without any, those of the host apply.
+    /// The DER root certificates for verifying the CA's server. If this is empty, the host's trust store is used.
     pub roots: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// The entry that began it.
+    /// The log entry that started the order.
     pub id: Version,
     pub host: String,
     /// The control node that runs it.
     pub by: NodeId,
     pub began: WallTime,
-    /// Whether the authority has accepted it.
+    /// Whether the CA has accepted it.
     pub is_accepted: bool,
     pub challenge: Option<Challenge>,
 }
 
-/// An HTTP-01 challenge (RFC 8555, 8.3). It is no secret: whoever asks gets the answer.
+/// An HTTP-01 challenge (RFC 8555, 8.3). It is not secret, because the ingress gives the response to anyone who asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
     pub token: String,
@@ -111,14 +113,14 @@ pub struct Challenge {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRecord {
     pub issued: Option<Issued>,
-    /// Whether the certificate is to be replaced before its time.
+    /// Whether the certificate must be replaced early.
     pub is_outdated: bool,
     /// The orders that have failed since the last success.
     pub failures: u32,
-    /// Those of them that rate limits count.
+    /// How many of those failures count toward the CA's rate limits.
     pub counted_failures: u32,
     pub last_error: Option<(FailureCause, String)>,
-    /// No order for the name begins before this time.
+    /// No order for the name starts before this time.
     pub retry_at: WallTime,
 }
 
@@ -128,7 +130,7 @@ impl HostRecord {
         current.map_or(WallTime(0), |issued| issued.validity.renewal()).max(self.retry_at)
     }
 
-    /// Makes an order for the name due at once.
+    /// Makes an order for the name due immediately.
     pub(crate) const fn replace_now(&mut self) {
         self.is_outdated = true;
         self.retry_at = WallTime(0);
@@ -143,7 +145,7 @@ impl HostRecord {
         self.failures = self.failures.saturating_add(1);
         self.counted_failures = self.counted_failures.saturating_add(u32::from(failure.is_counted));
         let (count, first, longest) = if failure.is_counted {
-            // A short-lived certificate gets about ten attempts before it ends.
+            // A short-lived certificate gets about ten attempts before it expires.
             let valid = self.issued.as_ref().map(|issued| issued.validity).filter(|validity| validity.expires > now);
             let longest = valid.map_or(COUNTED_RETRY_MAX, |validity| validity.lifetime() / 24);
             (self.counted_failures, COUNTED_RETRY_MIN, longest.clamp(UNCOUNTED_RETRY_MAX, COUNTED_RETRY_MAX))
@@ -155,12 +157,12 @@ impl HostRecord {
     }
 }
 
-/// A certificate that the authority has issued.
+/// An issued certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issued {
     /// The private key and the chain, in PEM.
     pub sealed: Sealed,
-    /// From the time at which the cluster got it, since authorities date certificates back.
+    /// The validity period. It starts when the cluster received the certificate, because CAs backdate certificates.
     pub validity: Validity,
     /// The nodes that have served the name since then, and so may have the key.
     pub readers: BTreeSet<NodeId>,
@@ -177,14 +179,14 @@ impl Validity {
         self.expires.since(self.starts)
     }
 
-    /// When the next certificate is ordered.
+    /// Returns when the certificate is due for renewal.
     #[must_use]
     pub fn renewal(self) -> WallTime {
         let lifetime = self.lifetime();
         self.expires.before(if lifetime < SHORT_LIFETIME { lifetime / 2 } else { lifetime / 3 })
     }
 
-    /// When the cluster orders a successor, if this is a file that nobody has replaced.
+    /// Returns when the cluster orders a replacement, if this certificate is a file that has not been renewed.
     #[must_use]
     pub fn takeover(self) -> WallTime {
         self.expires.before((self.lifetime() / 4).min(FILE_TAKEOVER_MAX))
@@ -201,30 +203,30 @@ impl Validity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderFailure {
     pub cause: FailureCause,
-    /// For people. It may be the authority's words.
+    /// A human-readable reason, which may quote the CA.
     pub reason: String,
-    /// Whether the authority's rate limits may count the attempt: it has refused the order, or accepted it.
+    /// Whether the attempt may count toward the CA's rate limits, because the CA accepted or rejected the order.
     pub is_counted: bool,
-    /// How long the authority has asked the cluster to wait.
+    /// How long the CA asked the cluster to wait.
     pub retry_after: Duration,
 }
 
-/// Where an operator has to look after a failed order.
+/// The category of a failed order, which tells the operator where to look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureCause {
-    /// The authority is unreachable or out of service, or its answers are unusable.
+    /// The CA is unreachable or out of service, or its responses are unusable.
     Authority,
-    /// The authority has not found the answer to its challenge at the name's address.
+    /// The CA could not fetch the challenge response from the name's address.
     Validation,
     RateLimit,
-    /// The authority refuses the name or the account.
+    /// The CA rejects the name or the account.
     Refusal,
     /// A node of the cluster has failed.
     Cluster,
 }
 
 impl FailureCause {
-    /// The next step, as a sentence without a full stop.
+    /// Returns the recommended next step, as a sentence without a final period.
     #[must_use]
     pub const fn hint(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! How operators and the leader change the certificates.
+//! Validates and applies the certificate actions of operators and the leader.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use crate::{
 
 const SEE_LIST: &str = "See every name and its certificate: postroad certificate list";
 
-/// Steps of orders are shown by `certificate list`, and would only crowd the audit.
+/// The steps of an order are not audited. `certificate list` shows them, and they would only clutter the audit log.
 const UNAUDITED: Applied = Applied::Changed { audit: None };
 
 pub(super) fn enable(records: &mut CertificateRecords, authority: Authority) -> Result<Applied, Refusal> {
@@ -30,7 +30,7 @@ pub(super) fn enable(records: &mut CertificateRecords, authority: Authority) -> 
     if records.enabled() == Some(&authority) {
         return Ok(Applied::Unchanged);
     }
-    // The certificates of a staging authority must not outlive the change to the real one.
+    // Certificates from a staging CA must be replaced after switching to the production CA.
     let is_other = records.authority.as_ref().is_some_and(|known| known.directory != authority.directory);
     for record in records.hosts.values_mut() {
         record.forget_failures();
@@ -49,7 +49,7 @@ pub(super) fn enable(records: &mut CertificateRecords, authority: Authority) -> 
 
 fn check_authority(Authority { directory, roots }: &Authority) -> Result<(), Refusal> {
     let server = directory.strip_prefix("https://").and_then(|rest| rest.split('/').next()).unwrap_or_default();
-    // The URL is shown to everybody, so it must hold no password.
+    // The URL is visible to everyone, so it must not contain a password.
     let is_plain = directory.bytes().all(|byte| byte.is_ascii_graphic()) && !server.contains('@');
     if server.is_empty() || !is_plain || directory.len() > DIRECTORY_BYTES_MAX {
         return Err(Refusal::new(
@@ -75,7 +75,7 @@ pub(super) fn disable(records: &mut CertificateRecords) -> Applied {
 }
 
 impl Obstacle {
-    /// The refusal to order a certificate for this name.
+    /// Returns the error that explains why no certificate is ordered for this name.
     #[must_use]
     pub fn refusal(self, host: &str) -> Refusal {
         let (reason, hint) = self.explain();
@@ -170,7 +170,7 @@ pub(super) fn challenge(
     challenge: Challenge,
 ) -> Result<Applied, Refusal> {
     let (order, _) = running(records, order)?;
-    // The ingress sends both to whoever asks, so the authority must not be able to put markup into them.
+    // The ingress serves both values to anyone, so the CA must not be able to inject markup into them.
     let is_base64url = |text: &str| {
         (1..=CHALLENGE_TOKEN_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
@@ -189,7 +189,7 @@ pub(super) fn issued(
     sealed: Sealed,
     expires: WallTime,
 ) -> Result<Applied, Refusal> {
-    // A command that is sent again after a lost answer gets the same answer.
+    // This is idempotent, so a retry after a lost reply succeeds.
     if records.sealed().any(|known| known.key == sealed.key) {
         return Ok(Applied::Unchanged);
     }

@@ -1,4 +1,4 @@
-//! What the leader does next: which name it orders and when, and why it orders none for a name.
+//! Decides which name the leader orders a certificate for next and when, and explains why a name cannot be ordered.
 
 use core::{net::IpAddr, time::Duration};
 use std::collections::BTreeMap;
@@ -16,25 +16,25 @@ use crate::{
     id::{NodeId, Version},
 };
 
-/// What the decisions are made from.
+/// The input of the scheduling decisions.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
     pub records: &'a CertificateRecords,
     pub hosts: &'a SecureHosts,
-    /// The reports of the nodes that are present.
+    /// The reports of the nodes that are currently reporting.
     pub reports: &'a BTreeMap<NodeId, CertificateReport>,
     pub now: WallTime,
 }
 
-/// What a leader does that runs no order.
+/// The next action of a leader that is not running an order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing until something changes, or until this time.
+    /// Wait until something changes, or until this time.
     Wait(Option<WallTime>),
     Order {
         host: String,
     },
-    /// It ends an order that nobody runs any more.
+    /// Abandon an order that no node is running any more.
     Abandon {
         order: Version,
         failure: OrderFailure,
@@ -44,31 +44,31 @@ pub enum Step {
 /// Why the cluster orders no certificate for a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// Only a DNS challenge proves a wildcard.
+    /// A wildcard can only be validated with a DNS challenge.
     Wildcard,
     /// It is an IP address.
     Address,
     Disabled,
-    /// No node that serves it reports.
+    /// None of the nodes that serve the name is reporting.
     Unreported,
-    /// Each of those nodes has a file for it, or accepts no TLS.
+    /// Each of those nodes has a certificate file for the name, or accepts no TLS.
     Unneeded,
-    /// Each node that lacks a certificate has an unusable file, which may be the one for this name.
+    /// Each node without a certificate has an unusable file, which may be meant for this name.
     UnusableFile,
     /// None of those nodes accepts HTTP without TLS.
     NoPlainListener,
-    /// The cluster has as many certificates as it may have.
+    /// The cluster has reached its certificate limit.
     Full,
 }
 
 impl Obstacle {
-    /// The obstacle that lies in the name itself.
+    /// Returns the obstacle that follows from the name alone.
     #[must_use]
     pub fn of_name(host: &str) -> Option<Self> {
         if host.starts_with('*') { Some(Self::Wildcard) } else { host.parse::<IpAddr>().ok().map(|_| Self::Address) }
     }
 
-    /// The reason, and the next step.
+    /// Returns the reason and the recommended next step.
     #[must_use]
     pub const fn explain(self) -> (&'static str, &'static str) {
         match self {
@@ -108,7 +108,7 @@ impl Obstacle {
 }
 
 impl<'a> Situation<'a> {
-    /// The reports of the nodes that serve a name. What any other node says of the name counts for nothing.
+    /// Returns the reports of the nodes that serve a name. What other nodes report about the name is ignored.
     fn serving(&self, host: &str) -> impl Iterator<Item = &'a CertificateReport> + use<'a> {
         let reports = self.reports;
         self.hosts.get(host).into_iter().flat_map(|served| &served.nodes).filter_map(move |node| reports.get(node))
@@ -132,7 +132,7 @@ impl<'a> Situation<'a> {
             Source::File => shown.validity.is_some_and(|validity| validity.takeover() <= self.now),
             Source::Proxy | Source::NoListener => false,
         };
-        // An order would publish the name, and give its clients a certificate of another authority.
+        // An order would make the name public, and would give its clients a certificate from a different CA.
         let may_have_file = |report: &CertificateReport| {
             report.hosts.get(host).is_none_or(|shown| {
                 !needs(&shown) || shown.source == Source::Missing && !report.unusable_files.is_empty()
@@ -156,7 +156,7 @@ impl<'a> Situation<'a> {
         })
     }
 
-    /// What the leader `me` does while it runs no order.
+    /// Returns the next action of the leader `me` while it is not running an order.
     #[must_use]
     pub fn next(&self, me: NodeId) -> Step {
         self.agenda().step(me, self.now)
@@ -169,21 +169,21 @@ impl<'a> Situation<'a> {
             return Agenda { order: self.records.order.clone(), ..Agenda::default() };
         }
         let wanted = self.hosts.keys().filter(|host| self.obstacle(host).is_none());
-        // The name that has waited longest, so that a failing one starves no other.
+        // Pick the name that has waited longest, so that a failing name does not starve the others.
         let waiting_since = |host: &&String| self.records.hosts.get(*host).map(HostRecord::due);
         let next = wanted.min_by_key(waiting_since).map(|host| (host.clone(), self.records.due(host)));
         Agenda { order: None, next, takeover: self.next_takeover() }
     }
 
-    /// How many of the nodes that serve a name answer the challenge of this order, and how many may not yet. A node
-    /// without a report is among those: it may only be late, and the authority may choose it.
+    /// Counts the nodes serving a name that are ready to answer this order's challenge, and those that may not be. A
+    /// node without a report is in the second group, because it may merely be late and the CA may still query it.
     #[must_use]
     pub fn answering(&self, host: &str, order: Version) -> (usize, usize) {
         let ready = self.serving(host).filter(|report| report.accepts_plain && report.answers == Some(order)).count();
         (ready, self.silent(host, order).len())
     }
 
-    /// The nodes that may not answer that challenge yet.
+    /// Returns the nodes that may not be ready to answer that challenge.
     #[doc(hidden)]
     #[must_use]
     pub fn silent(&self, host: &str, order: Version) -> Vec<NodeId> {
@@ -194,11 +194,11 @@ impl<'a> Situation<'a> {
     }
 }
 
-/// What is to be done for all names, in a size that does not depend on their number.
+/// The pending work for all names, in a size that does not depend on the number of names.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agenda {
-    /// The order under way. Nothing else is planned beside it.
+    /// The order in progress. Nothing else is planned while it runs.
     pub order: Option<Box<Order>>,
     /// The name that is ordered next, and when.
     pub next: Option<(String, WallTime)>,
@@ -215,9 +215,10 @@ impl Agenda {
         }
     }
 
-    /// Decides about an order that is in the state but does not run here. That of another node is abandoned when its
-    /// lease ends. An order of this node is from before its restart, and one from the future is from before a reset of
-    /// the time, so both are abandoned at once.
+    /// Handles an order that is in the cluster state but is not running on this node.
+    ///
+    /// Another node's order is abandoned when its lease expires. An order of this node predates a restart, and an order
+    /// from the future predates a clock reset, so both are abandoned immediately.
     fn take_over(order: &Order, me: NodeId, now: WallTime) -> Step {
         let ends = order.began.after(ORDER_LEASE);
         let ends = match crate::mutation::order_fault() {

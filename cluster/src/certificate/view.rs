@@ -1,4 +1,4 @@
-//! What a node gets for the host names that it serves with TLS, and what it reports of them.
+//! The certificates and ACME challenge in a node's snapshot, and the node's report on the certificates that it serves.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::record::{CertificateRecords, Challenge, Order, Validity};
 use crate::{id::Version, sealed::Sealed};
 
-/// Where an authority asks for the answer to a challenge (RFC 8555, 8.3).
+/// The path prefix at which a CA requests the challenge response (RFC 8555, 8.3).
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateView {
     /// The hosts of the node's `https://` addresses, each with the key and the chain that the cluster has for it.
     pub hosts: BTreeMap<String, Option<Sealed>>,
-    /// The order under way, once it has a challenge for one of those hosts.
+    /// The order in progress, once it has a challenge for one of those hosts.
     pub order: Option<Box<Order>>,
 }
 
@@ -40,7 +40,7 @@ impl CertificateView {
         self.hosts.values().flatten()
     }
 
-    /// The answer to a request for this path of this host, if that is the challenge under way.
+    /// Returns the challenge response if this host and path match the current challenge.
     #[must_use]
     pub fn answer(&self, host: &str, path: &str) -> Option<String> {
         let order = self.order.as_ref().filter(|order| order.host.eq_ignore_ascii_case(host))?;
@@ -51,11 +51,11 @@ impl CertificateView {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
-    /// What the node shows to the clients of each host in its view.
+    /// The certificate that the node serves for each host in its view.
     pub hosts: BTreeMap<String, Shown>,
-    /// Whether it is set up to accept HTTP without TLS, by which challenges come.
+    /// Whether the node accepts plain HTTP, over which challenges arrive.
     pub accepts_plain: bool,
-    /// The order whose challenge it answers.
+    /// The order whose challenge the node is ready to answer.
     pub answers: Option<Version>,
     /// Why some of its certificate files cannot be used.
     pub unusable_files: Vec<String>,
@@ -66,11 +66,11 @@ impl Message for CertificateReport {
     const SINCE: Level = Level(2);
 }
 
-/// The certificate that a node shows for one host name.
+/// The certificate that a node serves for one host name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
     pub source: Source,
-    /// Nothing without a certificate for the name.
+    /// `None` if there is no certificate for the name.
     pub validity: Option<Validity>,
 }
 
@@ -91,7 +91,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The word that people read.
+    /// Returns the display name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

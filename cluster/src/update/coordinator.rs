@@ -1,6 +1,7 @@
-//! The leader's part in a run: it compares the run with what the nodes report, and proposes what comes next.
+//! The leader's behavior during an update run. It compares the run with the nodes' reports and proposes the next steps.
 //!
-//! The log has the whole run, so a new leader continues where the last one stopped. No timer runs without a run.
+//! The entire run is stored in the Raft log, so a new leader continues where the previous leader stopped. No timer is
+//! active unless there is a run.
 
 use core::time::Duration;
 
@@ -17,12 +18,12 @@ mod decision;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Coordinator {
-    /// The term in which this node leads.
+    /// The term in which this node is the leader.
     pub term: Option<u64>,
     pub leads_since: MonotonicTime,
     /// Whether there is a run with work to do.
     pub is_active: bool,
-    /// Whether a survey, a proposal or a timer is under way.
+    /// Whether a survey, proposal or timer is pending.
     pub is_busy: bool,
 }
 
@@ -34,12 +35,12 @@ pub enum Event {
     StateChanged {
         is_active: bool,
     },
-    /// The answer to [`Effect::Survey`]: the run and the fleet at the same moment.
+    /// The reply to [`Effect::Survey`], with a consistent snapshot of the run and the fleet.
     Surveyed {
         run: Option<Box<Run>>,
         fleet: Box<Fleet>,
     },
-    /// A proposal or the transfer of leadership has ended, however it went.
+    /// A proposal or leadership transfer finished, successfully or not.
     Done,
     SurveyTimer,
 }
@@ -54,7 +55,7 @@ pub enum Effect {
     Propose {
         action: UpdateAction,
     },
-    /// Have another control node lead, so that this one can be replaced.
+    /// Transfer leadership to another control node, so that this node can be updated.
     StepDown,
 }
 

@@ -1,4 +1,5 @@
-//! What the leader knows of the fleet when it decides on a run, and whether the cluster can do without a node.
+//! The leader's view of the fleet during an update, and the rules for whether a node can safely be taken out of
+//! service.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,17 +22,17 @@ use crate::{
 pub struct Fleet {
     pub members: BTreeMap<NodeId, Member>,
     pub leader: Option<NodeId>,
-    /// The voting control nodes, each with whether it answers the leader and has the log.
+    /// The voting control nodes, each with whether it responds to the leader and is caught up with the log.
     pub control_voters: BTreeMap<NodeId, bool>,
-    /// The leases of the workloads that are to run.
+    /// The leases of the workloads that should be running.
     pub leases: BTreeMap<Name, Lease>,
 }
 
-/// The kinds of nodes, in the order in which they are replaced.
+/// The kinds of nodes, in update order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// A relay off the control nodes.
+    /// A relay that is not a control node.
     Relay,
     Node,
     /// A control node with its local relay.
@@ -58,7 +59,7 @@ pub struct Member {
     pub drain: Option<DrainState>,
     /// Whether it accepts HTTP requests for a workload.
     pub has_ingress: bool,
-    /// Its last report, unless that is too old.
+    /// Its last report, unless that report is stale.
     pub seen: Option<Seen>,
 }
 
@@ -67,7 +68,7 @@ pub enum DrainState {
     Moving,
     /// Nothing is left on the relay.
     Over,
-    /// The time has run out, and the audit says what the relay has disconnected.
+    /// The drain timed out. The audit log lists what the relay disconnected.
     Cut,
 }
 
@@ -76,7 +77,7 @@ pub struct Seen {
     /// The version of the node's snapshot.
     pub snapshot: Version,
     pub update: UpdateReport,
-    /// The relays that the node has tried, each with whether it reached them.
+    /// The relays that the node has dialed, each with whether it is connected.
     pub reaches: BTreeMap<NodeId, bool>,
     /// The relays that carry its flows.
     pub uses: BTreeSet<NodeId>,
@@ -85,7 +86,7 @@ pub struct Seen {
     /// How long ago the report arrived.
     #[serde(default, with = "Since::<3>")]
     pub age: Duration,
-    /// Each relay that carries its flows, with the node at their other end.
+    /// Pairs of a relay that carries this node's flows and the peer at the other end of those flows.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub peers: BTreeSet<(NodeId, NodeId)>,
@@ -93,7 +94,7 @@ pub struct Seen {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Each voter, with whether it votes now.
+    /// Each voter, with whether it is currently voting.
     pub voters: BTreeMap<NodeId, bool>,
     pub candidates: Vec<NodeId>,
     pub holder: Option<NodeId>,
@@ -114,7 +115,7 @@ impl Member {
         (*reported == attempt).then_some(progress)
     }
 
-    /// Why its worker was restarted, if that was less than `within` ago.
+    /// Returns why its worker was restarted, if that happened less than `within` ago.
     pub(super) fn restart(&self, within: Duration) -> Option<&str> {
         let seen = self.seen.as_ref()?;
         let restarts = seen.update.restarts.as_ref()?;
@@ -129,7 +130,8 @@ impl Member {
         self.seen.as_ref().is_some_and(|seen| seen.snapshot >= entry)
     }
 
-    /// Why a node that reports would refuse a release, as a clause about the node. The node itself checks again.
+    /// Returns why a reporting node would reject a release, as a clause about the node. The node repeats these checks
+    /// itself.
     pub(super) fn obstacle(&self, target: &Target) -> Option<Refusal> {
         let by_hand = |found| Some(Refusal::new(code::UPDATE_INVALID, found, "Upgrade it on its own host"));
         if self.seen.as_ref().is_some_and(|seen| seen.is_protected) {
@@ -164,32 +166,32 @@ impl Fleet {
         self.members.iter().filter(|(_, member)| member.seen.is_some()).map(|(node, member)| (*node, member))
     }
 
-    /// The members in the order of their turns. The leader is last, so that leadership changes only once.
+    /// Returns the members in update order. The leader is last, so that leadership changes only once.
     pub(super) fn in_order(&self) -> Vec<(NodeId, &Member)> {
         let mut members: Vec<_> = self.members.iter().map(|(node, member)| (*node, member)).collect();
         members.stable_sort_by_key(|(node, member)| (member.kind, self.leader == Some(*node)));
         members
     }
 
-    /// Whether the control nodes keep a majority without this one, if all others answer.
+    /// Whether the control nodes keep quorum without this node, assuming that all others respond.
     pub(super) fn keeps_majority_without(&self, node: NodeId) -> bool {
         !self.control_voters.contains_key(&node) || self.control_voters.len() > 2
     }
 
-    /// Whether a node leads and has a successor.
+    /// Whether a node is the leader and another voter can take over.
     pub(super) fn must_step_down(&self, node: NodeId) -> bool {
         self.leader == Some(node) && self.control_voters.len() > 1
     }
 
-    /// Why a relay or control node may not go out of service now (RP-45). The run does not wait for an absent candidate
-    /// of a lease for which `is_skipped` holds, but it always waits for voters.
+    /// Returns why a relay or control node must not be taken out of service now (RP-45). The run does not wait for an
+    /// absent lease candidate for which `is_skipped` is true, but it always waits for voters.
     pub(super) fn hold(&self, node: NodeId, is_skipped: impl Fn(NodeId) -> bool) -> Option<String> {
         let others_missing = |voters: &BTreeMap<NodeId, bool>| -> Vec<NodeId> {
             voters.iter().filter(|(other, votes)| **other != node && !**votes).map(|(other, _)| *other).collect()
         };
         let voters = self.control_voters.len();
         let missing = others_missing(&self.control_voters);
-        // One or two control nodes lose their majority in any case, and only for the moment of the handover.
+        // A cluster with one or two control nodes loses quorum regardless, but only during the handover.
         if self.control_voters.contains_key(&node) && !missing.is_empty() && voters - 1 - missing.len() <= voters / 2 {
             let missing = self.names(missing);
             return Some(format!("the control nodes would lose their majority; waiting for {missing} to answer"));
@@ -209,8 +211,8 @@ impl Fleet {
         })
     }
 
-    /// Why a relay is replaced without a drain (RP-37). A drain that has nowhere to go refuses new connections and
-    /// ends by cutting the open ones, whereas a restart only pauses both.
+    /// Returns why a relay is updated without a drain (RP-37). A drain with no alternative relay rejects new
+    /// connections and finally cuts the open ones, whereas a restart only pauses both.
     pub(super) fn reason_not_to_drain(&self, relay: NodeId) -> Option<String> {
         let is_local = self.members.get(&relay).is_some_and(|member| member.kind == Kind::Control);
         let serves = |(node, member): &(NodeId, &Member)| *node != relay && member.is_ready && member.drain.is_none();
@@ -229,7 +231,7 @@ impl Fleet {
         (!stranded.is_empty()).then(|| format!("{lacking} is reachable from {stranded}")).or(parted)
     }
 
-    /// Names two nodes with flows on a relay that have none of the `others` in common.
+    /// Describes two nodes that have flows on `relay` and cannot both reach any of the `others`.
     fn parted_pair(&self, relay: NodeId, others: &[(NodeId, &Member)]) -> Option<String> {
         self.members.values().find_map(|one| {
             let peers = one.seen.as_ref()?.peers.iter().filter(|(carrier, _)| *carrier == relay);
@@ -240,22 +242,22 @@ impl Fleet {
         })
     }
 
-    /// Whether a node with flows on a relay reports that it is dialling another relay which is present.
+    /// Whether a node with flows on `relay` is still dialing another relay that is up.
     pub(super) fn has_dialling_user(&self, relay: NodeId) -> bool {
         let is_present = |other: &NodeId| self.members.get(other).is_some_and(|member| member.seen.is_some());
         let mut users = self.members.values().flat_map(|member| &member.seen).filter(|seen| seen.uses.contains(&relay));
         users.any(|seen| seen.reaches.iter().any(|(other, is_reached)| !is_reached && is_present(other)))
     }
 
-    /// Whether some relay would go without a drain for a node that is still dialling. That node's next report decides.
+    /// Whether some relay would skip its drain because a node is still dialing. That node's next report decides.
     #[must_use]
     pub fn awaits_sessions(&self) -> bool {
         let mut relays = self.members.iter().filter(|(_, member)| member.kind != Kind::Node);
         relays.any(|(relay, _)| self.has_dialling_user(*relay) && self.reason_not_to_drain(*relay).is_some())
     }
 
-    /// Which duty a replaced relay has not resumed yet, as a clause. `entry` recorded its return, and only reports from
-    /// after that entry show that it is reached and votes.
+    /// Returns a clause that describes which duty an updated relay has not resumed yet. `entry` is the log entry that
+    /// recorded its return. Only reports from after that entry prove that the relay is reachable and voting.
     pub(super) fn missing_duty(&self, relay: NodeId, entry: Version) -> Option<String> {
         let Some(member) = self.members.get(&relay).filter(|member| member.seen.is_some()) else {
             return Some("it does not report".to_owned());
@@ -280,7 +282,7 @@ impl Fleet {
         Some(format!("it does not vote on the lease of {workload}"))
     }
 
-    /// Whether two nodes may run the only replica of the same workload.
+    /// Whether two nodes are both candidates for the single replica of one workload.
     pub(super) fn share_a_lease(&self, one: NodeId, other: NodeId) -> bool {
         self.leases.values().any(|lease| lease.candidates.contains(&one) && lease.candidates.contains(&other))
     }

@@ -1,7 +1,7 @@
-//! A node's part in a run: it prepares the ordered release, hands over to it, and reports the outcome.
+//! A node's behavior during an update run. It prepares the ordered release, hands over to it, and reports the outcome.
 //!
-//! The handover ends the process. So the installer keeps nothing of its own: the next process finds the order in its
-//! snapshot, and the outcome at the release port.
+//! The handover ends the process, so the installer persists nothing itself. The next process reads the order from its
+//! snapshot and the outcome from the release port.
 
 use core::time::Duration;
 
@@ -27,22 +27,22 @@ pub struct Installer {
     pub version: String,
     pub architecture: String,
     pub order: Option<Box<Order>>,
-    /// How far the order has come.
+    /// The progress of the order.
     pub progress: Option<Progress>,
-    /// The handovers that this process has begun for the order.
+    /// The number of handovers that this process has attempted for the order.
     pub tries: u32,
-    /// Set if this process was started by a restart and not by a handover. It has the attempt that had ordered a
-    /// replacement by then, and the reason for which the last worker ended.
+    /// Set if this process was started by a restart instead of a handover. It holds the attempt that had ordered a
+    /// replacement at that time, and the reason why the previous worker exited.
     #[serde(default, with = "Since::<3>")]
     pub restart: Option<(Version, String)>,
 }
 
-/// The note about a node whose worker of the new release has not lasted.
+/// Builds the note for a node whose new worker did not keep running.
 pub(super) fn restarted(version: &str, reason: &str) -> String {
     format!("its worker of release {version} was restarted, because {reason}")
 }
 
-/// How the last handover to another program stands.
+/// The status of the last handover to another binary.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Standing {
     UnderWay,
@@ -59,14 +59,14 @@ pub enum Event {
         attempt: Version,
         result: Result<(), Refusal>,
     },
-    /// The answer to [`Effect::Check`].
+    /// The reply to [`Effect::Check`].
     Checked {
         /// The last attempt that the port knows.
         last: Option<(Version, Standing)>,
-        /// The version to which the node can go back.
+        /// The version to which the node can roll back.
         previous: Option<String>,
     },
-    /// The port has begun the handover, or has refused to.
+    /// The port started the handover or rejected it.
     Begun {
         attempt: Version,
         result: Result<(), Refusal>,
@@ -77,11 +77,11 @@ pub enum Event {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Remove all archives but those to keep, then fetch, verify and try this one.
+    /// Delete all archives except `keep`, then fetch, verify and test this one.
     Prepare { attempt: Version, archive: Box<Archive>, keep: Vec<Digest> },
     /// Ask the port what is installed.
     Check,
-    /// Hand over to the program of an archive, or without one to the previous program.
+    /// Hand over to the binary in an archive, or to the previous binary if `archive` is `None`.
     Replace { attempt: Version, archive: Option<Digest>, force: bool },
     /// Send [`Event::CheckTimer`] later.
     CheckAfter { after: Duration },
@@ -182,7 +182,7 @@ impl Installer {
         }
     }
 
-    /// The progress after an event about the present order; nothing if the event is outdated.
+    /// Returns the progress after an event for the current order, or `None` if the event is outdated.
     fn follow(&mut self, order: &Order, event: Event, effects: &mut Vec<Effect>) -> Option<Progress> {
         Some(match (self.progress.as_ref()?, event) {
             (Progress::Preparing, Event::Prepared { attempt, result }) if attempt == order.attempt => {

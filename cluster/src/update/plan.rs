@@ -1,4 +1,4 @@
-//! What a run would do to each node, and what that would interrupt.
+//! Plans an update run without starting it: what would happen to each node, and what that would interrupt.
 
 use postroad_core::level::Level;
 use serde::{Deserialize, Serialize};
@@ -18,13 +18,13 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub version: String,
-    /// The format level to which the cluster can rise afterwards, if that is a higher one.
+    /// The format level that the cluster can move to afterwards, if it is higher than the current level.
     pub next_level: Option<Level>,
-    /// How many nodes that are no relays are replaced at once.
+    /// The number of non-relay nodes that are updated concurrently.
     pub batch: u32,
-    /// In the order of their turns.
+    /// The nodes in update order.
     pub nodes: Vec<PlannedNode>,
-    /// What the run would do to the one before it, as sentences.
+    /// Warnings about how this run would affect the previous run.
     pub warnings: Vec<String>,
     /// Why the run cannot be started.
     pub refusal: Option<Refusal>,
@@ -40,7 +40,7 @@ pub struct PlannedNode {
     pub action: PlannedAction,
     /// Why the node is skipped, or what it would have to wait for.
     pub reason: Option<String>,
-    /// What its replacement would interrupt.
+    /// What updating the node would interrupt.
     pub interruptions: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ pub struct PlannedNode {
 pub enum PlannedAction {
     Replace,
     DrainAndReplace,
-    /// It runs the release already.
+    /// The node already runs the release.
     Keep,
     Skip,
 }
@@ -75,13 +75,14 @@ impl PlannedAction {
 pub(super) const ABSENT: &str =
     "it is not connected, and is updated on reconnect; once the update is over, by postroad update retry";
 
-/// The note of a relay that is replaced while it serves.
+/// Builds the note for a relay that is updated without a drain.
 pub(super) fn undrained(reason: &str) -> String {
     format!("connections through its relay pause for a moment, without a drain: {reason}")
 }
 
 impl Plan {
-    /// The plan for a cluster at `level` that has had the run `latest`. The default batch is a tenth of the nodes.
+    /// Builds the plan for a cluster at `level` whose most recent run is `latest`. The default batch size is a tenth of
+    /// the nodes.
     #[must_use]
     pub fn of(target: &Target, fleet: &Fleet, level: Level, latest: Option<&Run>, batch: Option<u32>) -> Self {
         let plan = |(node, member)| planned(target, fleet, node, member);
@@ -100,12 +101,12 @@ impl Plan {
     }
 }
 
-/// The run whose place a new one would take.
+/// The run that a new run would replace.
 struct Latest<'a> {
     run: &'a Run,
-    /// The names of the nodes that it has changed and that still run its release, for people.
+    /// A human-readable list of the nodes that it changed and that still run its release.
     changed: String,
-    /// Whether a restore would take those nodes back.
+    /// Whether a restore would roll those nodes back.
     can_restore: bool,
 }
 
@@ -119,7 +120,8 @@ impl<'a> Latest<'a> {
         Self { run, changed, can_restore: !is_over && level == run.level_before }
     }
 
-    /// Why a run to `target` would leave the changed nodes on a program that the operator is moving away from.
+    /// Returns an error if a run to `target` would leave the changed nodes on a binary that the operator is moving away
+    /// from.
     fn conflict(&self, target: &Target) -> Option<Refusal> {
         let earlier = &self.run.target;
         let changed = Some(&self.changed).filter(|names| !names.is_empty())?;
@@ -129,8 +131,8 @@ impl<'a> Latest<'a> {
                 .archive_for(&new.architecture)
                 .is_some_and(|old| old.description.program_sha256 != new.program_sha256)
         });
-        // Nodes distinguish releases only by their versions. So the changed nodes would count as updated, and as the
-        // first node that has proven the new program.
+        // Nodes distinguish releases only by version. The changed nodes would therefore count as updated, and as proof
+        // that the new binary works.
         if *version == target.version && is_other_build {
             let found =
                 format!("the last update has installed another program that calls itself {version} on {changed}");
@@ -196,7 +198,7 @@ fn planned(target: &Target, fleet: &Fleet, id: NodeId, member: &Member) -> Plann
     }
 }
 
-/// How many minor versions `version` is behind `target`. Version 2.0 counts as one after any 1.x.
+/// Returns how many minor versions `version` is behind `target`. Version 2.0 counts as one after any 1.x.
 fn minors_behind(version: &str, target: &str) -> u64 {
     let Some(own) = ReleaseVersion::parse(version) else { return 0 };
     let Some(target) = ReleaseVersion::parse(target) else { return 0 };
@@ -207,7 +209,7 @@ fn minors_behind(version: &str, target: &str) -> u64 {
     }
 }
 
-/// The minor version after that of `own`, on the way to `target`.
+/// Returns the next minor version after `own` on the upgrade path to `target`.
 fn next_minor(own: &ReleaseVersion, target: &str) -> String {
     if ReleaseVersion::parse(target).is_some_and(|target| target.major > own.major) {
         format!("{}.0", own.major.saturating_add(1))
@@ -250,7 +252,7 @@ fn check(target: &Target, fleet: &Fleet, nodes: &[PlannedNode]) -> Result<(), Re
     for control in controls() {
         let name = &control.name;
         let behind = control.program().map_or(1, |program| minors_behind(&program.version, version));
-        // RP-64. Control nodes come last, so the run must be able to bring them to the relays' minor version.
+        // RP-64. Control nodes are updated last, so the run must be able to bring them to the relays' minor version.
         if let Some(Refusal { message, hint, .. }) = control.obstacle(target)
             && behind > 0
         {

@@ -1,6 +1,6 @@
-//! The run of an update as the cluster has agreed on it.
+//! The record of an update run in the cluster state.
 //!
-//! A *run* is one update of the whole fleet. It has a [`Step`] for each node, which goes through these phases:
+//! A *run* is one update of the entire fleet. It has a [`Step`] for each node, which goes through these phases:
 //!
 //! ```text
 //! Waiting ─▶ Preparing ─▶ Held ─▶ Draining ─▶ Replacing ─▶ Rejoining ─▶ Observing ─▶ Done
@@ -23,7 +23,7 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateRecords {
-    /// The latest run. The audit has the earlier ones.
+    /// The latest run. Earlier runs are in the audit log.
     pub run: Option<Box<Run>>,
 }
 
@@ -33,11 +33,11 @@ impl Message for UpdateRecords {
 }
 
 impl UpdateRecords {
-    /// Whether the format level must not rise by itself, because the operator may still want to go back.
+    /// Whether the format level must not be raised automatically, because the operator may still want to roll back.
     #[must_use]
     pub fn holds_level(&self) -> bool {
         self.run.as_ref().is_some_and(|run| match run.state {
-            // Nodes that read a higher level than the run's release were upgraded by hand.
+            // Nodes that support a higher level than the run's release were upgraded manually.
             _ if run.is_confirmed || run.target.level <= run.level_before => false,
             RunState::Running | RunState::Paused | RunState::Failed => true,
             RunState::Finished if run.is_restore => false,
@@ -45,7 +45,7 @@ impl UpdateRecords {
         })
     }
 
-    /// The relays that the run drains, each with the entry that began the drain.
+    /// Returns the relays that the run is draining, each with the log entry that started the drain.
     #[must_use]
     pub fn drains(&self) -> BTreeMap<NodeId, Version> {
         let steps = self.run.iter().flat_map(|run| &run.steps);
@@ -55,7 +55,7 @@ impl UpdateRecords {
 
 pub(super) const START: &str = "To start one: postroad update start ARCHIVE";
 
-/// Refuses what needs a run, in a cluster that has never had one.
+/// Returns the error for an action that needs a run in a cluster that has never had one.
 #[must_use]
 pub fn no_run() -> Refusal {
     Refusal::new(code::UPDATE_NONE, "no update has been started", START)
@@ -72,8 +72,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// # Errors
-    /// `UPDATE_INVALID` unless the archives are of one release and of different architectures.
+    /// # Errors Returns `UPDATE_INVALID` unless all archives are for the same release and for different architectures.
     pub fn of(archives: Vec<Archive>) -> Result<Self, Refusal> {
         let invalid = |found: String| {
             Refusal::new(code::UPDATE_INVALID, found, "Give one archive for each architecture, all of the same release")
@@ -114,11 +113,11 @@ impl Target {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
-    /// How many nodes that are no relays are replaced at once.
+    /// The number of non-relay nodes that are updated concurrently.
     pub batch: u32,
-    /// How long the first node of each architecture must run the new program before another node follows.
+    /// How long the first node of each architecture must run the new binary before other nodes follow.
     pub observe_seconds: u64,
-    /// Whether a node resets the connections that it cannot hand over. Otherwise it fails.
+    /// Whether a node resets the connections that it cannot hand over. Without this, the node's update fails instead.
     pub force: bool,
 }
 
@@ -139,37 +138,38 @@ impl Options {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// The entry that began it, or that turned it into a restore.
+    /// The log entry that started the run or turned it into a restore.
     pub id: Version,
     pub began: WallTime,
-    /// The entry that changed it last.
+    /// The log entry that last changed the run.
     pub changed: Version,
     pub target: Target,
-    /// The cluster's format level before the run, which the previous releases read.
+    /// The cluster's format level before the run, which the previous releases can read.
     pub level_before: Level,
     pub options: Options,
     pub state: RunState,
-    /// Whether it takes the nodes back to their previous releases.
+    /// Whether the run rolls the nodes back to their previous releases.
     pub is_restore: bool,
-    /// Whether the operator has given up the way back.
+    /// Whether the operator has confirmed the update, which rules out a rollback.
     pub is_confirmed: bool,
     pub steps: BTreeMap<NodeId, Step>,
 }
 
 impl Run {
-    /// The version that a node is to run.
+    /// Returns the version that a node should run.
     #[must_use]
     pub fn goal<'a>(&'a self, step: &'a Step) -> &'a str {
         step.previous.as_deref().filter(|_| self.is_restore).unwrap_or(&self.target.version)
     }
 
-    /// Whether the leader has work to do. A replacement that has begun is followed to its end in every state.
+    /// Whether the leader has work to do. A replacement that has started is always followed to completion, regardless
+    /// of the run's state.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.state == RunState::Running || self.steps.values().any(|step| step.phase.is_committed())
     }
 
-    /// The run as the subject of a sentence.
+    /// Describes the run in a form that can be the subject of a sentence.
     #[must_use]
     pub fn title(&self) -> String {
         let kind = if self.is_restore { "the restore from" } else { "the update to" };
@@ -177,8 +177,8 @@ impl Run {
     }
 }
 
-/// Whether a node that an update has brought to `goal` has lost that release again. Builds of one version have no order,
-/// so the one from before the update counts as older.
+/// Whether a node that was updated to `goal` has rolled back. Builds of the same version have no order, so the build
+/// from before the update counts as older.
 #[must_use]
 pub fn has_gone_back(runs: &str, goal: &str, previous: Option<&str>) -> bool {
     runs != goal && (previous == Some(runs) || ReleaseVersion::parse(runs) < ReleaseVersion::parse(goal))
@@ -189,7 +189,7 @@ pub fn has_gone_back(runs: &str, goal: &str, previous: Option<&str>) -> bool {
 pub enum RunState {
     Running,
     Paused,
-    /// It has stopped at a node, and waits for an operator.
+    /// The run stopped at a failed node and is waiting for an operator.
     Failed,
     /// Every node is done, absent or skipped.
     Finished,
@@ -209,20 +209,20 @@ impl RunState {
     }
 }
 
-/// One node in a run.
+/// The state of one node in a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     pub phase: Phase,
-    /// The entry that began the phase.
+    /// The log entry that started the phase.
     pub entry: Version,
     pub since: WallTime,
-    /// The entry that began the latest attempt. The node names it in its reports.
+    /// The log entry that started the latest attempt. The node includes it in its reports.
     pub attempt: Version,
     /// The version that the node ran before the run.
     pub previous: Option<String>,
-    /// Whether the node was ordered to replace its program, whatever came of that.
+    /// Whether the node was ordered to replace its binary, regardless of the outcome.
     pub is_changed: bool,
-    /// The entry by which the run drains the node's relay.
+    /// The log entry that started the drain of the node's relay.
     pub drain: Option<Version>,
     /// The reason for the phase, or what the replacement has interrupted.
     pub note: String,
@@ -233,35 +233,35 @@ pub struct Step {
 pub enum Phase {
     #[default]
     Waiting,
-    /// The node fetches, verifies and tries the release.
+    /// The node is fetching, verifying and testing the release.
     Preparing,
-    /// The node is prepared, and the cluster cannot do without it yet.
+    /// The node is prepared, but the cluster cannot spare it yet.
     Held,
     Draining,
-    /// The node hands over to the new program.
+    /// The node is handing over to the new binary.
     Replacing,
-    /// A relay runs the new program, and has yet to be reached and to vote again.
+    /// A relay runs the new binary, but is not yet confirmed to be reachable and voting.
     Rejoining,
-    /// The first node of its architecture runs the new program, which has yet to last.
+    /// The first node of its architecture runs the new binary and is being watched for crashes.
     Observing,
     Done,
-    /// The node does not report. It gets its turn if it returns while the run lasts.
+    /// The node is not reporting. It gets its turn if it returns during the run.
     Absent,
     Skipped,
     Failed,
-    /// The node runs the new program, and the run has stopped before its observation was over. It gets another turn if
-    /// the run continues.
+    /// The node runs the new binary, but the run stopped before the observation finished. The node gets another turn if
+    /// the run resumes.
     Unobserved,
 }
 
 impl Phase {
-    /// Whether the node has its turn.
+    /// Whether it is currently the node's turn.
     #[must_use]
     pub const fn is_under_way(self) -> bool {
         matches!(self, Self::Preparing | Self::Held | Self::Draining | Self::Observing) || self.is_committed()
     }
 
-    /// Whether the node has been ordered to replace its program, and has yet to show that the new one works.
+    /// Whether the node has been ordered to replace its binary and has not yet shown that the new binary works.
     #[must_use]
     pub const fn is_committed(self) -> bool {
         matches!(self, Self::Replacing | Self::Rejoining)
@@ -302,7 +302,7 @@ impl Phase {
 pub struct Transition {
     pub phase: Phase,
     pub note: String,
-    /// The version that the node reports; given when its turn begins.
+    /// The version that the node reports. It is set when the node's turn starts.
     pub runs: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! How operators and the leader change a run.
+//! Validates and applies the actions with which operators and the leader change an update run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +42,8 @@ fn enter(step: &mut Step, entry: Entry, phase: Phase, note: &str) {
     }
 }
 
-/// Stops a run. Nodes whose replacement has not begun wait again, and their relays return to service. An observation
-/// ends too, so that an operator who sees the node misbehave can restore it at once.
+/// Stops a run. Nodes whose replacement has not started go back to waiting, and their relays return to service. An
+/// observation ends too, so that an operator who sees the node misbehave can restore it immediately.
 fn stop(run: &mut Run, entry: Entry, state: RunState) {
     run.state = state;
     for step in run.steps.values_mut().filter(|step| step.phase.is_under_way() && !step.phase.is_committed()) {
@@ -96,7 +96,7 @@ pub(super) fn start(
         }
         check_at_rest(run, cluster)?;
     }
-    // Another run of the same release must not forget where the nodes of the first one came from.
+    // A second run of the same release must remember the nodes' previous versions from the first run.
     let is_continued = |run: &Run| run.target.version == target.version && !run.is_restore && !run.is_confirmed;
     let earlier = records.run.take().filter(|run| is_continued(run));
     let (level_before, mut steps) = earlier.map_or((level, BTreeMap::new()), |run| (run.level_before, run.steps));

@@ -1,4 +1,4 @@
-//! What a node is ordered to do in a run, and what it reports of its program.
+//! The update order in a node's snapshot, and the node's report on its binary and its progress.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -20,9 +20,9 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateView {
-    /// Whether a run is under way anywhere in the cluster.
+    /// Whether a run is in progress anywhere in the cluster.
     pub is_active: bool,
-    /// Only a node that has its turn gets an order.
+    /// Set only while it is this node's turn.
     pub order: Option<Box<Order>>,
     /// While a relay rejoins, the leader waits for reports that were made after this entry.
     pub report_after: Option<Version>,
@@ -52,39 +52,39 @@ impl UpdateView {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     pub attempt: Version,
-    /// The version that the node is to run.
+    /// The version that the node should run.
     pub version: String,
-    /// The archives of that version. Without them, the node goes back to its previous program.
+    /// The archives of that version. If `None`, the node rolls back to its previous binary.
     pub archives: Option<Vec<Archive>>,
-    /// Whether the node is to replace its program now. Until then it only prepares.
+    /// Whether the node should replace its binary now. Until then, it only prepares.
     pub replaces: bool,
     pub force: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateReport {
-    /// Nothing if the node cannot install releases.
+    /// `None` if the node cannot install releases.
     pub program: Option<Program>,
-    /// The attempt of the node's order, and how far the node has come.
+    /// The attempt that the node's order belongs to, and the node's progress.
     pub progress: Option<(Version, Progress)>,
-    /// The flows that a handover would reset, because the release at their other end cannot keep them.
+    /// The number of flows that a handover would reset, because the release at their other end cannot keep them open.
     pub flows_without_handover: u64,
     #[serde(default, with = "Since::<3>")]
     pub restarts: Option<Restarts>,
 }
 
-/// The workers of a node that have lately ended without a handover.
+/// Recent worker exits on a node that were not part of a handover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restarts {
-    /// How many, within [`RESTARTS_WINDOW`].
+    /// The number of exits within [`RESTARTS_WINDOW`].
     pub count: u32,
-    /// How long ago the last one ended, and why.
+    /// How long ago the last worker exited. `reason` says why.
     pub age: Duration,
     pub reason: String,
 }
 
 impl Restarts {
-    /// From how long ago each worker has ended; nothing if none has lately.
+    /// Summarizes the ages of worker exits. Returns `None` if none is recent.
     #[must_use]
     pub fn of(ages: impl Iterator<Item = Duration>, reason: String) -> Option<Self> {
         let ages: Vec<Duration> = ages.filter(|age| *age < RESTARTS_WINDOW).collect();
@@ -97,7 +97,7 @@ impl Message for UpdateReport {
     const SINCE: Level = Level(2);
 }
 
-/// What a node runs, and what it would install.
+/// The binary that a node runs, and the architecture and keys that determine which archives it accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
     pub version: String,
@@ -113,6 +113,6 @@ pub enum Progress {
     Replacing,
     /// The ordered version runs and is healthy.
     Replaced,
-    /// The previous program still runs, or runs again, for this reason.
+    /// The previous binary is still running or was restored, for this reason.
     Failed(String),
 }

@@ -1,5 +1,5 @@
-//! The steps of one order, from the account to the certificate. The cluster records each before the authority hears of
-//! the next.
+//! The state machine of one ACME order, from the account to the certificate. The cluster records each step before the
+//! next request goes to the certificate authority (CA).
 
 use core::time::Duration;
 
@@ -17,55 +17,56 @@ use crate::{
     refusal::Refusal,
 };
 
-/// How often a step is repeated after a refused nonce, and the pause before that. The client sends each request three
-/// times in a row, but an authority refuses many nonces while one of its servers restarts.
+/// How often a step is retried after a rejected nonce, and the pause before each retry. The ACME client already tries
+/// each request three times, but a CA rejects many nonces while one of its servers restarts.
 const NONCE_RETRIES: u32 = 8;
 const NONCE_PAUSE: Duration = Duration::from_millis(500);
 
-/// A step of an order, in their sequence.
+/// The steps of an order, in sequence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
-    /// Prepare the requests to the authority, and decrypt the account's key.
+    /// Set up the connection to the CA and decrypt the account key.
     Open,
     LogIn,
     Deactivate,
-    /// Log in again, which must fail: the client ignores the answer to a deactivation.
+    /// Log in again, which must fail. This is needed because the ACME client ignores the response to a deactivation.
     ConfirmDeactivation,
-    /// Make a key for a new account, and have the cluster store it.
+    /// Generate a key for a new account and store it in the cluster.
     CreateAccount,
     Place,
     RecordAcceptance,
     FetchChallenge,
     RecordChallenge(Challenge),
-    /// Have the authority look for the answer to its challenge.
+    /// Ask the CA to validate the challenge.
     Respond,
     AwaitProof,
-    /// Make the certificate's key, and ask for the certificate.
+    /// Generate the certificate's key and request the certificate.
     Finalize,
     Download,
-    /// Have the cluster store the certificate with its key.
+    /// Store the certificate and its key in the cluster.
     Store,
     RecordFailure(OrderFailure),
 }
 
-/// What came of a task.
+/// The result of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     Done,
-    /// The version of the agreed state after the step.
+    /// The version of the cluster state after the step.
     Recorded(Version),
     Opened(Account),
-    /// Nothing if the authority remembers an earlier proof.
+    /// `None` if the CA still has a valid authorization for the name.
     Challenge(Option<Challenge>),
 }
 
-/// The cluster's account. It is replaced if it is lost, deactivated or outdated. No certificate depends on it.
+/// The state of the cluster's ACME account. The account is replaced if it is lost, deactivated or outdated. No
+/// certificate depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Account {
     Missing,
     Current,
     Outdated,
-    /// This order has made it.
+    /// The current order created the account.
     New,
 }
 
@@ -77,23 +78,24 @@ pub(super) struct Run {
     /// The task that was called last, or the first one.
     task: Task,
     awaited: Awaited,
-    /// How often that task was repeated.
+    /// How often that task has been retried.
     retries: u32,
     account: Account,
-    /// Whether the authority has accepted the order.
+    /// Whether the CA has accepted the order.
     is_counted: bool,
-    /// The nodes that serve the name, and have not confirmed the challenge in time.
+    /// The nodes that serve the name but did not confirm the challenge in time.
     silent: Vec<String>,
     retry_after: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Awaited {
-    /// This node's copy of the agreed state does not have the order yet.
+    /// This node's copy of the cluster state does not have the order yet.
     Entry,
     Answer,
     Retry,
-    /// The authority may ask any node that serves the name, and asks only once.
+    /// Waiting for the ingress nodes to confirm the challenge. The CA may query any node that serves the name, and it
+    /// tries only once.
     Confirmations,
 }
 
@@ -126,7 +128,7 @@ impl Run {
         self.awaited = Awaited::Answer;
     }
 
-    /// Whether the authority's part is over.
+    /// Whether the exchange with the CA is over.
     const fn is_ending(&self) -> bool {
         matches!(self.task, Task::Store | Task::RecordFailure(_))
     }
@@ -135,7 +137,7 @@ impl Run {
         if version < self.order || self.is_ending() {
             return Next::Wait;
         }
-        // An operator has disabled ACME, or chosen another authority.
+        // An operator has disabled ACME or chosen a different CA.
         if survey.agenda.order.as_ref().is_none_or(|order| order.id != self.order) {
             return Next::End;
         }
@@ -153,8 +155,8 @@ impl Run {
         Next::Call(match self.task {
             Task::Open if self.account == Account::Missing => Task::CreateAccount,
             Task::Open => Task::LogIn,
-            // An outdated account is deactivated. Whoever has its key could otherwise order for the names that it has
-            // proven.
+            // Deactivate an outdated account. Otherwise anyone with its key could order certificates for the names that
+            // it has validated.
             Task::LogIn if self.account == Account::Outdated => Task::Deactivate,
             Task::LogIn => Task::Place,
             Task::Deactivate => Task::ConfirmDeactivation,
@@ -196,19 +198,20 @@ impl Run {
         self.retry_after = retry_after;
         match (&self.task, setback) {
             (Task::RecordFailure(_), Setback::Cluster(refusal)) => Next::NotRecorded(refusal),
-            // Storing is retried until an election is over, because authorities limit how many certificates they issue.
+            // Retry storing long enough to outlast a leader election, because CAs limit how many certificates they
+            // issue.
             (Task::Store, Setback::Cluster(refusal))
                 if refusal.code.kind().may_help_elsewhere() && now.duration_since(self.began) < ORDER_LEASE =>
             {
                 self.wait(Awaited::Retry, ORDER_PAUSE, effects)
             }
-            // A refused nonce says nothing about the order, so the step is repeated (RFC 8555, 6.5).
+            // A rejected nonce says nothing about the order, so retry the step (RFC 8555, 6.5).
             (_, setback) if setback.is("badNonce") && self.retries < NONCE_RETRIES => {
                 self.retries += 1;
                 self.wait(Awaited::Retry, NONCE_PAUSE, effects)
             }
             (Task::ConfirmDeactivation, _) => replace_account(Notice::AccountDeactivated, effects),
-            // That is the answer for a deactivated account (RFC 8555, 7.3.6).
+            // This is the response for a deactivated account (RFC 8555, 7.3.6).
             (Task::LogIn, setback) if setback.is("unauthorized") && self.account != Account::New => {
                 replace_account(Notice::AccountRejected, effects)
             }
@@ -248,7 +251,7 @@ impl Run {
     fn give_up(&self, setback: Setback, effects: &mut Vec<Effect>) -> Next {
         let (cause, mut reason, is_refusal) = setback.explain();
         if cause == FailureCause::Validation && !self.silent.is_empty() {
-            // The silent nodes come first, because the end of a long reason is cut off.
+            // Name the unconfirmed nodes first, because a long reason is truncated.
             let silent = some(&self.silent);
             reason =
                 format!("{silent} did not confirm the challenge, and the name's DNS records may lead there; {reason}");

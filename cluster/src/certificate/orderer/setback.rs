@@ -1,4 +1,4 @@
-//! Why a step of an order has failed, and what that means for the next order.
+//! Classifies the failures of an order's steps. The class determines the backoff before the next order.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,19 +6,20 @@ use crate::{certificate::record::FailureCause, refusal::Refusal};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Setback {
-    /// The authority has answered with an error. `kind` is the last word of its type (RFC 8555, 6.7).
+    /// The certificate authority (CA) returned an error. `kind` is the last component of the error type (RFC 8555,
+    /// 6.7).
     Refused {
         kind: String,
         status: Option<u16>,
         detail: String,
     },
-    /// The cluster has not recorded the step.
+    /// The cluster failed to record the step.
     Cluster(Refusal),
     Other(FailureCause, String),
 }
 
 impl Setback {
-    /// The authority was not reached, or its answer is unusable.
+    /// The CA was unreachable, or its response was unusable.
     pub fn authority(reason: impl Into<String>) -> Self {
         Self::Other(FailureCause::Authority, reason.into())
     }
@@ -27,7 +28,8 @@ impl Setback {
         matches!(self, Self::Refused { kind, .. } if kind == wanted)
     }
 
-    /// The cause, the reason for people, and whether the authority has refused what it may count.
+    /// Returns the cause, a human-readable reason, and whether this is a rejection that may count toward the CA's rate
+    /// limits.
     pub(super) fn explain(self) -> (FailureCause, String, bool) {
         let (kind, status, detail) = match self {
             Self::Other(cause, reason) => return (cause, reason, false),

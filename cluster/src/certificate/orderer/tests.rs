@@ -1,4 +1,4 @@
-//! The orderer as tables of events and effects.
+//! Table tests of the orderer's events and effects.
 
 use super::*;
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 const ME: NodeId = NodeId(1);
 const ORDER: Version = Version(7);
 
-/// What a row shows, the second at which its event comes, the event, and its effects. Calls are numbered by `play`.
+/// A description, the time of the event in seconds, the event, and the expected effects. `play` numbers the calls.
 type Row = (&'static str, u64, Event, Vec<Effect>);
 
 fn shop() -> String {
@@ -86,7 +86,7 @@ fn play(mut orderer: Orderer, rows: Vec<Row>) -> Orderer {
     orderer
 }
 
-/// An order without a setback.
+/// An order in which nothing fails.
 fn plain_order() -> Vec<Row> {
     let deadline = Effect::SetDeadline(MonotonicTime(90_000_000_000));
     let issued = vec![Effect::Log(Notice::Issued { host: shop() }), Effect::Close, Effect::Survey];

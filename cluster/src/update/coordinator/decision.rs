@@ -1,4 +1,4 @@
-//! What comes next in a run.
+//! Decides the next phase of each node in an update run, and which nodes start their turn.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +18,8 @@ use crate::{
     },
 };
 
-/// The note of a step that waits for its node to stop leading. The log up to level 3 tells that hold only by these words,
-/// and a leader of another release may have written them, so they are part of the format.
+/// The note of a step that is waiting for its node to give up leadership. Up to format level 3, the log identifies this
+/// hold only by the text, which a leader of another release may have written. The text is therefore part of the format.
 const LEADS: &str = "it leads; waiting for another control node to take over";
 
 pub(super) enum Decision {
@@ -66,12 +66,13 @@ impl Situation<'_> {
             }
             transitions = self.next_turns();
         }
-        // An entry without a transition finishes a run that had nothing to do.
+        // An entry without transitions finishes a run that had nothing to do.
         let is_complete = is_running && steps.values().all(|step| step.phase.is_settled());
         if transitions.is_empty() && !is_complete { Decision::Wait } else { Decision::Advance(transitions) }
     }
 
-    /// A new leader starts without reports, and must not take the silence for absence.
+    /// Whether the leader has had time to hear from the fleet. A new leader starts without reports, and must not
+    /// conclude that the nodes are absent.
     fn knows_fleet(&self) -> bool {
         let is_known = |(node, member): (&NodeId, &Member)| member.seen.is_some() || self.is_skipped(*node);
         self.leads_for >= REPORT_STALE || self.fleet.members.iter().all(is_known)
@@ -81,7 +82,8 @@ impl Situation<'_> {
         self.run.steps.get(&node).is_none_or(|step| matches!(step.phase, Phase::Absent | Phase::Skipped))
     }
 
-    /// Time without this leader does not count, because nobody could have heard the node then.
+    /// Whether the step has lasted for `limit`. Time before this node became the leader does not count, because it
+    /// could not receive the node's reports then.
     fn has_lasted(&self, step: &Step, limit: Duration) -> bool {
         self.wall.since(step.since).min(self.leads_for) >= limit
     }
@@ -107,7 +109,7 @@ impl Situation<'_> {
 
     fn waiting(&self, member: &Member, step: &Step) -> Option<Transition> {
         if member.runs(self.run.goal(step)) {
-            // A node that a failed attempt has replaced gets another turn, to show that it works.
+            // A node that was changed by a failed attempt gets another turn, to verify that it works.
             let needs_no_turn = !step.is_changed || self.run.is_restore;
             return needs_no_turn
                 .then(|| Transition::to(Phase::Done, "it had that version already, and was not replaced"));
@@ -128,7 +130,7 @@ impl Situation<'_> {
         }
     }
 
-    /// Holds a node that the cluster cannot do without. If the hold lasts too long, the run fails and leaves the node
+    /// Holds a node that the cluster cannot spare. If the hold lasts too long, the run fails and leaves the node
     /// unchanged.
     fn held(&self, node: NodeId, step: &Step) -> Option<Transition> {
         let hold = self.fleet.hold(node, |other| self.is_skipped(other));
@@ -151,7 +153,8 @@ impl Situation<'_> {
         }
     }
 
-    /// A node that has just been replaced reports before all its sessions are up. Its next report decides.
+    /// Whether to wait for sessions that are still connecting. A node that was just updated reports before all its
+    /// sessions are up, so its next report decides.
     fn awaits_sessions(&self, relay: NodeId, step: &Step) -> bool {
         self.fleet.has_dialling_user(relay) && !self.has_lasted(step, REPORT_INTERVAL * 2)
     }
@@ -167,7 +170,7 @@ impl Situation<'_> {
                 undrained(&format!("its flows have not moved within {} min", minutes(LOCAL_DRAIN_TIMEOUT)))
             }
             Some(DrainState::Moving) if self.awaits_sessions(node, step) => return None,
-            // The relay that was to take the flows may have failed since.
+            // The relay that was supposed to take over the flows may have failed since.
             Some(DrainState::Moving) => undrained(&self.fleet.reason_not_to_drain(node)?),
         };
         Some(self.held(node, step).unwrap_or_else(|| Transition::to(Phase::Replacing, note)))
@@ -205,12 +208,12 @@ impl Situation<'_> {
         Transition::to(phase, &step.note)
     }
 
-    /// Fails a node that has got the release, and has since lost it or had its worker restarted.
+    /// Fails a node that received the release but has since rolled back or had its worker restarted.
     fn setback(&self, member: &Member, step: &Step) -> Option<Transition> {
         let runs = &member.program()?.version;
         let note = match member.progress(step.attempt) {
             Some(Progress::Failed(reason)) => reason.clone(),
-            // The supervisor returns to the previous program if the new one keeps crashing.
+            // The supervisor rolls back to the previous binary if the new one keeps crashing.
             _ if runs != self.run.goal(step) => format!("it has gone back to {runs}; the node's log says why"),
             _ if self.run.is_restore => return None,
             _ => restarted(runs, member.restart(self.wall.since(step.since))?),
@@ -218,8 +221,8 @@ impl Situation<'_> {
         Some(Transition::to(Phase::Failed, note))
     }
 
-    /// A node that loses the release or crashes while the run lasts stops the run, because the release may be to blame. If
-    /// an earlier run had installed the release that it has lost, the node gets another turn.
+    /// Keeps watching a finished node. If it rolls back or crashes during the run, the run stops, because the release
+    /// may be at fault. If the lost release was installed by an earlier run, the node gets another turn instead.
     fn done(&self, member: &Member, step: &Step) -> Option<Transition> {
         let runs = &member.program().filter(|_| !self.run.is_restore)?.version;
         let goal = self.run.goal(step);
@@ -230,7 +233,7 @@ impl Situation<'_> {
         self.setback(member, step).filter(|_| has_gone_back || step.is_changed && runs == goal)
     }
 
-    /// Only a report from after the end of the observation shows that the worker has lasted until then.
+    /// Only a report from after the observation period proves that the worker survived the entire period.
     fn observing(&self, member: &Member, step: &Step) -> Option<Transition> {
         let Some(seen) = &member.seen else {
             return Some(Transition::to(Phase::Failed, "it has stopped reporting after its replacement"));
@@ -239,7 +242,7 @@ impl Situation<'_> {
         has_lasted.then(|| Transition::to(Phase::Done, &step.note))
     }
 
-    /// The architectures on which the run's program is known to work.
+    /// Returns the architectures on which the new binary is known to work.
     fn proven(&self) -> BTreeSet<&str> {
         let done = self.run.steps.iter().filter(|(_, step)| step.phase == Phase::Done && step.is_changed);
         done.filter_map(|(node, _)| Some(self.fleet.members.get(node)?.program()?.architecture.as_str())).collect_set()
@@ -255,7 +258,8 @@ impl Situation<'_> {
         })
     }
 
-    /// The nodes whose turn begins. A relay goes alone, and so does the first node of each architecture.
+    /// Returns the nodes whose turn starts now. Relays are updated one at a time, and the first node of each
+    /// architecture is also updated alone.
     fn next_turns(&self) -> BTreeMap<NodeId, Transition> {
         let members = self.fleet.in_order();
         let with_step =
