@@ -1,9 +1,9 @@
-//! Live media, as a capability of a node: its balancer, and on control nodes the configuration agent.
+//! A node's media component: the media balancer and, on control nodes, the configuration agent.
 //!
-//! - `agent`: the actor that publishes health and loads
-//! - [`balancer`]: the actor that makes the routing, and what the sessions of clients use of it
-//! - [`traffic`]: what these sessions count
-//! - [`status`]: table, versions and balancers as people see them; `problems`: what of that needs attention
+//! - `agent` is the actor that publishes relay health and load.
+//! - [`balancer`] is the actor that computes the routing, and the handle through which client sessions use it.
+//! - [`traffic`] has the counters that the sessions update.
+//! - [`status`] describes the table, versions and balancers for operators, and `problems` finds what needs attention.
 
 mod agent;
 pub mod balancer;
@@ -43,14 +43,14 @@ use crate::{
     snapshot,
 };
 
-/// What the actors of live media share.
+/// State shared by the media actors.
 pub struct Media {
     node: Arc<NodeContext>,
     /// The member of the Raft group, on control nodes.
     consensus: Option<Consensus>,
-    /// The balancer, which places nothing unless the table names this node.
+    /// The balancer. It places no requests unless the table lists this node.
     pub balancer: Arc<MediaHandle>,
-    /// How many views it was given.
+    /// The number of views that the balancer has been given.
     applied: AtomicU64,
 }
 
@@ -67,7 +67,7 @@ impl Media {
         Arc::new(Self { node, consensus, balancer, applied: AtomicU64::new(0) })
     }
 
-    /// What the agent knows; only the control node that leads has one.
+    /// Returns the agent's status. It is available only on the leader.
     pub fn agent_status(&self) -> Option<AgentStatus> {
         let consensus = self.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
         let (agent, _) = addresses::agent(&self.node.registry)?.published()?;
@@ -94,7 +94,8 @@ impl Component for Media {
         agent.into_iter().chain([self.balancer.child()]).collect()
     }
 
-    /// A balancer waits until a new version is written, so that no crash takes it back to an earlier one (CA-7).
+    /// A new version is activated only after it is on disk, so that a crash cannot revert the balancer to an earlier
+    /// version (CA-7).
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
         let view = &after.content.media.balancer;
         let has_changed = match before {

@@ -1,17 +1,18 @@
-//! Live media over QUIC: which media relay each track namespace is placed on, by a table that all balancers share.
+//! The media balancer for Media over QUIC. It places each track namespace on a media relay, according to a table that
+//! all balancers share.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | the name of an event | [`namespace`] |
-//! | what the operator has decided | [`table`] |
-//! | the relay of a namespace, and why | [`placement`] |
-//! | what the cluster agrees on, and how that changes | [`record`] |
-//! | what balancers see of that, and report | [`view`] |
-//! | the configuration agent, which publishes the relays' health and loads | [`agent`] |
-//! | a balancer: its snapshot, its own view of relays, its age | [`balancer`] |
-//! | when a subscription moves: whose objects the viewer gets | [`handover`] |
-//! | how often something may happen | [`budget`] |
-//! | every bound and its reason | [`limits`] |
+//! | Track namespaces | [`namespace`] |
+//! | The operator's placement table | [`table`] |
+//! | Choosing the relay for a namespace | [`placement`] |
+//! | The records in the cluster state, and changes to them | [`record`] |
+//! | A balancer's view and report | [`view`] |
+//! | The configuration agent, which publishes the relays' health and load | [`agent`] |
+//! | A balancer's snapshot, its age, and the balancer's own view of the relays | [`balancer`] |
+//! | Which relay's objects a viewer gets while a subscription moves | [`handover`] |
+//! | Rate limiting | [`budget`] |
+//! | Limits and their reasons | [`limits`] |
 
 use self::{
     record::{MediaAction, MediaRecords},

@@ -1,21 +1,21 @@
-//! The media balancer's sessions: Media over QUIC with clients on one side and media relays on the other. Which relay a
-//! namespace belongs to is decided by [`postroad_cluster::media`].
+//! The media balancer's sessions. They speak Media over QUIC with clients on one side and media relays on the other.
+//! [`postroad_cluster::media`] decides which relay serves each namespace.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | the messages that a balancer has to read | [`wire`] |
-//! | streams over raw QUIC and over WebTransport | [`session`] |
-//! | the port for clients | [`server`] |
-//! | how a balancer ends the sessions that its last process has left | `restart` |
-//! | a balancer as a part of a node; without a cluster | [`port`], [`standalone`] |
-//! | connections to relays, and the balancer's own that finds a dead one | [`dial`], `monitor` |
-//! | what all clients share; what the requests of one do | `proxy`, `client` |
-//! | the other end of a session, and where its objects go | `peer`, `objects`, `read_ahead`, `registry` |
-//! | a request as it is passed on | `exchange` |
-//! | what becomes of each kind of request | `serve` |
-//! | requests that outlive their relay | `subscription`, `namespaces` |
-//! | requests of relays to a publisher | `publisher` |
-//! | every bound and its reason | `limits` |
+//! | Parsing and rewriting messages | [`wire`] |
+//! | Streams over raw QUIC and WebTransport | [`session`] |
+//! | The client port | [`server`] |
+//! | Resetting the sessions of a crashed process | `restart` |
+//! | Running as part of a node, or standalone | [`port`], [`standalone`] |
+//! | Connecting to relays and detecting dead ones | [`dial`], `monitor` |
+//! | State shared by all clients, and by one client's requests | `proxy`, `client` |
+//! | Peers and the forwarding of their objects | `peer`, `objects`, `read_ahead`, `registry` |
+//! | Forwarding one request | `exchange` |
+//! | Dispatching each type of request | `serve` |
+//! | Requests that move between relays | `subscription`, `namespaces` |
+//! | Requests from relays to a publisher | `publisher` |
+//! | Limits and their reasons | `limits` |
 
 mod client;
 pub mod dial;

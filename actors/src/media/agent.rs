@@ -1,4 +1,4 @@
-//! The actor of the configuration agent. It runs on every control node, and is idle where another one leads.
+//! The actor of the media configuration agent. It exists on every control node, but is active only on the leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The actor of a media balancer. It publishes a routing, by which requests place themselves without waiting for it.
+//! The media balancer's actor. It publishes a routing that requests read directly, so they never wait for the actor.
 
 use std::{
     collections::BTreeMap,
@@ -31,16 +31,16 @@ use tokio::sync::{Notify, futures::Notified};
 use super::traffic::Traffic;
 use crate::addresses;
 
-/// What the actor was told last, for its next incarnation.
+/// The actor's latest inputs, kept so that they can be resent after a restart.
 #[derive(Debug, Default)]
 struct Inputs {
-    /// Orders the views: one that has waited for the disk may come after a later one.
+    /// The view's sequence number. A view that waited for the disk may arrive after a newer one.
     number: u64,
     view: Option<Box<BalancerView>>,
     observed: BTreeMap<Name, Observation>,
 }
 
-/// A media balancer, as the sessions of clients and relays see it.
+/// The handle through which client and relay sessions use a media balancer.
 #[derive(Debug)]
 pub struct MediaHandle {
     clock: Arc<dyn Clock>,
@@ -49,9 +49,9 @@ pub struct MediaHandle {
     inputs: Mutex<Inputs>,
     routing: RwLock<Arc<Routing>>,
     routing_changed: Notify,
-    /// Whether its port is open, or why not; nothing if none is configured.
+    /// Whether the port is open, or why it is not. `None` if no port is configured.
     listening: Mutex<Option<Result<(), String>>>,
-    /// What it carries.
+    /// The traffic counters.
     pub traffic: Arc<Traffic>,
 }
 
@@ -74,10 +74,9 @@ impl MediaHandle {
         })
     }
 
-    /// Starts a balancer without a cluster, which gets its tables by [`Self::load`].
+    /// Starts a standalone balancer, which gets its tables through [`Self::load`].
     ///
-    /// # Errors
-    /// Why its actors did not start.
+    /// # Errors Fails if the actors cannot start.
     pub async fn start_alone(
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
@@ -89,7 +88,7 @@ impl MediaHandle {
         Ok((handle, ActorTree::start(context, "node", move |_| children, failed).await?))
     }
 
-    /// Places by a valid table from a file. Its version counts the changes since the start.
+    /// Activates a valid table from a file. Its version is the number of changes since the start.
     pub fn load(&self, table: Table) {
         let before = lock(&self.inputs).view.clone();
         if before.as_ref().is_none_or(|before| before.table != table) {
@@ -120,8 +119,8 @@ impl MediaHandle {
         self.send(inputs);
     }
 
-    /// Tells the actor what the balancer's own session with a relay has found. It is ignored if the table has meanwhile
-    /// given the relay's name to another server.
+    /// Passes an observation from the balancer's own relay session to the actor. It is ignored if the table has since
+    /// assigned the relay's name to a different server.
     pub fn observe(&self, relay: &Name, server: &RelaySpec, observation: Observation) {
         let inputs = &mut *lock(&self.inputs);
         let listed = inputs.view.as_ref().and_then(|view| view.table.relays.get(relay));
@@ -143,22 +142,22 @@ impl MediaHandle {
         }
     }
 
-    /// Notes that the port for clients is open, or why not.
+    /// Records that the client port is open, or why it is not.
     pub fn set_listening(&self, listening: Result<(), String>) {
         *lock(&self.listening) = Some(listening);
     }
 
-    /// What requests are placed by.
+    /// Returns the current routing.
     pub fn routing(&self) -> Arc<Routing> {
         Arc::clone(&read(&self.routing))
     }
 
-    /// Waits for the first routing after this call that may place differently.
+    /// Waits for the next routing that may place requests differently.
     pub fn next_routing(&self) -> Notified<'_> {
         self.routing_changed.notified()
     }
 
-    /// The present moment on the clock that ages are counted by.
+    /// Returns the current time on the clock that ages are measured with.
     pub fn now(&self) -> MonotonicTime {
         self.clock.now()
     }
@@ -167,7 +166,7 @@ impl MediaHandle {
         lock(&self.inputs).view.is_some() || lock(&self.listening).is_some()
     }
 
-    /// Its state.
+    /// Builds the balancer's report.
     pub fn report(&self) -> BalancerReport {
         let routing = self.routing();
         let now = self.now();
@@ -189,7 +188,7 @@ impl MediaHandle {
     }
 }
 
-/// Why a namespace is at a relay.
+/// Explains why a namespace is at a relay.
 fn reason(routing: &Routing, now: MonotonicTime, namespace: &Namespace, relay: &Name) -> String {
     match routing.place(now, namespace) {
         Ok(placed) if placed.relay == *relay => placed.to_string(),

@@ -1,4 +1,4 @@
-//! Problems of media relays and balancers.
+//! Finds the problems of media relays and balancers that `status` reports.
 
 use postroad_cluster::{
     id::Name,
@@ -17,7 +17,7 @@ use crate::{
 
 const SEE_ALL: &str = "See media relays and balancers: postroad media status";
 
-/// Those of the fleet where that is known, else those of this node's balancer.
+/// Reports the problems of the entire fleet if this node knows them, and otherwise those of its own balancer.
 pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let agreed = if input.knows_fleet() { input.agreed.as_ref() } else { None };
     let Some((published, table)) = agreed.and_then(|state| state.media.current()) else {
@@ -30,7 +30,7 @@ pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collec
     if !table.balancers.is_empty() {
         of_relays(table, &published.findings, collector);
     }
-    // A node with an open port that the table does not name refuses everybody.
+    // A node that has an open port but is not in the table rejects all clients.
     let has_port = |node| input.reports.get(node).is_some_and(|report| report.media.balancer.is_some());
     for (node, name) in input.names.iter().filter(|(node, name)| table.balancers.contains(name) || has_port(*node)) {
         let subject = format!("media balancer on {name}");
@@ -68,7 +68,7 @@ fn of_balancer(name: &str, report: &BalancerReport) -> Option<(Kind, String, &'s
         return Some((lasting(Severity::Degraded, "MEDIA_SNAPSHOT_REFUSED"), message, SEE_ALL));
     }
     let message = format!("media balancer {name} refuses new requests: {}", report.unavailable.as_ref()?);
-    // After a start it waits a moment for its first confirmation.
+    // After a start, a balancer briefly waits for its first confirmation.
     let kind = if report.age_ms.is_some() { at_once } else { lasting };
     let hint =
         if report.version.is_some() { SEE_ALL } else { "Add it to the media table: postroad media publish FILE" };

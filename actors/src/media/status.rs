@@ -1,4 +1,4 @@
-//! Table, versions, balancers and namespaces, as the agent knows them (CA-4, CA-6).
+//! Builds the agent's status of the table, versions, balancers and namespaces (CA-4, CA-6).
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -19,7 +19,7 @@ use postroad_core::{
     time::{MonotonicTime, WallTime},
 };
 
-/// Namespaces in a status, which has to fit into one message.
+/// The maximum number of namespaces in a status, which must fit in one message.
 const NAMESPACES_MAX: usize = 256;
 
 pub(super) fn collect(records: &MediaRecords, agent: &Agent, now: MonotonicTime, wall: WallTime) -> AgentStatus {

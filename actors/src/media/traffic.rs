@@ -1,4 +1,5 @@
-//! What a media balancer carries. Sessions count it themselves, since no object passes an actor.
+//! The traffic counters of a media balancer. Sessions update them directly, because objects never pass through an
+//! actor.
 
 use std::{
     cmp::Reverse,
@@ -20,20 +21,20 @@ use postroad_cluster::{
 use postroad_core::collect::StableSort;
 use postroad_runtime::locks::lock;
 
-/// The counters of a balancer; [`Totals`] says what each means.
+/// The counters of a balancer. See [`Totals`] for their meanings.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    /// Open sessions of clients.
+    /// Open client sessions.
     pub clients: AtomicU64,
     /// Bytes of objects.
     pub bytes: AtomicU64,
-    /// Subscriptions that went on at another relay.
+    /// Subscriptions that moved to another relay.
     pub moves: AtomicU64,
-    /// Requests that were refused or ended.
+    /// Requests that were rejected or ended.
     pub refusals: AtomicU64,
-    /// Clients that were sent to a relay.
+    /// Clients that were redirected to a relay.
     pub redirects: AtomicU64,
-    /// By namespace and relay; an entry goes with its last request.
+    /// The open requests by namespace and relay. An entry is removed with its last request.
     open: Mutex<BTreeMap<(Namespace, Name), Requests>>,
 }
 
@@ -50,12 +51,12 @@ impl Requests {
     }
 }
 
-/// A client by the number of its session, and what it does with a namespace.
+/// A client's role in a namespace, with the number of its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Participant {
-    /// It subscribes.
+    /// The client subscribes to the namespace.
     Viewer(usize),
-    /// It announces.
+    /// The client announces the namespace.
     Publisher(usize),
 }
 
@@ -65,7 +66,7 @@ pub struct Counted {
     traffic: Arc<Traffic>,
     key: (Namespace, Name),
     participant: Participant,
-    /// The bytes of its namespace at its relay.
+    /// The byte counter for the request's namespace and relay.
     pub bytes: Arc<AtomicU64>,
 }
 

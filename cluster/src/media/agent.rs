@@ -1,5 +1,6 @@
-//! The configuration agent (CA-1), a role of the leader: it turns the balancers' reports into findings, confirms those well
-//! within the maximum age, and measures how long each version takes to each balancer.
+//! The media configuration agent, which runs on the leader (CA-1). It turns the balancers' reports into findings about
+//! relay health and load, and confirms them well before they reach the maximum age. It also measures how long each
+//! version takes to reach each balancer.
 
 mod health;
 mod load;
@@ -28,7 +29,7 @@ use crate::{
     limits::{REPORT_INTERVAL, REPORT_STALE},
 };
 
-/// What the agent needs of the agreed state.
+/// The part of the cluster state that the agent needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agreed {
     version: Version,
@@ -39,7 +40,7 @@ pub struct Agreed {
 }
 
 impl Agreed {
-    /// Nothing while there is no table.
+    /// Returns `None` if no table has been published.
     #[must_use]
     pub fn of(records: &MediaRecords, cluster: &dyn ClusterInfo) -> Option<Box<Self>> {
         let (published, table) = records.current()?;
@@ -52,7 +53,7 @@ impl Agreed {
         }))
     }
 
-    /// Whether a balancer is about to refuse viewers, or does, for want of a confirmation.
+    /// Whether a balancer is rejecting viewers, or soon will, because it has no recent confirmation.
     fn is_overdue(&self, balancer: &Name, report: &BalancerReport) -> bool {
         let age = self.confirmed.get(balancer).and_then(|confirmed| report.made.since(*confirmed));
         age.is_none_or(|age| age > self.table.max_age() / 2)
@@ -62,29 +63,29 @@ impl Agreed {
 /// The last report of a balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heard {
-    /// When it has arrived.
+    /// When the report arrived.
     pub at: MonotonicTime,
     pub report: BalancerReport,
 }
 
 impl Heard {
-    /// Whether it still says something about the balancer and its relays.
+    /// Whether the report is recent enough to describe the balancer and its relays.
     #[must_use]
     pub fn is_fresh(&self, now: MonotonicTime, table: &Table) -> bool {
         now.duration_since(self.at) <= (table.max_age() / 2).min(REPORT_STALE)
     }
 }
 
-/// How a version has spread (CA-6).
+/// The propagation of one version to the balancers (CA-6).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
     published: MonotonicTime,
-    /// By balancer of that version, after how many milliseconds it has reported that or a later one.
+    /// For each balancer of that version, the milliseconds until it reported that version or a later one.
     pub after_ms: BTreeMap<Name, Option<u64>>,
 }
 
 impl Rollout {
-    /// The last balancer to take it, once all have.
+    /// Returns the last balancer to receive the version, once all of them have it.
     #[must_use]
     pub fn slowest(&self) -> Option<Arrival> {
         let (balancer, after_ms) = self.after_ms.iter().max_by_key(|(_, after_ms)| after_ms.unwrap_or(u64::MAX))?;
@@ -92,7 +93,7 @@ impl Rollout {
     }
 }
 
-/// The agent's state. A new leader begins with what was agreed, and nothing else.
+/// The agent's state. A new leader starts with only the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Agent {
     term: Option<u64>,
@@ -100,22 +101,22 @@ pub struct Agent {
     agreed: Option<Box<Agreed>>,
     /// The last report of each balancer.
     pub heard: BTreeMap<Name, Heard>,
-    /// The last versions of this term.
+    /// The rollouts of the most recent versions in this term.
     pub rollouts: BTreeMap<Version, Rollout>,
     confirmation_due: MonotonicTime,
     early: Budget,
-    /// For changes of health, so that no single balancer can use it up.
+    /// A separate budget for health changes, so that no single balancer can exhaust it.
     urgent: Budget,
     is_proposing: bool,
     is_ticking: bool,
 }
 
-/// What happens to the agent.
+/// An input to the agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// This node leads in a term, or does not lead.
+    /// This node became the leader in the given term, or is no longer the leader.
     LeadershipChanged(Option<u64>),
-    /// The agreed state has changed.
+    /// The cluster state changed.
     StateChanged(Option<Box<Agreed>>),
     /// A node has reported.
     Reported {
@@ -123,13 +124,13 @@ pub enum Event {
         from: NodeId,
         report: Box<BalancerReport>,
     },
-    /// The confirmation was answered, or was not.
+    /// The proposal of a confirmation finished, successfully or not.
     ProposalDone,
     /// It is time to decide.
     Tick,
 }
 
-/// What its actor is to do.
+/// An action for the agent's actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Propose a confirmation.
@@ -182,8 +183,8 @@ impl Agent {
     fn reported(&mut self, now: MonotonicTime, from: NodeId, mut report: BalancerReport) {
         let agreed = if self.term.is_some() { self.agreed.as_ref() } else { None };
         let Some(balancer) = agreed.and_then(|agreed| agreed.balancers.get(&from)) else { return };
-        // Reports come through two control nodes and may overtake each other, so an older one is dropped. That holds
-        // only for one interval, or a report with a forged time would block all true ones.
+        // Reports arrive through two control nodes and may be reordered, so drop an older one. This applies only for
+        // one interval, because a report with a forged timestamp would otherwise block all genuine reports.
         let last = self.heard.get(balancer).filter(|last| now.duration_since(last.at) < REPORT_INTERVAL);
         let overtaken_by = last.and_then(|last| last.report.made.since(report.made));
         if overtaken_by.is_some_and(|by| !by.is_zero()) {
@@ -198,8 +199,8 @@ impl Agent {
         self.heard.insert(balancer.clone(), Heard { at: now, report });
     }
 
-    /// For each balancer, the moment from which the age of the findings counts. Half of the reports decide, so the
-    /// findings are no newer than the median report, even if the balancer's own report is.
+    /// Returns, for each balancer, the time from which the age of the findings is measured. Half of the reports decide
+    /// the findings, so they are no newer than the median report, even if the balancer's own report is newer.
     fn confirmed_moments(&self, now: MonotonicTime, table: &Table) -> BTreeMap<Name, Timestamp> {
         let mut fresh: Vec<_> = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table)).collect();
         fresh.stable_sort_by_key(|(_, heard)| heard.at);
@@ -212,7 +213,7 @@ impl Agent {
         moments.collect_map()
     }
 
-    /// A confirmation, if one is due or something has changed.
+    /// Returns a confirmation if one is due or something has changed.
     fn decide(&mut self, now: MonotonicTime) -> Option<Confirmation> {
         let agreed = self.agreed.as_ref()?;
         if self.is_proposing {
@@ -221,7 +222,7 @@ impl Agent {
         let table = &agreed.table;
         let fresh = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table));
         let reports: BTreeMap<_, _> = fresh.map(|(balancer, heard)| (balancer, &heard.report)).collect_map();
-        // The first balancer that reports to a new leader must not decide for all.
+        // The first balancer that reports to a new leader must not decide for all balancers.
         let is_new =
             now.duration_since(self.leads_since) <= (table.max_age() / REPORTS_PER_MAX_AGE).min(REPORT_INTERVAL);
         if reports.is_empty() || (is_new && reports.len() < table.balancers.len()) {

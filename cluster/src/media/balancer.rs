@@ -1,4 +1,5 @@
-//! A media balancer: its snapshot and its own sessions with media relays make the routing that requests are placed by.
+//! The behavior of a media balancer. It combines its snapshot with the health that it observes on its own relay
+//! sessions, and produces the routing that places requests.
 
 use core::{fmt, time::Duration};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,27 +23,27 @@ use crate::{
     printable::cleaned,
 };
 
-/// Where a balancer has its table from.
+/// The source of a balancer's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
-    /// From the agent, in this boot of the host.
+    /// The configuration agent, during this boot of the host.
     Agent {
         /// See [`Timestamp::boot`].
         boot: u64,
     },
-    /// From a file. Health is what the balancer finds itself, so that nothing gets old.
+    /// A file. The balancer observes relay health itself, so the routing never becomes stale.
     File,
 }
 
-/// Why a balancer places no request. Clients are told so (CA-13).
+/// Why a balancer cannot place a request. The reason is sent to the client (CA-13).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unplaced {
-    /// No table names this node.
+    /// No table lists this node as a balancer.
     NoTable,
     /// The snapshot is too old (CA-5).
     Stale {
         version: Version,
-        /// Its age; nothing if the host has started since.
+        /// The snapshot's age, or `None` if it has not been confirmed since the host booted.
         age: Option<Duration>,
         /// The maximum age.
         limit: Duration,
@@ -68,25 +69,25 @@ impl fmt::Display for Unplaced {
     }
 }
 
-/// What requests are placed by. It is replaced as a whole (CA-2).
+/// The data used to place requests. It is replaced atomically (CA-2).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
     source: Source,
     view: Option<Box<BalancerView>>,
-    /// The relays as this balancer's own sessions find them.
+    /// The relay health that this balancer observes on its own sessions.
     local: BTreeMap<Name, RelayHealth>,
-    /// The snapshot's findings, and the local health where that is worse (CA-11).
+    /// The snapshot's findings, overridden by the local health wherever that is worse (CA-11).
     merged: Findings,
 }
 
 impl Routing {
-    /// Without a table.
+    /// Creates a routing without a table.
     #[must_use]
     pub fn new(source: Source) -> Self {
         Self { source, view: None, local: BTreeMap::new(), merged: Findings::default() }
     }
 
-    /// What the snapshot says.
+    /// Returns the balancer's view from the snapshot.
     #[must_use]
     pub fn view(&self) -> Option<&BalancerView> {
         self.view.as_deref()
@@ -97,19 +98,19 @@ impl Routing {
         self.view().map(|view| &view.table)
     }
 
-    /// The relays as this balancer's own sessions find them.
+    /// Returns the relay health that this balancer observes on its own sessions.
     #[must_use]
     pub const fn local(&self) -> &BTreeMap<Name, RelayHealth> {
         &self.local
     }
 
-    /// Whether this balancer itself gets no answer from a relay.
+    /// Whether the relay is unreachable from this balancer.
     #[must_use]
     pub fn has_lost(&self, relay: &Name) -> bool {
         self.local.get(relay).is_some_and(|health| health.state == RelayState::Down)
     }
 
-    /// A moment as the agent is told it.
+    /// Converts a local time to the timestamp that is reported to the agent.
     #[must_use]
     pub const fn timestamp(&self, at: MonotonicTime) -> Timestamp {
         match self.source {
@@ -118,13 +119,13 @@ impl Routing {
         }
     }
 
-    /// How old the snapshot's health is at most.
+    /// Returns an upper bound on the age of the snapshot's health data.
     #[must_use]
     pub fn age(&self, now: MonotonicTime) -> Option<Duration> {
         self.timestamp(now).since(self.view()?.confirmed?)
     }
 
-    /// The table, while new requests may be placed by it.
+    /// Returns the table if it is fresh enough to place new requests.
     fn fresh_table(&self, now: MonotonicTime) -> Result<&Table, Unplaced> {
         let view = self.view().ok_or(Unplaced::NoTable)?;
         let age = self.age(now);
@@ -135,8 +136,8 @@ impl Routing {
         Err(Unplaced::Stale { version: view.version, age, limit })
     }
 
-    /// Whether `other` would place every request on the same relay. A mere confirmation then need not wake any request
-    /// (CA-8).
+    /// Whether `other` would place every request on the same relay. If so, a mere confirmation does not need to wake
+    /// any request (CA-8).
     #[must_use]
     pub fn places_like(&self, other: &Self, now: MonotonicTime) -> bool {
         let summary = |routing: &Self| (routing.view().map(|view| view.version), routing.fresh_table(now).is_ok());
@@ -145,18 +146,17 @@ impl Routing {
 
     /// Places a new request.
     ///
-    /// # Errors
-    /// Why it is refused.
+    /// # Errors Returns the reason why the request is rejected.
     pub fn place(&self, now: MonotonicTime, namespace: &Namespace) -> Result<Placement, Unplaced> {
         self.merged.place(self.fresh_table(now)?, namespace).ok_or(Unplaced::NoRelay)
     }
 
-    /// The new placement of a request that is open at the relay `current`, or `None` if it stays there. Once the
-    /// snapshot is past its maximum age, the request moves only if its relay is not up, and only to a relay with which
-    /// this balancer has a session (CA-5).
+    /// Returns the new placement of a request that is open at the relay `current`, or `None` if it stays there.
     ///
-    /// # Errors
-    /// Why it has no relay any more.
+    /// Once the snapshot exceeds its maximum age, the request moves only if its relay is not up, and only to a relay
+    /// with which this balancer has a session (CA-5).
+    ///
+    /// # Errors Returns the reason why no relay is left for the request.
     pub fn place_open(
         &self,
         now: MonotonicTime,
@@ -172,7 +172,7 @@ impl Routing {
         Ok(Some(placed).filter(|placed| placed.relay != *current))
     }
 
-    /// Where a namespace would go if `current` died, unless that is a last resort.
+    /// Returns the relay that would take over a namespace if `current` died, unless that relay is draining.
     #[must_use]
     pub fn standby(&self, namespace: &Namespace, current: &Name) -> Option<Name> {
         let table = self.table()?;
@@ -182,7 +182,8 @@ impl Routing {
         (findings.state(table, &next) < RelayState::Draining).then_some(next)
     }
 
-    /// The relays of a request that concerns all of them; past the maximum age, those with a session.
+    /// Returns the relays for a request that goes to all of them. If the snapshot exceeds its maximum age, only relays
+    /// with a session are included.
     #[must_use]
     pub fn active(&self, now: MonotonicTime) -> BTreeSet<&Name> {
         match self.fresh_table(now) {
@@ -191,7 +192,7 @@ impl Routing {
         }
     }
 
-    /// The findings, with every relay down that has not answered this balancer.
+    /// Returns the findings with every relay marked as down that this balancer has not reached.
     fn connected(&self, table: &Table) -> Findings {
         let mut findings = self.merged.clone();
         for relay in table.relays.keys().filter(|relay| !self.local.contains_key(relay)) {
@@ -202,7 +203,8 @@ impl Routing {
 
     fn merge(&mut self) {
         self.merged = self.view().map(|view| view.findings.clone()).unwrap_or_default();
-        // A client that is redirected does not take this balancer's path to the relay (CA-12).
+        // A redirected client does not use this balancer's network path to the relay, so local health does not apply
+        // (CA-12).
         if self.source != Source::File && self.table().is_some_and(|table| table.mode == Mode::Redirect) {
             return;
         }
@@ -216,14 +218,14 @@ impl Routing {
     }
 }
 
-/// What the balancer's own session with a relay finds.
+/// What the balancer observes on its own session with a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Observation {
-    /// The relay answers.
+    /// The relay is responding.
     Answers,
-    /// It has sent GOAWAY, perhaps with the `host:port` of a successor.
+    /// The relay sent GOAWAY, optionally with the `host:port` of a successor.
     GoAway(Option<String>),
-    /// It does not answer, for this reason.
+    /// The relay is unreachable, for this reason.
     Lost(String),
 }
 
@@ -231,31 +233,31 @@ pub enum Observation {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MediaBalancer {
     routing: Routing,
-    /// When relays that answer again count as up.
+    /// The time at which each recovering relay counts as up again.
     returns: BTreeMap<Name, MonotonicTime>,
 }
 
-/// What happens to the balancer.
+/// An input to the balancer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The node has accepted and stored a snapshot, or the file was read.
     View(Option<Box<BalancerView>>),
-    /// What the session with each relay has found last.
+    /// The latest observation of each relay.
     Observed(BTreeMap<Name, Observation>),
-    /// A relay may have answered for long enough.
+    /// A recovering relay may have been responding for long enough.
     ReturnTimer,
     /// A report is due.
     ReportTimer,
 }
 
-/// What its actor is to do.
+/// An action for the balancer's actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Place requests by this from now on.
+    /// Use this routing from now on.
     Route(Box<Routing>),
-    /// Log what this balancer finds of a relay.
+    /// Log the observed health of a relay.
     LogRelay(Name, RelayHealth),
-    /// Report now, and send [`Event::ReportTimer`] after this time, if the node's usual reports are too rare.
+    /// Report now. If the node's regular reports are too infrequent, also send [`Event::ReportTimer`] after this time.
     Report(Option<Duration>),
     /// Send [`Event::ReturnTimer`].
     ReturnAt(MonotonicTime),
@@ -281,7 +283,7 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl MediaBalancer {
-    /// Goes on with a routing.
+    /// Creates a balancer that continues with an existing routing.
     #[must_use]
     pub const fn new(routing: Routing) -> Self {
         Self { routing, returns: BTreeMap::new() }
@@ -289,7 +291,7 @@ impl MediaBalancer {
 
     fn activate(&mut self, now: MonotonicTime, mut view: Option<Box<BalancerView>>) {
         if let Some(view) = &mut view {
-            // No true report is from the future, and a forged one would look fresh once its time has come.
+            // A genuine report is never from the future, and a forged one would look fresh once that time arrives.
             let now = self.routing.timestamp(now);
             view.confirmed.take_if(|confirmed| confirmed.boot == now.boot && confirmed.at > now.at);
         }
@@ -314,7 +316,7 @@ impl MediaBalancer {
             Observation::GoAway(to) => {
                 health(RelayState::Draining, "it has sent GOAWAY", to.and_then(|to| table.relay_at(&to).cloned()))
             }
-            // Its namespaces stay where its GOAWAY has sent them.
+            // Keep the successor, so that the namespaces stay where the relay's GOAWAY sent them.
             Observation::Lost(reason) => {
                 health(RelayState::Down, &reason, known.and_then(|known| known.successor.clone()))
             }

@@ -1,11 +1,11 @@
-//! A rate limit over a window of time.
+//! A fixed-window rate limiter.
 
 use core::time::Duration;
 
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
-/// What was used of the present window.
+/// The usage of the current window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Budget {
     ends: MonotonicTime,
@@ -13,10 +13,9 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Takes one of `max` in a `window`.
+    /// Consumes one of the `max` units that are allowed per `window`.
     ///
-    /// # Errors
-    /// How long it is until there are new ones.
+    /// # Errors Returns the time until the next window if the budget is exhausted.
     pub fn take(&mut self, now: MonotonicTime, max: u32, window: Duration) -> Result<(), Duration> {
         if now >= self.ends {
             *self = Self { ends: now.saturating_add(window), used: 0 };

@@ -1,7 +1,7 @@
-//! While a subscription moves, two media relays send its objects. This module uses the streams' headers to choose which
-//! objects the viewer gets, so that none is missing and almost none is duplicated.
+//! Decides which relay's objects a viewer gets while a subscription moves between two media relays. It uses the stream
+//! headers so that no object is lost and almost none is duplicated.
 //!
-//! The new media relay may begin in the middle of a group. So the old relay delivers up to and including that group,
+//! The new relay may start in the middle of a group. The old relay therefore delivers up to and including that group,
 //! and the new relay delivers all later groups.
 
 use std::collections::BTreeMap;
@@ -12,18 +12,18 @@ use super::limits::SUBGROUPS_REMEMBERED;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subgroup {
     pub group: u64,
-    /// Which part of it.
+    /// The subgroup id within the group.
     pub id: u64,
 }
 
-/// What becomes of a stream.
+/// What to do with a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The viewer gets it.
+    /// Forward it to the viewer.
     Forward,
-    /// An earlier relay is delivering the same, and may yet fail.
+    /// Wait, because an earlier relay is delivering the same subgroup and may still fail.
     Wait,
-    /// The viewer gets the same from another relay.
+    /// Discard it, because the viewer gets the same subgroup from another relay.
     Discard,
 }
 
@@ -33,18 +33,19 @@ struct Delivery {
     is_complete: bool,
 }
 
-/// The streams of one subscription. Each time it is made at another relay, it gets the next *generation* number.
+/// Tracks the streams of one subscription. Each time the subscription moves to another relay, it gets the next
+/// *generation* number.
 #[derive(Debug, Default)]
 pub struct Handover {
     /// The newest generation that has sent something, and its first group.
     newest: Option<(u32, u64)>,
-    /// Whether the generation before it has got beyond that group.
+    /// Whether the previous generation has advanced past that group.
     has_caught_up: bool,
     deliveries: BTreeMap<Subgroup, Delivery>,
 }
 
 impl Handover {
-    /// Whether a group is this generation's to deliver. For datagrams that is all there is to decide.
+    /// Whether this generation is responsible for delivering a group. This is the only check that datagrams need.
     pub fn is_responsible(&mut self, generation: u32, group: u64) -> bool {
         match self.newest {
             Some((newest, first_group)) if generation < newest && group > first_group => {
@@ -60,7 +61,7 @@ impl Handover {
         true
     }
 
-    /// A stream has begun, or is still waiting.
+    /// Decides what to do with a stream that has just started or is still waiting.
     pub fn begin(&mut self, generation: u32, subgroup: Subgroup) -> Verdict {
         if !self.is_responsible(generation, subgroup.group) {
             return Verdict::Discard;
@@ -75,7 +76,7 @@ impl Handover {
         Verdict::Forward
     }
 
-    /// A forwarded stream has ended, with its last object or before.
+    /// Records that a forwarded stream ended, either completely or prematurely.
     pub fn end(&mut self, generation: u32, subgroup: Subgroup, is_complete: bool) {
         match self.deliveries.get_mut(&subgroup).filter(|delivery| delivery.generation == generation) {
             Some(delivery) if is_complete => delivery.is_complete = true,
@@ -84,12 +85,12 @@ impl Handover {
         }
     }
 
-    /// Forgets the streams of a generation that was given up, so that they do not block those of the next one.
+    /// Forgets the streams of an abandoned generation, so that they do not block the next generation's streams.
     pub fn forget(&mut self, generation: u32) {
         self.deliveries.retain(|_, delivery| delivery.generation != generation);
     }
 
-    /// Whether a generation has delivered all that the next one does not.
+    /// Whether a generation has delivered everything that the next generation will not deliver.
     #[must_use]
     pub fn is_done(&self, generation: u32) -> bool {
         self.has_caught_up

@@ -1,4 +1,4 @@
-//! A track namespace: the name of an event, made of fields.
+//! Track namespaces. A namespace is a list of fields that names a live event.
 
 use core::{
     fmt::{self, Write as _},
@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::FIELDS_MAX;
 
-/// A namespace as people write it: `live/final`. Fields may hold any bytes, so all but visible ASCII are written as in a
-/// URL, and so are `/` and `%`. The default has no fields, and is a prefix of all.
+/// A namespace in text form, such as `live/final`. Fields may contain any bytes, so `/`, `%` and everything except
+/// visible ASCII are percent-encoded. The default value has no fields and is a prefix of every namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Namespace(String);
 
-/// Why something is no namespace.
+/// The error for an invalid namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamespaceError;
 
@@ -28,10 +28,9 @@ impl fmt::Display for NamespaceError {
 impl std::error::Error for NamespaceError {}
 
 impl Namespace {
-    /// The namespace of these fields.
+    /// Creates a namespace from its fields.
     ///
-    /// # Errors
-    /// If one is empty, or they are too many.
+    /// # Errors Fails if a field is empty or there are too many fields.
     pub fn from_fields(fields: &[impl AsRef<[u8]>]) -> Result<Self, NamespaceError> {
         if fields.len() > FIELDS_MAX || fields.iter().any(|field| field.as_ref().is_empty()) {
             return Err(NamespaceError);
@@ -39,25 +38,25 @@ impl Namespace {
         Ok(Self(fields.iter().map(|field| escape(field.as_ref())).collect::<Vec<_>>().join("/")))
     }
 
-    /// As text, which is safe to show.
+    /// Returns the text form, which is safe to display.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// How many fields it has.
+    /// Returns the number of fields.
     #[must_use]
     pub fn field_count(&self) -> usize {
         self.0.split_terminator('/').count()
     }
 
-    /// Its first fields.
+    /// Returns the namespace that consists of the first `fields` fields.
     #[must_use]
     pub fn prefix(&self, fields: usize) -> Self {
         Self(self.0.split('/').take(fields).collect::<Vec<_>>().join("/"))
     }
 
-    /// Whether its first fields are those of `prefix`.
+    /// Whether the namespace starts with all fields of `prefix`.
     #[must_use]
     pub fn starts_with(&self, prefix: &Self) -> bool {
         prefix.0.is_empty()

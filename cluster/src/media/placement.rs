@@ -1,5 +1,5 @@
-//! The media relay of a namespace, and why (CA-10). Balancers of different releases must agree, so the hash never
-//! changes.
+//! Chooses the media relay for a namespace and records the reason (CA-10). Balancers of different releases must agree,
+//! so the hash function must never change.
 
 use core::{cmp::Reverse, fmt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,18 +10,19 @@ use serde::{Deserialize, Serialize};
 use super::{namespace::Namespace, table::Table};
 use crate::id::Name;
 
-/// How fit a relay is for namespaces, the best first. Only the best that there are get any, and never one that is down.
+/// The state of a relay, ordered from best to worst. Only the relays in the best available state get namespaces, and a
+/// relay that is down never does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayState {
-    /// It answers.
+    /// The relay is responding.
     #[default]
     Up,
-    /// It answers again since a few seconds.
+    /// The relay started responding again a few seconds ago.
     Returning,
     /// It has sent GOAWAY, or the table drains it.
     Draining,
-    /// It does not answer.
+    /// The relay is unreachable.
     Down,
 }
 
@@ -39,45 +40,45 @@ impl fmt::Display for RelayState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayHealth {
     pub state: RelayState,
-    /// Why it is not up, for people.
+    /// A human-readable reason why the relay is not up.
     pub reason: String,
-    /// The relay that its GOAWAY has named.
+    /// The successor that the relay named in its GOAWAY.
     pub successor: Option<Name>,
 }
 
-/// What the agent adds to the table.
+/// The health and load information that the agent adds to the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Findings {
     /// The relays that are not up.
     pub health: BTreeMap<Name, RelayHealth>,
-    /// By relay, the balancers that have lost it although it is up for the others.
+    /// For each relay that is up, the balancers that cannot reach it.
     pub lost_by: BTreeMap<Name, BTreeSet<Name>>,
-    /// By hash key, where the bound on load has put namespaces.
+    /// The relay to which the load limit has moved each hash key.
     pub overflow: BTreeMap<Namespace, Name>,
 }
 
-/// What has chosen a relay.
+/// The rule that selected a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rule {
     /// A pin of the namespace.
     Pin,
     PrefixPin(Namespace),
-    /// The bound on load.
+    /// The load limit.
     Overflow,
     /// The hash of these fields.
     Hash(Namespace),
-    /// The GOAWAY of the first choice.
+    /// The successor named in the first choice's GOAWAY.
     Successor,
 }
 
-/// Where a namespace goes. It is displayed as its reason.
+/// The relay for a namespace. Its `Display` output is the reason for the choice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     pub relay: Name,
-    /// What has chosen it.
+    /// The rule that selected the relay.
     pub rule: Rule,
-    /// The first choice with its state, if that is another relay.
+    /// The first choice and its state, if a different relay was selected.
     pub instead_of: Option<(Name, RelayState)>,
 }
 
@@ -97,7 +98,7 @@ impl fmt::Display for Placement {
 }
 
 impl Findings {
-    /// The state of a relay, with the table's drain; one that the table has not is down.
+    /// Returns a relay's state, taking the table's `drain` flag into account. A relay that is not in the table is down.
     #[must_use]
     pub fn state(&self, table: &Table, relay: &Name) -> RelayState {
         let Some(spec) = table.relays.get(relay) else { return RelayState::Down };
@@ -113,12 +114,12 @@ impl Findings {
         table.relays.keys().filter(|relay| Some(self.state(table, relay)) == best).collect_set()
     }
 
-    /// Places a namespace; nowhere if all relays are down.
+    /// Places a namespace. Returns `None` if all relays are down.
     #[must_use]
     pub fn place(&self, table: &Table, namespace: &Namespace) -> Option<Placement> {
         let key = table.hash_key(namespace);
         let pinned = table.pins.get(namespace).map(|relay| (relay, Rule::Pin));
-        // A prefix sorts before all that begin with it, so the last is the longest.
+        // A prefix sorts before everything that starts with it, so the last match is the longest.
         let prefix = table.prefix_pins.iter().rfind(|(prefix, _)| namespace.starts_with(prefix));
         let prefix = prefix.map(|(prefix, relay)| (relay, Rule::PrefixPin(prefix.clone())));
         let overflow = self.overflow.get(&key).map(|relay| (relay, Rule::Overflow));
@@ -152,7 +153,7 @@ fn fnv(start: u64, text: &str) -> u64 {
     text.bytes().fold(start, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// The last step of `MurmurHash3`: in FNV alone, the last letter of a name hardly reaches the upper bits.
+/// The `MurmurHash3` finalizer. With FNV alone, the last character of a name barely affects the upper bits.
 const fn mix(mut hash: u64) -> u64 {
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

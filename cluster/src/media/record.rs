@@ -1,5 +1,5 @@
-//! What the cluster agrees on: the versions of the table and of the agent's findings. A version is the index of its entry
-//! in the log, so none is given twice, whoever leads (CA-8).
+//! The media records in the cluster state: the version history of the table and of the agent's findings. A version is
+//! the index of its Raft log entry, so it is unique even across leader changes (CA-8).
 
 use std::collections::BTreeMap;
 
@@ -22,11 +22,11 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MediaRecords {
-    /// The last tables, by the version that has published each.
+    /// The most recent tables, by the version that published each.
     pub tables: BTreeMap<Version, Table>,
-    /// The last versions, oldest first.
+    /// The most recent versions, oldest first.
     pub history: Vec<Published>,
-    /// By balancer, its last report that the agent has answered.
+    /// For each balancer, the timestamp of the last report that the agent confirmed.
     pub confirmed: BTreeMap<Name, Timestamp>,
 }
 
@@ -34,49 +34,49 @@ impl Message for MediaRecords {
     const NAME: &'static str = "records of media";
 }
 
-/// A version whose content differs from the one before (CA-6).
+/// A version whose content differs from the previous version (CA-6).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     pub version: Version,
     /// When it was published.
     pub at: WallTime,
-    /// The version of its table: its own, if an operator has published it.
+    /// The version of its table. It equals `version` if an operator published this version.
     pub table: Version,
     /// Health and loads.
     pub findings: Findings,
-    /// Why there is this version.
+    /// Why this version was created.
     pub reason: String,
-    /// The last balancer to take it, once all have.
+    /// The last balancer to receive it, once all of them have it.
     pub slowest: Option<Arrival>,
 }
 
-/// How long a version took to a balancer, with the report that said so.
+/// How long a version took to reach a balancer, including the time for the balancer's report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrival {
     pub balancer: Name,
-    /// The time.
+    /// The duration in milliseconds.
     pub after_ms: u64,
 }
 
-/// What changes the records.
+/// A change to the media records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MediaAction {
     /// An operator publishes a table.
     Publish { table: Box<Table>, reason: String },
     /// An operator publishes the table of an earlier version again (CA-3).
     Restore { version: Version, reason: String },
-    /// The agent says what it finds now.
+    /// The agent confirms its current findings.
     Confirm(Box<Confirmation>),
 }
 
-/// What the agent finds.
+/// The agent's current findings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confirmation {
-    /// The version that it has looked at. After another one, this changes nothing.
+    /// The version that the findings are based on. The confirmation is ignored if there is a newer version.
     pub based_on: Version,
     /// Health and loads.
     pub findings: Findings,
-    /// By balancer, when the report was made that they rest on.
+    /// For each balancer, the timestamp of the report that the findings are based on.
     pub reports: BTreeMap<Name, Timestamp>,
     /// Versions that have reached all balancers.
     pub arrived: BTreeMap<Version, Arrival>,
@@ -146,7 +146,8 @@ impl MediaRecords {
         Ok(self.set_table(entry, table, format!("restored from {version}: {reason}")))
     }
 
-    /// Keeps what was found about the relays that stay: going back to a table brings no dead relay back.
+    /// Publishes a table. The findings about unchanged relays are kept, so that restoring an old table does not revive
+    /// a dead relay.
     fn set_table(&mut self, entry: Entry, table: Table, reason: String) -> Applied {
         let mut findings = Findings::default();
         if let Some((published, before)) = self.current() {
@@ -175,7 +176,7 @@ impl MediaRecords {
         }
         reports.retain(|balancer, _| table.balancers.contains(balancer));
         let reason = (findings != current.findings).then(|| describe(table, &current.findings, &findings));
-        // What a single balancer can bring about must not fill the audit.
+        // Audit only health changes. Changes that a single balancer can cause must not flood the audit log.
         let table = current.table;
         let is_audited = findings.health != current.findings.health;
         self.confirmed.extend(reports);
@@ -221,7 +222,7 @@ fn check_table(table: &Table, cluster: &dyn ClusterInfo) -> Result<(), Refusal> 
     Err(Refusal::new(code::NODE_UNKNOWN, message, "See all nodes: postroad node list"))
 }
 
-/// What has changed, for people.
+/// Describes the changes in human-readable form.
 fn describe(table: &Table, before: &Findings, after: &Findings) -> String {
     let differs = |relay: &&Name| {
         before.health.get(relay) != after.health.get(relay) || before.lost_by.get(relay) != after.lost_by.get(relay)

@@ -1,4 +1,5 @@
-//! The table: what the operator has decided about media relays and namespaces. Its fields are the keys of its file.
+//! The media table, in which the operator configures media relays and namespace placement. The field names are the keys
+//! of the table's file.
 
 use core::{fmt, ops::RangeInclusive, time::Duration};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,23 +20,23 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Table {
-    /// The nodes that balance by it.
+    /// The nodes that act as balancers.
     pub balancers: BTreeSet<Name>,
-    /// How clients get to their relay.
+    /// How clients reach their relay.
     pub mode: Mode,
-    /// The drafts that clients are offered, the preferred one first. Every relay has to speak all of them.
+    /// The protocol drafts that are offered to clients, in order of preference. Every relay must support all of them.
     pub drafts: Vec<u8>,
-    /// How many of the first fields of a namespace decide its relay.
+    /// The number of leading namespace fields that determine the relay.
     pub hash_fields: u32,
-    /// A balancer whose snapshot is older refuses new requests (CA-5).
+    /// The maximum age of a balancer's snapshot. A balancer with an older snapshot rejects new requests (CA-5).
     pub max_age_seconds: u32,
-    /// The most subscriptions of a relay, in per cent of the average.
+    /// The maximum number of subscriptions per relay, as a percentage of the average.
     pub load_max_percent: u32,
-    /// The relays. Their names are hashed, so that a new address moves no namespace.
+    /// The relays. Placement hashes their names, so changing an address moves no namespace.
     pub relays: BTreeMap<Name, RelaySpec>,
-    /// The relay of exactly this namespace.
+    /// Pins an exact namespace to a relay.
     pub pins: BTreeMap<Namespace, Name>,
-    /// The relay of all namespaces that begin so; the longest prefix counts.
+    /// Pins all namespaces with a prefix to a relay. The longest prefix wins.
     pub prefix_pins: BTreeMap<Namespace, Name>,
 }
 
@@ -55,13 +56,13 @@ impl Default for Table {
     }
 }
 
-/// How clients get to their relay.
+/// How clients reach their relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// The balancer carries their sessions (CA-11).
+    /// The balancer proxies their sessions (CA-11).
     Proxy,
-    /// The balancer tells them the relay's URL (CA-12).
+    /// The balancer redirects them to the relay's URL (CA-12).
     Redirect,
 }
 
@@ -69,33 +70,33 @@ pub enum Mode {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RelaySpec {
-    /// `host:port`, where it accepts raw QUIC.
+    /// The `host:port` at which the relay accepts raw QUIC.
     pub address: String,
-    /// The name in its certificate, where that is not the host of the address.
+    /// The name in its certificate, if that differs from the host of the address.
     pub server_name: Option<String>,
-    /// SHA-256 of its certificate in hexadecimal digits, which then counts in place of name and authority.
+    /// The SHA-256 of its certificate in hexadecimal. If set, it replaces the name and CA checks.
     pub fingerprint: Option<String>,
-    /// The `host:port` that clients are redirected to, where that is not the address.
+    /// The `host:port` that clients are redirected to, if that differs from the address.
     pub public_address: Option<String>,
-    /// Whether its namespaces are to go elsewhere.
+    /// Whether to move its namespaces to other relays.
     pub drain: bool,
 }
 
 impl RelaySpec {
-    /// Whether both name the same address, and check its certificate in the same way.
+    /// Whether both specs have the same address and verify the certificate in the same way.
     #[must_use]
     pub fn is_same_server(&self, other: &Self) -> bool {
         (&self.address, &self.server_name, &self.fingerprint)
             == (&other.address, &other.server_name, &other.fingerprint)
     }
 
-    /// Where clients are redirected to.
+    /// Returns the address that clients are redirected to.
     #[must_use]
     pub fn public_address(&self) -> &str {
         self.public_address.as_ref().unwrap_or(&self.address)
     }
 
-    /// What is wrong, by key.
+    /// Returns the validation errors, each with its key.
     fn errors(&self) -> impl Iterator<Item = (&'static str, String)> {
         let address = |text: &String| host_and_port("the address", text).err().map(|refusal| refusal.message);
         let name = self.server_name.as_ref().filter(|name| !is_dns_name(name));
@@ -111,10 +112,10 @@ impl RelaySpec {
     }
 }
 
-/// What is wrong with a table.
+/// A validation error in a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableError {
-    /// The keys that lead to it.
+    /// The path of the offending key.
     pub path: Vec<String>,
     pub message: String,
 }
@@ -143,8 +144,8 @@ impl Table {
         namespace.prefix(self.hash_fields as usize)
     }
 
-    /// Whether the namespaces with this prefix may be on several relays. A namespace that has a pin of its own counts
-    /// as one event, and not as a prefix.
+    /// Whether the namespaces with this prefix may be spread over several relays. A namespace with its own pin counts
+    /// as a single event, not as a prefix.
     #[must_use]
     pub fn splits(&self, prefix: &Namespace) -> bool {
         let is_below = |pin: &Namespace| pin != prefix && pin.starts_with(prefix);
@@ -161,13 +162,13 @@ impl Table {
         found.map(|(name, _)| name)
     }
 
-    /// Whether both tables mean the same server by this relay.
+    /// Whether this relay name refers to the same server in both tables.
     #[must_use]
     pub fn shares_relay(&self, other: &Self, relay: &Name) -> bool {
         self.relays.get(relay).zip(other.relays.get(relay)).is_some_and(|(one, other)| one.is_same_server(other))
     }
 
-    /// Everything that is wrong with it.
+    /// Returns all validation errors.
     #[must_use]
     pub fn errors(&self) -> Vec<TableError> {
         let number = |key, value: u32, range: RangeInclusive<u32>| {

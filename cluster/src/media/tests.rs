@@ -1,5 +1,5 @@
-//! What the tests of media share: a table with the media relays `a`, `b`, …, and a cluster with the nodes `lb-1` to
-//! `lb-5`.
+//! Shared fixtures for the media tests: a table with the media relays `a`, `b`, …, and a cluster with the nodes `lb-1`
+//! to `lb-5`.
 
 mod agent;
 mod balancer;
@@ -57,7 +57,7 @@ const fn timestamp(ms: u64) -> Timestamp {
     Timestamp { boot: 1, at: time(ms) }
 }
 
-/// With so many relays, and three balancers.
+/// A table with `count` relays and three balancers.
 fn table(count: usize) -> Table {
     let spec = |relay: &Name| RelaySpec { address: format!("{relay}.example:443"), ..RelaySpec::default() };
     let relays = relays().take(count).map(|relay| (relay.clone(), spec(&relay))).collect();

@@ -1,4 +1,4 @@
-//! What a balancer finds in its node's snapshot, and what it reports.
+//! The media data in a node's snapshot, and the report that a media balancer sends back.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -19,29 +19,28 @@ use crate::{
     printable::cleaned,
 };
 
-/// A moment on a balancer's own monotonic clock. The agent sends the timestamp of the balancer's last report back with
-/// its findings. So the balancer knows their greatest possible age, however late they arrive and whatever the wall
-/// clocks show.
+/// A time on a balancer's own monotonic clock. The agent echoes the timestamp of the balancer's last report with its
+/// findings. This gives the balancer an upper bound on their age, regardless of delays and wall clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timestamp {
-    /// The boot of the host, with which the clock begins.
+    /// Identifies the host's boot, at which the clock starts.
     pub boot: u64,
-    /// The moment.
+    /// The time since that boot.
     pub at: MonotonicTime,
 }
 
 impl Timestamp {
-    /// The time since an earlier moment of the same clock; nothing if it is none.
+    /// Returns the time since `earlier`, or `None` if that is later or from a different boot.
     #[must_use]
     pub fn since(self, earlier: Self) -> Option<Duration> {
         (self.boot == earlier.boot && earlier.at <= self.at).then(|| self.at.duration_since(earlier.at))
     }
 }
 
-/// A node's view.
+/// The media data in a node's snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MediaView {
-    /// That of its balancer, if the table names the node.
+    /// The balancer's view, if the table lists the node as a balancer.
     pub balancer: Option<Box<BalancerView>>,
 }
 
@@ -49,29 +48,28 @@ impl Message for MediaView {
     const NAME: &'static str = "view of media";
 }
 
-/// All that a balancer places by (CA-1).
+/// Everything that a balancer needs to place requests (CA-1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerView {
-    /// The version that has last changed table or findings.
+    /// The version that last changed the table or the findings.
     pub version: Version,
     pub table: Table,
     /// Health and loads.
     pub findings: Findings,
-    /// The findings were confirmed after this moment.
+    /// The findings were confirmed after this time.
     pub confirmed: Option<Timestamp>,
 }
 
 impl MediaView {
-    /// Whether a balancer can place by it (CA-2).
+    /// Checks that a balancer can use this view (CA-2).
     ///
-    /// # Errors
-    /// The first thing that is wrong, for people.
+    /// # Errors Returns a human-readable description of the first problem.
     pub fn check(&self) -> Result<(), String> {
         self.balancer.as_ref().map_or(Ok(()), |view| check(&view.table, &view.findings))
     }
 }
 
-/// Whether a table is valid, and the findings are about it.
+/// Checks that a table is valid and that the findings match it.
 pub(super) fn check(table: &Table, findings: &Findings) -> Result<(), String> {
     if let Some(error) = table.errors().first() {
         return Err(error.to_string());
@@ -85,7 +83,7 @@ pub(super) fn check(table: &Table, findings: &Findings) -> Result<(), String> {
 /// A node's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MediaReport {
-    /// That of its balancer, if the table or its own configuration says that it has one.
+    /// The balancer's report, if the table or the node's configuration gives the node a balancer.
     pub balancer: Option<Box<BalancerReport>>,
 }
 
@@ -93,29 +91,30 @@ impl Message for MediaReport {
     const NAME: &'static str = "report of media";
 }
 
-/// What a balancer says of itself (CA-4).
+/// A balancer's report on its own state (CA-4).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerReport {
-    /// When it says so.
+    /// When the report was created.
     pub made: Timestamp,
-    /// The version that it places by.
+    /// The version that the balancer is using.
     pub version: Option<Version>,
-    /// How old that is at most; nothing if it was not confirmed since the host has started, or is from a file.
+    /// An upper bound on that version's age. It is `None` if the version comes from a file or has not been confirmed
+    /// since the host booted.
     pub age_ms: Option<u64>,
-    /// Why it takes no new requests.
+    /// Why the balancer accepts no new requests.
     pub unavailable: Option<String>,
-    /// Why it has refused the last snapshot, unless it has accepted one since.
+    /// Why the last snapshot was rejected, unless another has been accepted since.
     pub refused_snapshot: Option<String>,
-    /// The relays as its own sessions find them.
+    /// The relay health that the balancer observes on its own sessions.
     pub relays: BTreeMap<Name, RelayHealth>,
     /// The namespaces with the most subscriptions.
     pub namespaces: Vec<NamespaceLoad>,
-    /// Everything together.
+    /// The balancer's overall counters.
     pub totals: Totals,
 }
 
 impl BalancerReport {
-    /// Cuts it to what a true one can hold, and makes its texts safe to show.
+    /// Truncates the report to the limits of a genuine one, and sanitizes its texts for display.
     pub fn clean(&mut self) {
         self.relays = core::mem::take(&mut self.relays).into_iter().take(RELAYS_MAX).collect_map();
         self.namespaces.retain(|load| load.namespace.as_str().len() <= NAMESPACE_BYTES_MAX);
@@ -128,7 +127,7 @@ impl BalancerReport {
     }
 }
 
-/// What a balancer carries of a namespace over one relay.
+/// A balancer's traffic for one namespace on one relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceLoad {
     pub namespace: Namespace,
@@ -140,23 +139,23 @@ pub struct NamespaceLoad {
     pub subscriptions: u32,
     /// Clients that announce it.
     pub publishers: u32,
-    /// What viewers got of it from this relay.
+    /// The bytes that viewers received from this relay for the namespace.
     pub bytes: u64,
 }
 
 /// The counters of a balancer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
-    /// Open sessions of clients.
+    /// Open client sessions.
     pub clients: u64,
     /// Open subscriptions.
     pub subscriptions: u64,
-    /// Bytes of objects in both directions, since its start.
+    /// Object bytes forwarded in both directions since the balancer started.
     pub bytes: u64,
-    /// Subscriptions that went on at another relay.
+    /// Subscriptions that moved to another relay.
     pub moves: u64,
-    /// Requests that it has refused or ended itself.
+    /// Requests that the balancer itself rejected or ended.
     pub refusals: u64,
-    /// Clients that it has sent to a relay.
+    /// Clients that were redirected to a relay.
     pub redirects: u64,
 }

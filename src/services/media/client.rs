@@ -1,5 +1,5 @@
-//! A client with its sessions to media relays. Each client has its own, so that a relay authorizes it by its own path
-//! and tokens, and a slow one holds back nobody else.
+//! A media client and its sessions with media relays. Each client has its own relay sessions, so that a relay
+//! authorizes it by its own path and tokens, and a slow client does not delay others.
 
 use std::{
     collections::BTreeMap,
@@ -38,17 +38,17 @@ use super::{
     wire::{Message, Setup, close, error, kind},
 };
 
-/// When a client may ask again after a refusal by the balancer.
+/// How long a client should wait before retrying a request that the balancer rejected.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a request must last before it gets a standby session, so that a viewer who skips through channels gets
-/// none.
+/// How long a request must last before it gets a standby session. A viewer who skips through channels gets none.
 const STANDBY_AFTER: Duration = Duration::from_secs(2);
 
-/// So many refusals are logged in this time. Clients decide how many there are, and the metrics count all.
+/// The rate limit for logging rejections, because clients control how many there are. The metrics count all of them.
 const REFUSALS_LOGGED_MAX: (u32, Duration) = (3, Duration::from_secs(30));
 
-/// The most attempts at a new request. By the last one, the routing has learned of a relay that has just gone.
+/// The maximum number of attempts for a new request. By the last attempt, the routing knows about a relay that has just
+/// failed.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Why the balancer itself does not serve a request (CA-13).
@@ -73,7 +73,7 @@ impl Unserved {
     }
 }
 
-/// The protocol has no code for these.
+/// Uses `INTERNAL_ERROR`, because the protocol has no specific code for these errors.
 impl From<Unplaced> for Unserved {
     fn from(why: Unplaced) -> Self {
         Self::new(error::INTERNAL_ERROR, why.to_string())
@@ -89,19 +89,19 @@ pub(super) struct Backend {
 }
 
 impl Backend {
-    /// Whether the table still has that server.
+    /// Whether the table still lists this server.
     pub(super) fn is_listed(&self, routing: &Routing) -> bool {
         routing
             .table()
             .is_none_or(|table| table.relays.get(&self.relay).is_some_and(|listed| listed.is_same_server(&self.server)))
     }
 
-    /// Whether it takes no new requests.
+    /// Whether the session accepts no new requests.
     pub(super) fn is_ending(&self, routing: &Routing) -> bool {
         self.peer.session.is_closed() || self.peer.go_away.initialized() || !self.is_listed(routing)
     }
 
-    /// Waits until what it carries needs another session, even if that is with the same relay.
+    /// Waits until the session's requests need a new session, even if it is with the same relay.
     pub(super) async fn superseded(&self, proxy: &Proxy) {
         tokio::select! {
             biased;
@@ -121,34 +121,36 @@ impl Backend {
     }
 }
 
-/// A request that a relay has answered, with yes or no.
+/// A request that a relay has accepted or rejected.
 pub(super) struct Answered {
     pub(super) backend: Backend,
     pub(super) exchange: Exchange,
     pub(super) answer: Message,
 }
 
-/// Each has a lock of its own, so that dialling a dead relay holds up no request for another.
+/// The slot for one relay session. Each slot has its own lock, so that dialing a dead relay does not block requests for
+/// other relays.
 #[derive(Default)]
 struct BackendSlot {
     open: tokio::sync::Mutex<Option<Backend>>,
     dials: Mutex<Budget>,
 }
 
-/// What the requests of a client share.
+/// State shared by the requests of one client.
 pub(super) struct Client {
     pub(super) proxy: Arc<Proxy>,
     pub(super) peer: Arc<Peer>,
-    /// By relay, and by whether it is the one for announcements: see [`Setup::solicits`].
+    /// The relay sessions, keyed by relay and by whether the session is used for announcements. See
+    /// [`Setup::solicits`].
     backends: Mutex<BTreeMap<(Name, bool), Arc<BackendSlot>>>,
-    /// New sessions, for the task that serves them.
+    /// Sends new sessions to the task that serves them.
     opened: mpsc::Sender<Backend>,
     /// The client's tracks that a relay subscribes to, by namespace and name. Notifying one ends that relay's
     /// subscription.
     pub(super) subscribed: Registry<(Namespace, Vec<u8>), Notify>,
-    /// Whether it was sent GOAWAY.
+    /// Whether the client has been sent GOAWAY.
     pub(super) is_redirected: AtomicBool,
-    /// Room for requests that are made at every relay.
+    /// Limits the number of requests that are sent to every relay.
     pub(super) split_requests: Semaphore,
     moving: tokio::sync::Mutex<()>,
 }
@@ -168,12 +170,12 @@ impl Client {
         })
     }
 
-    /// A number that no other open session has.
+    /// Returns an id that is unique among open sessions.
     pub(super) fn number(&self) -> usize {
         self.peer.session.connection.stable_id()
     }
 
-    /// Counts and logs that the balancer refuses or ends a request.
+    /// Counts and logs a request that the balancer rejects or ends.
     pub(super) fn note_unserved(&self, why: &Unserved) {
         self.proxy.balancer.traffic.refusals.fetch_add(1, Relaxed);
         let client = self.peer.session.connection.remote_address();
@@ -210,8 +212,8 @@ impl Client {
         Ok(open.insert(backend).clone())
     }
 
-    /// Keeps a session open with the relay that would get the request if `current` died. After a relay's death there is
-    /// no time for a handshake for each of its viewers.
+    /// Keeps a session open with the relay that would take over the request if `current` died. When a relay dies, there
+    /// is no time for a handshake for each of its viewers.
     pub(super) async fn stand_by(self: Arc<Self>, passed: Passed, current: Name) {
         let next = |routing: &Routing, _| routing.standby(&passed.request.namespace, &current);
         loop {
@@ -228,13 +230,14 @@ impl Client {
         }
     }
 
-    /// Waits until one more subscription may move. A client has one place in that queue, however many it has.
+    /// Waits until another subscription may move. A client has only one place in the queue, however many subscriptions
+    /// it has.
     pub(super) async fn wait_to_move(&self) {
         let _place = self.moving.lock().await;
         self.proxy.spend(&self.proxy.moves, MOVES_MAX).await;
     }
 
-    /// Passes a request on to a relay.
+    /// Forwards a request to a relay.
     pub(super) async fn ask(&self, relay: &Name, passed: &Passed) -> Result<Answered, Unserved> {
         let asked = async {
             let unreached =
@@ -250,7 +253,8 @@ impl Client {
         timeout(within, Box::pin(asked)).await.map_err(|_| Unserved::timeout())?
     }
 
-    /// Passes a new request on to the relay of its namespace, and to the next if that goes before it has answered.
+    /// Forwards a new request to its namespace's relay, and retries on the next relay if the first fails before
+    /// responding.
     pub(super) async fn ask_placed(&self, passed: &Passed) -> Result<Answered, Unserved> {
         let namespace = &passed.request.namespace;
         let mut failure = Unserved::timeout();

@@ -1,4 +1,4 @@
-//! Connections to media relays: raw QUIC, with the certificate checked by its name or its fingerprint.
+//! Connects to media relays over raw QUIC, and verifies their certificates by name or fingerprint.
 
 use std::{
     io,
@@ -24,7 +24,8 @@ use super::{
     wire::{self, Setup},
 };
 
-/// The round trip that is assumed until one is measured. QUIC's own guess would repeat a lost first packet after a second.
+/// The initial round-trip estimate. With QUIC's default, a lost first packet would be retransmitted only after a
+/// second.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(60);
 
 /// Opens a socket with large buffers for QUIC.
@@ -32,18 +33,18 @@ pub fn endpoint(address: SocketAddr, server: Option<ServerConfig>) -> io::Result
     Endpoint::new(EndpointConfig::default(), server, net::bind_udp(address)?, Arc::new(TokioRuntime))
 }
 
-/// A session that is to be opened.
+/// The parameters of a session to open.
 #[derive(Clone, Copy)]
 pub struct Dial<'a> {
-    /// With whom.
+    /// The relay to connect to.
     pub relay: &'a RelaySpec,
-    /// Where that was reached last, which saves the look-up of its name.
+    /// The address at which the relay was last reached, which avoids a name lookup.
     pub known_address: Option<SocketAddr>,
-    /// In which draft.
+    /// The protocol draft to use.
     pub draft: u8,
-    /// With which path and tokens.
+    /// The path and tokens to send.
     pub setup: &'a Setup,
-    /// How often it is pinged while it is idle.
+    /// The keepalive interval.
     pub ping_interval: Duration,
 }
 
@@ -51,15 +52,14 @@ pub struct Dial<'a> {
 #[derive(Debug, Default)]
 pub struct Dialer {
     authorities: TrustStore,
-    /// For IPv4 and IPv6, once they are needed.
+    /// The IPv4 and IPv6 endpoints, created on first use.
     endpoints: Mutex<[Option<Endpoint>; 2]>,
 }
 
 impl Dialer {
-    /// Opens one.
+    /// Opens a session.
     ///
-    /// # Errors
-    /// Why not, in plain words.
+    /// # Errors Returns a human-readable reason.
     pub async fn dial(&self, wanted: Dial<'_>) -> Result<Arc<Session>, String> {
         let Dial { relay, draft, .. } = wanted;
         let (host, port) = host_and_port("the address", &relay.address).map_err(|refusal| refusal.message)?;

@@ -1,4 +1,4 @@
-//! Forwards a request from one peer to another, translated to the ids of the other session.
+//! Forwards a request from one peer to another, translating ids between the two sessions.
 
 use std::{
     collections::VecDeque,
@@ -20,10 +20,10 @@ use super::{
     wire::{Message, Owner, Request, error, kind},
 };
 
-/// The last updates of a subscription that may still be answered with past objects, as draft 22 allows.
+/// The number of recent subscription updates that may still be answered with past objects, as draft 22 allows.
 const FETCHES_MAX: usize = 8;
 
-/// A request that is to be passed on.
+/// A request to forward.
 #[derive(Clone)]
 pub(super) struct Passed {
     pub(super) origin: Arc<Peer>,
@@ -44,7 +44,7 @@ impl Passed {
     }
 }
 
-/// A request at the peer that serves it. Dropping it cancels the request and its objects.
+/// A request that has been forwarded to the peer that serves it. Dropping it cancels the request and its objects.
 pub(super) struct Exchange {
     passed: Passed,
     pub(super) target: Arc<Peer>,
@@ -59,7 +59,8 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Passes a request on, and waits for the answer. `joins` is the target's id of the subscription that a FETCH joins.
+    /// Forwards a request and waits for the response. `joins` is the target's id for the subscription that a FETCH
+    /// joins.
     pub(super) async fn ask(
         passed: &Passed,
         target: &Arc<Peer>,
@@ -83,7 +84,7 @@ impl Exchange {
                 let route = exchange.route(target, *reference.insert(target.next_alias()), None);
                 exchange.track_route = Some(origin.routes.insert(Owner::Track(alias), route));
             }
-            // After a move the viewer has the past already.
+            // After a move, the viewer already has the past objects.
             (kind::FETCH | kind::SUBSCRIBE, _) if passed.generation == 0 => {
                 exchange.route_fetch(exchange.id, request.id);
             }
@@ -120,7 +121,7 @@ impl Exchange {
         lock(&self.passed.track.priority).update(message, self.target.session.draft);
     }
 
-    /// Routes the objects that a `SUBSCRIBE_OK` announces to the origin, under `alias`. Returns the answer for the
+    /// Routes the objects that a `SUBSCRIBE_OK` announces to the origin, under `alias`. Returns the response for the
     /// origin.
     pub(super) fn route_track(
         &mut self,
@@ -135,7 +136,8 @@ impl Exchange {
         answer.with_number(alias)
     }
 
-    /// Passes on a later message of the origin, or its end. A target that takes no more says why on its own half.
+    /// Forwards a later message from the origin, or the end of its stream. Send errors are ignored, because the target
+    /// reports the reason on its own half of the stream.
     pub(super) async fn send(&mut self, message: Option<Message>) -> Result<(), StreamError> {
         let Some(mut message) = message else {
             self.stream.sender.finish();
@@ -153,7 +155,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Gives the origin the answer, and passes messages both ways until the request ends. It never moves.
+    /// Sends the response to the origin, and forwards messages in both directions until the request ends. The request
+    /// never moves to another relay.
     pub(super) async fn pass(mut self, answer: Message, origin: &mut RequestStream) {
         if answer.error_code().is_some() {
             return origin.end_with(&answer).await;
@@ -196,7 +199,7 @@ impl Exchange {
 
     async fn send_back(&self, message: Message, origin: &mut RequestStream) -> Result<(), StreamError> {
         let message = match message.kind {
-            // It would lead the client past the balancer.
+            // Drop this, because it would make the client bypass the balancer.
             kind::GOAWAY => return Ok(()),
             kind::REQUEST_UPDATE => {
                 message.with_number(self.passed.origin.next_request()).ok_or(StreamError::Malformed)?
@@ -207,7 +210,7 @@ impl Exchange {
         origin.sender.send(&message).await
     }
 
-    /// The request has ended well. Its streams go on to their own end, and late ones still find their route.
+    /// Finishes a request that ended normally. Its streams run to completion, and late streams still find their route.
     pub(super) async fn finish(mut self) {
         self.stream.sender.finish();
         self.cancel = watch::Sender::new(false);
@@ -223,7 +226,7 @@ impl Drop for Exchange {
     }
 }
 
-/// Passes a FETCH on to whoever has the subscription that it joins.
+/// Forwards a FETCH to the peer that serves the subscription it joins.
 pub(super) async fn pass_joining(passed: &Passed, subscription: u64, origin: &mut RequestStream) {
     let Some(joined) = passed.origin.subscriptions.wait_for(&subscription).await else {
         return origin

@@ -1,5 +1,6 @@
-//! The balancer's own session with each media relay. It detects a dead relay within half a second, and receives its
-//! GOAWAY. Clients' sessions cannot serve for this, because a client can make a relay close its session.
+//! Monitors each media relay through a session of the balancer's own. It detects a dead relay within half a second and
+//! receives the relay's GOAWAY. Client sessions are unsuitable for this, because a client can make a relay close its
+//! session.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,14 +27,15 @@ use super::{
     wire::{Setup, close},
 };
 
-/// How often a relay without a session is dialled. If the relay allows no session without a token, dialling serves as
-/// the ping.
+/// How often a relay without a session is dialed. If the relay allows no session without a token, dialing serves as the
+/// ping.
 const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A relay that has sent GOAWAY is back once a new session has lasted so long without one.
+/// A relay that sent GOAWAY counts as back once a new session has lasted this long without another GOAWAY.
 const FRESH_SESSION: Duration = Duration::from_secs(1);
 
-/// How long a GOAWAY counts if the relay does not close the session: its own timeout, within these bounds.
+/// The bounds on how long a GOAWAY stays in effect if the relay does not close the session. Within them, the GOAWAY's
+/// own timeout applies.
 const GOAWAY_LASTS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(10));
 
 /// Keeps a session with each relay of the table.
@@ -62,7 +64,7 @@ struct Monitor {
     server: RelaySpec,
     drafts: Vec<u8>,
     last: Option<Observation>,
-    /// Where the relay has answered last, until it is not reached there.
+    /// The address at which the relay last responded. It is cleared when a dial fails.
     address: Option<Registered<String, Reached>>,
     round_trip: Duration,
     peer: Option<Arc<Peer>>,
@@ -70,7 +72,7 @@ struct Monitor {
 
 impl Monitor {
     const fn new(proxy: Arc<Proxy>, relay: Name, server: RelaySpec, drafts: Vec<u8>) -> Self {
-        // The first round trip is not known, and includes the look-up of the name.
+        // The first round-trip time is unknown, and includes the name lookup.
         Self { proxy, relay, server, drafts, last: None, address: None, round_trip: SILENCE_MAX, peer: None }
     }
 
@@ -96,7 +98,8 @@ impl Monitor {
         SILENCE_MAX + 2 * self.round_trip
     }
 
-    /// A relay that is new or was away has to speak every draft that clients are offered.
+    /// Dials the relay. A relay that is new or was down must prove that it supports every draft that clients are
+    /// offered.
     async fn dial(&mut self) -> Result<Arc<Session>, String> {
         let proxy = Arc::clone(&self.proxy);
         let relay = &self.server.clone();
@@ -136,8 +139,8 @@ impl Monitor {
         }
     }
 
-    /// Watches a session, and reports the relay's state. Silence is counted in iterations of the loop and not by the
-    /// clock, so that a balancer that was suspended itself blames no relay.
+    /// Watches a session and reports the relay's state. Silence is measured in loop iterations instead of clock time,
+    /// so that a balancer that was itself suspended does not blame the relay.
     async fn listen(&mut self, peer: &Peer) {
         let began = Instant::now();
         let mut acknowledged = 0;

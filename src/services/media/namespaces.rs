@@ -1,6 +1,6 @@
-//! `PUBLISH_NAMESPACE` and `SUBSCRIBE_NAMESPACE`. Both are made at the media relay of their namespace, or at all relays
-//! for a prefix that has no single one, and follow the routing. The client gets one answer, and hears of each namespace
-//! once.
+//! Serves `PUBLISH_NAMESPACE` and `SUBSCRIBE_NAMESPACE`. Each request goes to its namespace's media relay, or to all
+//! relays for a prefix that spans several, and follows routing changes. The client gets one response and is told about
+//! each namespace once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,19 +28,19 @@ use super::{
     wire::{Message, error, kind},
 };
 
-/// How long a relay that has refused is left alone, while others serve the request.
+/// How long to wait before retrying a relay that rejected the request while other relays serve it.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
-/// Messages of relays that wait for a client that reads slowly. Then the relays wait.
+/// The number of relay messages that are queued for a slow client before backpressure reaches the relays.
 const EVENTS_MAX: usize = 16;
 
-/// What happens to the request at one relay.
+/// An event for the request at one relay.
 enum Event {
     Accepted(Message),
     Message(Message),
-    /// The relay refuses it with this answer, or has ended it.
+    /// The relay rejected the request with this response, or ended it.
     Refused(Message),
-    /// The relay was not reached, or goes.
+    /// The relay is unreachable or is going away.
     Failed(Option<Unserved>),
     /// The relay may be asked again.
     Done,
@@ -53,7 +53,7 @@ enum State {
     Refused,
 }
 
-/// The relays at which a request should be made. `current` are those that have it so far.
+/// Returns the relays that should get a request. `current` are the relays that have it now.
 fn wanted(routing: &Routing, now: MonotonicTime, namespace: &Namespace, current: &BTreeSet<Name>) -> BTreeSet<Name> {
     let relays: BTreeSet<Name> = match current.first() {
         _ if routing.table().is_some_and(|table| table.splits(namespace)) => {
@@ -66,7 +66,7 @@ fn wanted(routing: &Routing, now: MonotonicTime, namespace: &Namespace, current:
             .collect_set(),
         None => routing.place(now, namespace).into_iter().map(|placed| placed.relay).collect_set(),
     };
-    // With nowhere to go, the best hope is that they come back.
+    // If no relay is available, stay with the current relays in case they recover.
     if relays.is_empty() { current.clone() } else { relays }
 }
 
@@ -108,14 +108,14 @@ pub(super) async fn serve(
     }
 }
 
-/// The client's side of the request.
+/// The client's side of the request, which merges the events of all relays.
 struct Merger<'a> {
     shared: &'a Arc<Shared>,
     stream: &'a mut RequestStream,
     /// The relays that have a task.
     relays: BTreeMap<Name, State>,
     tasks: JoinSet<()>,
-    /// Why the client has no answer yet.
+    /// Why the client has not received a response yet.
     unanswered: Option<Unserved>,
     names: Names,
 }
@@ -150,8 +150,8 @@ impl Merger<'_> {
             Event::Message(message) => {
                 let is_news = match message.kind {
                     kind::NAMESPACE => self.names.add(&message.body, relay),
-                    // A withdrawal by a relay that is no longer wanted is not passed on: the namespace is moving to
-                    // another.
+                    // Do not forward a withdrawal from a relay that is no longer wanted, because the namespace is
+                    // moving to another relay.
                     kind::NAMESPACE_DONE => self.shared.is_wanted(&relay) && self.names.remove(&message.body, &relay),
                     _ => false,
                 };
@@ -170,7 +170,7 @@ impl Merger<'_> {
         Ok(())
     }
 
-    /// The request ends once all of its relays refuse it.
+    /// Handles a rejection. The request ends once all of its relays have rejected it.
     async fn on_refusal(&mut self, relay: Name, answer: &Message) -> Result<(), StreamError> {
         self.names.forget(&relay);
         self.relays.insert(relay, State::Refused);
@@ -191,7 +191,7 @@ impl Merger<'_> {
     }
 }
 
-/// What the tasks at the relays share with it.
+/// State shared between the [`Merger`] and the per-relay tasks.
 struct Shared {
     client: Arc<Client>,
     passed: Passed,
@@ -217,7 +217,7 @@ impl Shared {
         let _ = self.events.send((relay.clone(), event)).await;
     }
 
-    /// Makes the request at one relay, once.
+    /// Makes one attempt at the request on one relay.
     async fn at_relay(self: Arc<Self>, relay: Name) {
         let (end, pause) = match self.client.ask(&relay, &self.passed).await {
             Ok(refused) if refused.answer.kind != kind::REQUEST_OK => (Event::Refused(refused.answer), REFUSED_PAUSE),
@@ -230,7 +230,7 @@ impl Shared {
         self.tell(&relay, Event::Done).await;
     }
 
-    /// Keeps it at a relay that has accepted it. Returns how that ended, and how long to wait before the next try.
+    /// Keeps the request open at a relay that accepted it. Returns how it ended and the delay before the next attempt.
     async fn hold(&self, Answered { backend, mut exchange, answer }: Answered) -> (Event, Duration) {
         let relay = &backend.relay;
         let request = &self.passed.request;
@@ -242,7 +242,7 @@ impl Shared {
             while let Ok(message) = exchange.stream.next().await {
                 match message {
                     Some(message) => self.tell(relay, Event::Message(message)).await,
-                    // A relay has nothing more to say about an announcement.
+                    // A relay may finish its half of the stream after accepting an announcement.
                     None if publisher.is_some() => {}
                     None => break,
                 }
@@ -265,7 +265,7 @@ impl Shared {
         (Event::Failed(None), Duration::ZERO)
     }
 
-    /// Waits until a relay has not been wanted for as long as its viewers may take to leave it.
+    /// Waits until a relay has been unwanted for long enough that its viewers have moved away.
     async fn left(&self, relay: &Name) {
         loop {
             self.wait_until_wanted(relay, false).await;
@@ -276,24 +276,24 @@ impl Shared {
     }
 }
 
-/// The namespaces that the client has heard of.
+/// The namespaces that have been announced to the client.
 #[derive(Default)]
 struct Names {
-    /// By suffix, the relays that have it.
+    /// The relays that have each namespace, by suffix.
     relays: BTreeMap<Vec<u8>, BTreeSet<Name>>,
     bytes: usize,
-    /// When the namespaces whose relays have gone are withdrawn. Until then their publishers may turn up at another
+    /// When to withdraw the namespaces whose relays are gone. Until then, their publishers may reappear at another
     /// relay.
     expiry: Option<Instant>,
 }
 
 impl Names {
-    /// The memory of an entry, with its set.
+    /// Estimates the memory use of an entry, including its set.
     const fn size(suffix: &[u8]) -> usize {
         suffix.len() + 400
     }
 
-    /// Returns whether the client is to hear of it.
+    /// Adds a namespace, and returns whether to announce it to the client.
     fn add(&mut self, suffix: &[u8], relay: Name) -> bool {
         if let Some(relays) = self.relays.get_mut(suffix) {
             relays.insert(relay);
@@ -309,7 +309,7 @@ impl Names {
         true
     }
 
-    /// Returns whether no relay has it any more.
+    /// Removes a relay from a namespace, and returns whether it was the last one.
     fn remove(&mut self, suffix: &[u8], relay: &Name) -> bool {
         let is_gone = self.relays.get_mut(suffix).is_some_and(|relays| relays.remove(relay) && relays.is_empty());
         if is_gone {

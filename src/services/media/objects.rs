@@ -1,5 +1,5 @@
-//! Objects on their way from one session to another. Only the number in a stream's header changes; the rest is handed from
-//! one connection to the other as it arrives, and its sender is held back while the receiver takes nothing.
+//! Forwards media objects from one session to another. Only the id in a stream's header is rewritten. The rest is
+//! forwarded as it arrives, with backpressure from the receiver.
 
 use std::sync::{
     Arc, Mutex,
@@ -22,13 +22,13 @@ use super::{
     wire::{self, Priority},
 };
 
-/// Packets that are handed on at once, so that the two connections are locked once for all of them.
+/// The number of chunks that are forwarded per batch, so that each connection is locked once per batch.
 const CHUNKS_MAX: usize = 32;
 
-/// Smaller chunks are copied: each keeps its whole packet in memory, which no window counts.
+/// Smaller chunks are copied, because each chunk pins its entire packet in memory, which flow control does not count.
 const CHUNK_BYTES_MIN: usize = 256;
 
-/// What the objects of a request share, from whichever relay they come.
+/// State shared by all objects of a request, regardless of the relay that they come from.
 pub(super) struct Track {
     pub(super) priority: Mutex<Priority>,
     handover: Mutex<Handover>,
@@ -40,26 +40,26 @@ impl Track {
         Arc::new(Self { priority: Mutex::new(priority), handover: Mutex::default(), changed: Notify::new() })
     }
 
-    /// Waits until the relay of this generation has delivered all objects that the next one does not, or until a
-    /// timeout. A request gets a new generation each time that it moves to another relay.
+    /// Waits, with a timeout, until this generation's relay has delivered all objects that the next relay will not. A
+    /// request gets a new generation each time it moves to another relay.
     pub(super) async fn handed_over(&self, generation: u32) {
         let done = || self.wait_for(|handover| handover.is_done(generation).then_some(()));
         let settled = async {
             done().await;
-            // The stream of its last group may have been overtaken.
+            // The stream of its last group may arrive out of order.
             sleep(ROUTING_DELAY).await;
             done().await;
         };
         let _ = timeout(OVERLAP_MAX, settled).await;
     }
 
-    /// Lets the next generation deliver whatever it has.
+    /// Forgets a generation, so that the next generation can deliver everything it has.
     pub(super) fn forget(&self, generation: u32) {
         lock(&self.handover).forget(generation);
         self.changed.notify_waiters();
     }
 
-    /// Waits until the handover has an answer to a question.
+    /// Waits until `ask` returns a value for the handover state.
     async fn wait_for<T>(&self, ask: impl Fn(&mut Handover) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
@@ -71,23 +71,23 @@ impl Track {
     }
 }
 
-/// Where the objects of one owner go.
+/// The destination of one owner's objects.
 pub(super) struct Route {
     pub(super) to: Arc<Session>,
-    /// The owner's number there.
+    /// The owner's id in the destination session.
     pub(super) number: u64,
     pub(super) track: Arc<Track>,
-    /// How often the request has moved before.
+    /// How often the request has moved.
     pub(super) generation: u32,
-    /// The counter of its namespace, for a viewer's objects.
+    /// The byte counter of the namespace. It is set for a viewer's objects.
     pub(super) bytes: Option<Arc<AtomicU64>>,
-    /// Ends the streams that are under way.
+    /// Cancels the streams in flight.
     pub(super) cancelled: watch::Receiver<bool>,
-    /// Keeps the relay's session open for them.
+    /// Keeps both sessions in use while streams are in flight.
     pub(super) _usage: [Arc<()>; 2],
 }
 
-/// A subgroup that is being forwarded. The handover learns of its end, however that comes.
+/// A subgroup that is being forwarded. Dropping it tells the handover that the stream has ended, for whatever reason.
 struct Delivery<'a> {
     route: &'a Route,
     subgroup: Subgroup,
@@ -102,7 +102,7 @@ impl Drop for Delivery<'_> {
 }
 
 impl Route {
-    /// Forwards a stream whose header was peeked at.
+    /// Forwards a stream whose header has been peeked.
     pub(super) async fn forward(
         &self,
         mut from: ReadAhead<'_>,
@@ -115,7 +115,7 @@ impl Route {
             let Some(subgroup) = subgroup else { return self.copy(from, priority, traffic).await.unwrap_or_default() };
             match self.begin(subgroup).await {
                 Some(mut delivery) => delivery.is_complete = self.copy(from, priority, traffic).await.is_ok(),
-                // Some relays take a cancelled stream for the end of the subscription.
+                // Drain the stream instead of canceling it, which some relays treat as the end of the subscription.
                 None => from.stream.skip_to_end().await,
             }
         };

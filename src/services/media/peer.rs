@@ -1,5 +1,5 @@
-//! The other end of a session, be it a client or a media relay: the numbers that the balancer gives out there, and what
-//! becomes of its unidirectional streams and datagrams.
+//! The remote end of a session, either a client or a media relay. This module allocates the session's request ids and
+//! track aliases, and dispatches its requests, unidirectional streams and datagrams.
 
 use std::sync::{
     Arc,
@@ -25,13 +25,13 @@ use super::{
 /// A client or a relay.
 pub(super) struct Peer {
     pub(super) session: Arc<Session>,
-    /// Where its objects go.
+    /// The destinations of this peer's objects.
     pub(super) routes: Registry<Owner, Route>,
-    /// For each of this peer's subscriptions, by its id: the peer to which it was passed on, and its id there.
+    /// Maps the id of each of this peer's subscriptions to the peer that it was forwarded to and its id there.
     pub(super) subscriptions: Registry<u64, (Arc<Self>, u64)>,
     pub(super) setup: SetOnce<Setup>,
     pub(super) go_away: SetOnce<GoAway>,
-    /// Each request and route has a clone.
+    /// A usage counter. Each request and route holds a clone.
     pub(super) usage: Arc<()>,
     next_request: AtomicU64,
     next_alias: AtomicU64,
@@ -41,7 +41,7 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(session: Arc<Session>) -> Arc<Self> {
         Arc::new(Self {
-            // The requests of a server are odd.
+            // A server's request ids are odd.
             next_request: AtomicU64::new(session.connection.side().is_server().into()),
             session,
             routes: Registry::default(),
@@ -87,7 +87,8 @@ impl Peer {
                     }
                 });
                 while open.try_join_next().is_some() {}
-                // A request outlives its stream for a moment, so QUIC's limit alone is no bound.
+                // A request briefly outlives its stream, so QUIC's stream limit alone does not bound the number of
+                // tasks.
                 if open.len() >= 2 * REQUESTS_MAX as usize {
                     open.join_next().await;
                 }

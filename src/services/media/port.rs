@@ -1,4 +1,5 @@
-//! The media port of a node. An error here does not stop the node, because its links and replicas matter more.
+//! Opens and manages a node's media port. An error here does not stop the node, because its links and replicas are more
+//! important.
 
 use std::{
     net::SocketAddr,
@@ -22,14 +23,14 @@ use tokio::{
 
 use super::server::MediaServer;
 
-/// The pause before a port that is in use, or a certificate that is unusable, is tried again.
+/// The delay before retrying after the port was in use or the certificate was unusable.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// How long the port waits for the stored table to be in force. That takes milliseconds, and the supervisor closes a port
-/// that a new worker has not claimed in 5 s.
+/// How long the port waits for the stored table to become active. That normally takes milliseconds, and the supervisor
+/// closes a port that a new worker has not claimed within 5 s.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The file of the open sessions, in the data directory.
+/// The file in the data directory that lists the open sessions.
 const SESSIONS_FILE: &str = "media-sessions";
 
 /// The files of a media balancer's certificate.
@@ -54,19 +55,19 @@ fn configured(config: &Media) -> Result<Option<(SocketAddr, CertificateFiles)>, 
     }
 }
 
-/// Checks what a start would find out about the certificate.
+/// Validates the certificate in the same way as at startup.
 pub fn check(config: &Media) -> Result<(), Failure> {
     configured(config)?.map_or(Ok(()), |(_, files)| ServerCertificate::read(files).map(|_| ()))
 }
 
-/// The port, from before it is open.
+/// The media port, which may not be open yet.
 pub struct MediaPort {
     opening: Option<JoinHandle<()>>,
     server: Arc<Mutex<Option<MediaServer>>>,
 }
 
 impl MediaPort {
-    /// Opens the port if one is configured, as soon as it can be.
+    /// Opens the port in the background if one is configured, retrying until it succeeds.
     pub fn start(config: &Media, data: &Path, node: &NodeHandle) -> Self {
         let balancer = Arc::clone(&node.components().media.balancer);
         let wanted = configured(config).inspect_err(|failure| report(&balancer, failure)).ok().flatten();
@@ -78,7 +79,8 @@ impl MediaPort {
             let server = Arc::clone(&server);
             let expects_table = node.snapshot().is_some_and(|stored| stored.content.media.balancer.is_some());
             node.io_runtime.spawn(async move {
-                // Clients that a reload has sent away are back at once, and would be refused without a table.
+                // Clients that were disconnected by a reload reconnect immediately, and would be rejected without a
+                // table.
                 if expects_table {
                     _ = timeout(TABLE_TIMEOUT, has_table(&balancer)).await;
                 }
@@ -89,7 +91,7 @@ impl MediaPort {
         Self { opening, server }
     }
 
-    /// Sends the clients away, to come back to the next worker.
+    /// Disconnects the clients so that they reconnect to the next worker.
     pub async fn pause(&self) {
         let pausing = lock(&self.server).as_ref().map(MediaServer::pause);
         if let Some(pausing) = pausing {

@@ -1,4 +1,4 @@
-//! What the sessions of all clients share.
+//! The state that all client sessions of a media balancer share, and helpers for waiting on routing changes.
 
 use std::{
     net::SocketAddr,
@@ -14,26 +14,26 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{dial::Dialer, registry::Registry};
 
-/// A relay that answers.
+/// A reachable relay.
 pub(super) struct Reached {
     pub(super) address: SocketAddr,
-    /// Room for the handshakes of viewers.
+    /// Limits concurrent handshakes for viewers.
     pub(super) handshakes: Semaphore,
 }
 
-/// The balancer, with its means to reach relays.
+/// The balancer and its dialers for reaching relays.
 pub(super) struct Proxy {
     pub(super) balancer: Arc<MediaHandle>,
     pub(super) dialer: Dialer,
-    /// For the balancer's own sessions, whose pings must not wait behind objects in a socket.
+    /// A separate dialer for the monitoring sessions, whose pings must not queue behind objects in a socket.
     pub(super) own_dialer: Dialer,
-    /// By a relay's `host:port`, where the balancer's own session has reached it.
+    /// The address at which the monitoring session reached each relay, by `host:port`.
     pub(super) addresses: Registry<String, Reached>,
-    /// The moves of all subscriptions.
+    /// The rate limit for moves across all subscriptions.
     pub(super) moves: Mutex<Budget>,
-    /// The refusals that were logged.
+    /// The rate limit for logging rejections.
     pub(super) logged: Mutex<Budget>,
-    /// Whether clients are sent away, for the next worker.
+    /// Whether clients are being disconnected for a handover to the next worker.
     pub(super) is_leaving: watch::Sender<bool>,
 }
 
@@ -50,12 +50,12 @@ impl Proxy {
         })
     }
 
-    /// Asks the routing.
+    /// Evaluates `question` against the current routing.
     pub(super) fn ask<T>(&self, question: impl FnOnce(&Routing, MonotonicTime) -> T) -> T {
         question(&self.balancer.routing(), self.balancer.now())
     }
 
-    /// Waits for a routing that has an answer to a question.
+    /// Waits for a routing for which `question` returns a value.
     pub(super) async fn wait_for<T>(&self, question: impl Fn(&Routing, MonotonicTime) -> Option<T>) -> T {
         loop {
             let changed = self.balancer.next_routing();
@@ -66,12 +66,12 @@ impl Proxy {
         }
     }
 
-    /// Waits for a routing of which something is true.
+    /// Waits for a routing for which `holds` is true.
     pub(super) async fn wait_until(&self, holds: impl Fn(&Routing, MonotonicTime) -> bool) {
         self.wait_for(|routing, now| holds(routing, now).then_some(())).await;
     }
 
-    /// Waits until a budget allows one more.
+    /// Waits until a rate limit allows one more unit, and consumes it.
     pub(super) async fn spend(&self, budget: &Mutex<Budget>, (max, window): (u32, Duration)) {
         loop {
             let Err(wait) = lock(budget).take(self.balancer.now(), max, window) else { return };

@@ -1,4 +1,4 @@
-//! The requests that media relays make of a client: mostly for the tracks of a publisher.
+//! Serves the requests that media relays send to a client, which are mostly subscriptions to a publisher's tracks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,20 +12,21 @@ use super::{
     wire::{Message, Request, error, kind},
 };
 
-/// How often, and at which interval, a subscription is retried while the publisher has not seen the end of the previous
-/// one.
+/// The number of retries, and the interval between them, while the publisher has not yet seen the previous subscription
+/// end.
 const DUPLICATE_RETRIES: (u32, Duration) = (20, Duration::from_millis(10));
 
-/// Serves a request of a relay.
+/// Serves a request from a relay.
 pub(super) async fn serve(client: Arc<Client>, backend: Backend, request: Request, mut stream: RequestStream) {
     let is_replaced = |routing: &Routing, now| {
         backend.is_listed(routing) && routing.has_lost(&backend.relay) && !routing.active(now).is_empty()
     };
     match request.kind {
-        // These are declined. If every relay asked the client, it would announce at all of them. If every relay
-        // announced to it, it would hear everything twice.
+        // Decline these. If every relay queried the client, it would announce to all of them. If every relay announced
+        // to the client, it would receive duplicates.
         kind::SUBSCRIBE_NAMESPACE | kind::SUBSCRIBE_TRACKS | kind::PUBLISH_NAMESPACE => decline(request, stream).await,
-        // Objects for a dead relay would fill the window that the publisher needs for the next one.
+        // Stop if the relay dies. Objects for a dead relay would fill the window that the publisher needs for the next
+        // relay.
         _ => tokio::select! {
             biased;
             _ = pass(&client, &backend, request, &mut stream) => {}
@@ -34,12 +35,12 @@ pub(super) async fn serve(client: Arc<Client>, backend: Backend, request: Reques
     }
 }
 
-/// Answers a relay's request that no client is to get.
+/// Responds to a relay's request that is not forwarded to any client.
 pub(super) async fn decline(request: Request, mut stream: RequestStream) {
     if request.kind != kind::SUBSCRIBE_NAMESPACE {
         stream.end_with(&Message::error(error::UNINTERESTED, None, "the balancer asks for what it needs")).await;
     } else if stream.sender.send(&Message::ok()).await.is_ok() {
-        // A refusal would say that this session never announces anything.
+        // Accept and stay silent. A rejection would tell the relay that this session never announces anything.
         stream.cancelled().await;
     }
 }
@@ -74,15 +75,16 @@ async fn pass(
     Ok(())
 }
 
-/// Passes a relay's request to the publisher. Many publishers allow only one subscription to a track. If this relay is
-/// where the track belongs, the earlier relay's subscription is then ended, and the request is retried.
+/// Forwards a relay's request to the publisher. Many publishers allow only one subscription per track. If the publisher
+/// reports a duplicate and the track belongs on this relay, the earlier relay's subscription is ended and the request
+/// is retried.
 async fn ask(client: &Client, backend: &Backend, passed: &Passed) -> Result<(Exchange, Message), StreamError> {
     let Request { kind, namespace, track, .. } = &*passed.request;
     let (mut retries, pause) = DUPLICATE_RETRIES;
     let holder = client.subscribed.get(&(namespace.clone(), track.clone()));
     loop {
         let (exchange, answer) = Exchange::ask(passed, &client.peer, None).await?;
-        // Draft 22 has no code of its own for that.
+        // Draft 22 has no dedicated code for a duplicate subscription.
         let is_duplicate = matches!(answer.error_code(), Some(error::DUPLICATE_SUBSCRIPTION | error::NOT_SUPPORTED));
         let belongs = client.proxy.ask(|routing, now| routing.place_open(now, namespace, &backend.relay) == Ok(None));
         if !(*kind == kind::SUBSCRIBE && is_duplicate && belongs && retries > 0) {

@@ -1,8 +1,8 @@
-//! Takes a stream of small objects out of quinn while its receiver is slow.
+//! Moves a stream of small objects out of quinn while its receiver is slow.
 //!
-//! quinn may end a whole connection once more than 2,048 frames of one stream are unread. So many fit into a stream's
-//! window only if they are small, so a stream of large frames is left to its window. What is read ahead still counts
-//! against the session's window, which bounds it.
+//! quinn may close an entire connection if more than 2,048 frames of one stream are unread. Only small frames fit in a
+//! stream's window in such numbers, so a stream of large frames is left to flow control. Data that is read ahead still
+//! counts against the session's window, which limits its size.
 
 use std::collections::VecDeque;
 
@@ -13,22 +13,23 @@ use super::{
     session::{Receiver, Session, StreamError},
 };
 
-/// A window that is full of such frames has half as many as quinn allows.
+/// A window that is full of frames of this size holds half as many frames as quinn allows.
 const SAFE_FRAME_BYTES: usize = STREAM_WINDOW_BYTES as usize / 1_024;
 
-/// The surplus from which a stream's frames count as large: some 100 full packets, so that one burst does not decide.
+/// The surplus at which a stream's frames count as large. It is about 100 full packets, so that a single burst does not
+/// decide.
 const LARGE_SURPLUS_BYTES: usize = 64 << 10;
 
-/// Memory is given back in blocks of about this size.
+/// Memory is released in blocks of about this size.
 const BLOCK_BYTES: usize = 16 << 10;
 
 pub(super) struct ReadAhead<'a> {
     pub(super) stream: Receiver,
     session: &'a Session,
     blocks: VecDeque<Vec<u8>>,
-    /// How the stream has ended behind those blocks.
+    /// How the stream ended after those blocks.
     end: Option<Result<(), StreamError>>,
-    /// By how many bytes the latest frames together were longer than [`SAFE_FRAME_BYTES`].
+    /// The total number of bytes by which recent frames exceeded [`SAFE_FRAME_BYTES`].
     surplus: usize,
 }
 
@@ -37,7 +38,7 @@ impl<'a> ReadAhead<'a> {
         Self { stream, session, blocks: VecDeque::new(), end: None, surplus: 0 }
     }
 
-    /// As [`Receiver::chunks`].
+    /// See [`Receiver::chunks`].
     pub(super) async fn chunks(&mut self, chunks: &mut [Bytes]) -> Result<Option<usize>, StreamError> {
         if let Some(block) = self.blocks.pop_front() {
             self.session.count_read_ahead(|bytes| bytes - block.len());

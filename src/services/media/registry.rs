@@ -1,4 +1,4 @@
-//! Passes values from one stream of a session to another, whichever of the two arrives first.
+//! A map through which the streams of a session share values, regardless of which stream arrives first.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,7 +6,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::limits::REORDER_MAX;
 
-/// Values by key. Of several with the same key the newest counts.
+/// Values by key. If a key has several values, the newest one is used.
 pub(super) struct Registry<K, V>(watch::Sender<BTreeMap<K, Vec<Arc<V>>>>);
 
 /// A value that is registered until this is dropped.
@@ -32,7 +32,7 @@ impl<K: Clone + Ord, V> Registry<K, V> {
         self.0.borrow().get(key)?.last().cloned()
     }
 
-    /// The same, after a wait if there is none yet.
+    /// Like `get`, but waits briefly if the key is not there yet.
     pub(super) async fn wait_for(&self, key: &K) -> Option<Arc<V>> {
         let mut changes = self.0.subscribe();
         timeout(REORDER_MAX, changes.wait_for(|all| all.contains_key(key))).await.ok()?.ok()?.get(key)?.last().cloned()
@@ -50,7 +50,7 @@ impl<K: Ord, V> Drop for Registered<K, V> {
                     all.remove(&self.key);
                 }
             }
-            // Nobody waits for a value to go.
+            // No task waits for a removal, so do not notify.
             false
         });
     }

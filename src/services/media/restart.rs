@@ -1,8 +1,8 @@
 //! After a crash, resets the sessions of the previous process, whose clients would otherwise wait for their timeouts.
 //!
-//! A stateless reset normally answers a client's packet, but a viewer that receives nothing sends nothing. A file
-//! therefore holds the reset secret and a line for each open session, and the next process sends the resets unprompted.
-//! The file only has to outlive the process, so it is never synced.
+//! A QUIC stateless reset is normally a reply to a client's packet, but a viewer that receives nothing sends nothing. A
+//! file therefore stores the reset secret and one line per open session, and the next process sends the resets
+//! unprompted. The file only has to outlive the process, so it is never synced.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -30,35 +30,36 @@ use tokio::time::sleep;
 
 use super::limits::CLIENTS_MAX;
 
-/// Each line is JSON, filled up with spaces so that it can be replaced in place. The first one has the secret.
+/// Each line is JSON, padded with spaces so that it can be overwritten in place. The first line holds the secret.
 const LINE_BYTES: usize = 256;
 
-/// Lines that wait for the disk. A client whose line is dropped is reset when it sends its next packet.
+/// The maximum number of queued line writes. If a line is dropped, its client is reset only when it sends its next
+/// packet.
 const WRITES_MAX: usize = 4_096;
 
 /// The pause before each round of resets. The second round is for lost packets.
 const ROUNDS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(300)];
 
-/// The size of a reset: one that clients cannot tell from a packet with the longest connection id.
+/// The size of a reset packet. Clients cannot distinguish it from a regular packet with the longest connection id.
 const RESET_BYTES: usize = 48;
 
-/// A session, as far as its reset needs it.
+/// The data that is needed to reset a session.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Client {
     pub(super) address: SocketAddr,
-    /// The address that it has dialled, where the host has several.
+    /// The local address that the client connected to, if the host has several.
     pub(super) dialled: Option<IpAddr>,
     pub(super) token: ResetToken,
 }
 
-/// What the last process has left.
+/// The secret and sessions that the previous process left behind.
 pub(super) struct Left {
     secret: [u8; 32],
     clients: Vec<Client>,
 }
 
 impl Left {
-    /// Nothing but a new secret where there is no such file, as after a clean stop.
+    /// Reads the file. If there is none, as after a clean stop, this returns a new secret and no sessions.
     pub(super) fn read(path: &Path) -> Self {
         let bytes = read_own(path).unwrap_or_default();
         let mut lines = bytes.chunks(LINE_BYTES);
@@ -74,7 +75,7 @@ impl Left {
         PublicResets::new(&self.secret)
     }
 
-    /// Resets its sessions from the port that they were at.
+    /// Sends a reset for each session from the port that the session used.
     pub(super) async fn reset(self, socket: Arc<dyn AsyncUdpSocket>) {
         let mut poller = Arc::clone(&socket).create_io_poller();
         for pause in ROUNDS {
@@ -83,14 +84,14 @@ impl Left {
                 let mut packet = [0; RESET_BYTES];
                 let (random, token) = packet.split_at_mut(RESET_BYTES - client.token.len());
                 SystemEntropy.fill(random);
-                // The bits of a short header.
+                // Set the bits of a short header.
                 random[0] = 0x40 | random[0] >> 2;
                 token.copy_from_slice(&client.token);
                 let destination = client.address;
                 let src_ip = client.dialled;
                 let transmit = Transmit { destination, ecn: None, contents: &packet, segment_size: None, src_ip };
                 if poll_fn(|context| poller.as_mut().poll_writable(context)).await.is_ok() {
-                    // It is lost like any other packet.
+                    // A failed send is treated like any other packet loss.
                     let _ = socket.try_send(&transmit);
                 }
             }
@@ -98,7 +99,8 @@ impl Left {
     }
 }
 
-/// The directory may be open to all, and a file of somebody else would choose the secret and who gets packets.
+/// Reads the file only if this user owns it. The directory may be world-writable, and another user's file could choose
+/// the secret and the recipients of packets.
 fn read_own(path: &Path) -> io::Result<Vec<u8>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
@@ -115,39 +117,40 @@ fn line(value: &impl Serialize) -> String {
     format!("{json:<width$}\n", width = LINE_BYTES - 1)
 }
 
-/// The file of this process.
+/// The session file of this process.
 pub(super) struct SessionFile {
     path: PathBuf,
-    /// The numbers of the lines that no session has, the lowest last.
+    /// The unused line numbers, lowest last.
     free: Mutex<Vec<usize>>,
     writes: SyncSender<(usize, String)>,
 }
 
 impl SessionFile {
-    /// Replaces the previous process's file. A separate thread writes it, so that a hanging disk delays no packet.
+    /// Replaces the previous process's file. A separate thread writes to it, so that a hung disk does not delay
+    /// packets.
     pub(super) fn create(path: &Path, left: &Left) -> io::Result<Self> {
-        // If it stays, creating it says why.
+        // If the removal fails, creating the file reports the error.
         let _ = fs::remove_file(path);
         let file: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all_at(line(&left.secret).as_bytes(), 0)?;
         let (writes, lines) = sync_channel::<(usize, String)>(WRITES_MAX);
         thread::Builder::new().name("media-sessions".to_owned()).spawn(move || {
             for (number, line) in lines {
-                // A full disk costs what a dropped line does.
+                // A full disk has the same effect as a dropped line.
                 let _ = file.write_all_at(line.as_bytes(), (number * LINE_BYTES) as u64);
             }
         })?;
         Ok(Self { path: path.to_owned(), free: Mutex::new((1..=CLIENTS_MAX).rev().collect()), writes })
     }
 
-    /// Gives a session a line until the result is dropped.
+    /// Records a session in the file until the returned guard is dropped.
     pub(super) fn note(&self, client: &Client) -> Option<Noted<'_>> {
         let number = lock(&self.free).pop()?;
         let _ = self.writes.try_send((number, line(client)));
         Some(Noted { file: self, number })
     }
 
-    /// All sessions were closed.
+    /// Removes the file after all sessions have been closed.
     pub(super) fn remove(&self) {
         let _ = fs::remove_file(&self.path);
     }

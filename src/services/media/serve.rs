@@ -1,4 +1,4 @@
-//! The session of a client, from its SETUP to its end, and what becomes of each of its requests.
+//! Serves a client's session from SETUP to close, and dispatches each of its requests.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -25,13 +25,14 @@ use super::{
     wire::{GoAway, Message, Request, Writer, close, error, kind},
 };
 
-/// How long a client's sessions with relays outlive its own, so that a publisher's last objects arrive.
+/// How long a client's relay sessions outlive the client's own session, so that a publisher's last objects are
+/// delivered.
 const LAST_OBJECTS_WITHIN: Duration = Duration::from_millis(500);
 
-/// How often a session with a relay is looked at. One without requests is closed, so that a relay that drains gets empty.
+/// How often a relay session is checked. A session without requests is closed, so that a draining relay becomes empty.
 const UNUSED_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a client that was redirected may stay.
+/// How long a redirected client may stay connected.
 const REDIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a client until its session ends.
@@ -60,7 +61,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
             () = closed => {}
             () = send_away_at_reload(&client) => {}
         }
-        // A worker that leaves must close its sessions with relays first, or they would keep its announcements.
+        // An exiting worker must close its relay sessions first, or the relays would keep its announcements.
         if !*client.proxy.is_leaving.borrow() {
             sleep(LAST_OBJECTS_WITHIN).await;
         }
@@ -72,7 +73,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
     }
 }
 
-/// Tells a client to open a new session at the same address once this worker leaves, and closes its session.
+/// When this worker hands over, tells the client to reconnect to the same address and closes its session.
 async fn send_away_at_reload(client: &Client) {
     let session = &client.peer.session;
     let mut is_leaving = client.proxy.is_leaving.subscribe();
@@ -81,7 +82,7 @@ async fn send_away_at_reload(client: &Client) {
     let told = async {
         // A second GOAWAY would violate the protocol.
         if !client.is_redirected.swap(true, Relaxed) {
-            // All requests have to be made again, from the first on.
+            // The client must repeat all requests, starting with the first.
             let message = GoAway { url: Vec::new(), timeout: RELOAD_GOAWAY_TIMEOUT }.message(session.draft, 0);
             let _ = session.send_control(&message).await;
         }
@@ -91,7 +92,7 @@ async fn send_away_at_reload(client: &Client) {
     session.close(close::GOAWAY_TIMEOUT, "the balancer reloads: connect again");
 }
 
-/// Closes a session that tasks of its streams still hold.
+/// Closes a session on drop, even if the tasks of its streams still hold references to it.
 struct Closing<'a>(&'a Session);
 
 impl Drop for Closing<'_> {
@@ -100,7 +101,7 @@ impl Drop for Closing<'_> {
     }
 }
 
-/// Serves a session with a relay until it is unused, or the relay has left the table and has had its time to hand over.
+/// Serves a relay session until it is unused, or until the relay has left the table and has had time to hand over.
 async fn serve_backend(client: Arc<Client>, backend: Backend) {
     let peer = &backend.peer;
     let proxy = Arc::clone(&client.proxy);
@@ -116,7 +117,7 @@ async fn serve_backend(client: Arc<Client>, backend: Backend) {
         proxy.wait_until(|routing, _| !backend.is_listed(routing)).await;
         loop {
             sleep(OVERLAP_MAX).await;
-            // A table in which every address is mistyped must not end what still plays.
+            // A table in which every address is mistyped must not interrupt streams that are still playing.
             if proxy.ask(|routing, now| !backend.is_listed(routing) && !routing.active(now).is_empty()) {
                 return;
             }
@@ -179,7 +180,7 @@ async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStre
     Ok(())
 }
 
-/// Passes a request for a track on to its relay.
+/// Forwards a track request to its relay.
 async fn pass(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) -> Result<(), Unserved> {
     let answered = tokio::select! {
         biased;
@@ -194,9 +195,9 @@ async fn pass(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) 
     Ok(())
 }
 
-/// Announces the prefix itself as a namespace, until relays can be asked. After a refused `SUBSCRIBE_NAMESPACE`,
-/// viewers would wait for ever. This way they subscribe, and then show the refusal or follow the redirect that they
-/// get.
+/// Announces the prefix itself as a namespace until relays can be queried. If `SUBSCRIBE_NAMESPACE` were rejected,
+/// viewers would wait forever. This way they subscribe, and then show the error or follow the redirect that they
+/// receive.
 async fn offer_prefix(client: &Client, request: &Request, stream: &mut RequestStream) -> Result<(), StreamError> {
     let no_suffix = |kind| Writer::default().integer(0).message(kind);
     stream.sender.send(&Message::ok()).await?;
@@ -210,7 +211,8 @@ async fn offer_prefix(client: &Client, request: &Request, stream: &mut RequestSt
     }
 }
 
-/// Sends the client to a relay (CA-12). Some clients follow a GOAWAY, others the answer to their request, so they get both.
+/// Redirects the client to a relay (CA-12). Some clients follow a GOAWAY and others follow the response to their
+/// request, so both are sent.
 async fn redirect(client: &Client, request: &Request, address: &str, stream: &mut RequestStream) {
     let session = &client.peer.session;
     let path = &client.peer.setup.wait().await.path;

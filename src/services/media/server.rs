@@ -1,4 +1,4 @@
-//! The port for clients: raw QUIC and WebTransport on one UDP socket.
+//! The media balancer's client port, which accepts raw QUIC and WebTransport on one UDP socket.
 
 use std::{
     net::SocketAddr,
@@ -39,10 +39,11 @@ use super::{
     wire::{self, close},
 };
 
-/// How long clients get to hear that the balancer stops.
+/// How long to wait for clients to receive the close when the balancer stops.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The settings of a server that offers these drafts. No other protocol is named, or clients would prefer their own dialects.
+/// Builds the configuration of a server that offers these drafts. No other protocol is offered, because clients would
+/// prefer their own dialects.
 pub fn config(certificate: &Arc<ServerCertificate>, drafts: &[u8]) -> Result<ServerConfig, Failure> {
     let protocols: Vec<String> = drafts.iter().copied().map(wire::protocol).collect();
     let protocols: Vec<&str> = protocols.iter().map(String::as_str).chain([HTTP_3]).collect();
@@ -61,11 +62,10 @@ pub struct MediaServer {
 }
 
 impl MediaServer {
-    /// Opens the port, and serves it on the present runtime. `sessions` is a file by which the next process finds the clients of
-    /// this one, and which no other port has.
+    /// Opens the port and serves it on the current runtime. `sessions` is the file in which the next process finds this
+    /// process's clients. It must be unique to this port.
     ///
-    /// # Errors
-    /// When the address is in use or not this host's.
+    /// # Errors Fails if the address is in use or does not belong to this host.
     pub fn start(
         balancer: Arc<MediaHandle>,
         listen: SocketAddr,
@@ -77,7 +77,7 @@ impl MediaServer {
         let failed = |error| Failure::failed("SOCKET", format!("could not listen on UDP {listen} for media: {error}"));
         let (socket, keeping) = kept::udp(listen, net::bind_udp).map_err(failed)?;
         let socket = TokioRuntime.wrap_udp_socket(socket).map_err(failed)?;
-        // Only now is it certain that the last process has ended.
+        // Only after binding the port is it certain that the previous process has exited.
         let left = Left::read(sessions);
         let resets = left.resets();
         let server = Some(config.clone());
@@ -99,13 +99,13 @@ impl MediaServer {
         Ok(Self { endpoint, listener, tasks, _keeping: keeping })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.endpoint.local_addr()
     }
 
-    /// Sends GOAWAY to all clients, and closes their sessions. New clients get no answer, so they repeat their first packet
-    /// until the next worker has the port.
+    /// Sends GOAWAY to all clients and closes their sessions. New clients are ignored, so they retransmit their first
+    /// packet until the next worker has the port.
     pub fn pause(&self) -> impl Future<Output = ()> + Send + use<> {
         let endpoint = self.endpoint.clone();
         let proxy = Arc::clone(&self.listener.proxy);
@@ -120,7 +120,7 @@ impl MediaServer {
         self.listener.proxy.is_leaving.send_replace(false);
     }
 
-    /// Closes all sessions, so that clients try another balancer at once.
+    /// Closes all sessions, so that clients try another balancer immediately.
     pub async fn stop(mut self) {
         const REASON: &str = "the balancer stops";
         self.tasks.shutdown().await;
@@ -181,7 +181,7 @@ impl Listener {
     }
 
     async fn handshake(&self, incoming: Incoming) -> Result<(Arc<Session>, Option<ResetToken>), String> {
-        // Without a table the client still has to be told so.
+        // Without a table, the handshake must still succeed so that the client can be told about the problem.
         let drafts =
             self.proxy.balancer.routing().table().map_or_else(|| DRAFTS.to_vec(), |table| table.drafts.clone());
         let mut offered = self.config.clone();

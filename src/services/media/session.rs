@@ -1,5 +1,5 @@
-//! A session of Media over QUIC. WebTransport puts a prefix before each stream and datagram and has other numbers for error
-//! codes; nothing above this module knows the difference.
+//! A Media over QUIC session, over raw QUIC or WebTransport. WebTransport prefixes each stream and datagram and maps
+//! error codes differently. This module hides those differences.
 
 mod stream;
 mod web;
@@ -24,7 +24,7 @@ use super::{
     wire::{self, Message, Setup},
 };
 
-/// The settings of a connection that is pinged at this interval while it is idle, and is given up after this silence.
+/// Builds the QUIC transport settings with this keepalive interval and idle timeout.
 pub fn transport(ping_interval: Duration, idle_timeout: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
@@ -40,10 +40,10 @@ pub fn transport(ping_interval: Duration, idle_timeout: Duration) -> TransportCo
     config
 }
 
-/// A session whose own SETUP is sent. It is closed when it is dropped.
+/// A session that has sent its own SETUP. It is closed on drop.
 pub struct Session {
     pub connection: Connection,
-    /// The draft that it speaks.
+    /// The protocol draft in use.
     pub draft: u8,
     web: Option<web::WebTransport>,
     control: Mutex<Option<Sender>>,
@@ -51,12 +51,12 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins the session of a connection that this end has dialled for a draft.
+    /// Starts a session on an outgoing connection that negotiated `draft`.
     pub async fn open(connection: Connection, draft: u8, setup: &Message) -> Result<Arc<Self>, StreamError> {
         Self::new(connection, draft, None).begin(setup).await
     }
 
-    /// Begins the session of a client, in one of these drafts.
+    /// Starts a session on a client's connection, using one of these drafts.
     pub async fn accept(connection: Connection, drafts: &[u8]) -> Result<Arc<Self>, StreamError> {
         let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
         let protocol = handshake.and_then(|handshake| handshake.protocol).unwrap_or_default();
@@ -77,12 +77,13 @@ impl Session {
         Ok(Arc::new(self))
     }
 
-    /// Path and query of the URL, if it is WebTransport.
+    /// Returns the URL's path and query if this is a WebTransport session.
     pub fn web_path(&self) -> Option<&str> {
         self.web.as_ref().map(|web| web.path.as_str())
     }
 
-    /// Changes how many bytes were read from its streams and still wait. The other end gets no credit for those.
+    /// Updates the number of bytes that have been read ahead and not yet forwarded. The peer gets no flow control
+    /// credit for them.
     pub(super) fn count_read_ahead(&self, change: impl FnOnce(usize) -> usize) {
         let mut bytes = lock(&self.read_ahead_bytes);
         *bytes = change(*bytes);
@@ -98,7 +99,7 @@ impl Session {
         self.control.lock().await.as_mut().ok_or(StreamError::Closed)?.send(message).await
     }
 
-    /// Opens a unidirectional stream with QUIC's priority.
+    /// Opens a unidirectional stream with this QUIC priority.
     pub async fn open_uni(&self, priority: i32) -> Result<Sender, StreamError> {
         let stream = self.connection.open_uni().await?;
         let _ = stream.set_priority(priority);
@@ -119,13 +120,13 @@ impl Session {
         Ok(RequestStream { sender, receiver: Receiver::new(receive, self.codes(), None) })
     }
 
-    /// The next unidirectional stream of the other end.
+    /// Accepts the peer's next unidirectional stream.
     pub async fn accept_uni(&self) -> Result<Receiver, StreamError> {
         let prefix = self.web.as_ref().map(|web| web.uni_prefix.clone());
         Ok(Receiver::new(self.connection.accept_uni().await?, self.codes(), prefix))
     }
 
-    /// The stream of its next request.
+    /// Accepts the stream of the peer's next request.
     pub async fn accept_request(&self) -> Result<RequestStream, StreamError> {
         let (send, receive) = self.connection.accept_bi().await?;
         let prefix = self.web.as_ref().map(|web| web.request_prefix.clone());
@@ -139,12 +140,12 @@ impl Session {
         self.web.as_ref().map_or(&[], |web| &web.datagram_prefix)
     }
 
-    /// Sends a datagram. One that is too large for the path is lost, as any may be.
+    /// Sends a datagram. A datagram that is too large for the path is dropped, like any other lost datagram.
     pub fn send_datagram(&self, datagram: &[u8]) {
         let _ = self.connection.send_datagram([self.datagram_prefix(), datagram].concat().into());
     }
 
-    /// The next datagram.
+    /// Receives the next datagram.
     pub async fn datagram(&self) -> Result<Bytes, StreamError> {
         loop {
             let datagram = self.connection.read_datagram().await?;
@@ -154,19 +155,19 @@ impl Session {
         }
     }
 
-    /// Ends it with one of [`wire::close`], unless it has ended.
+    /// Closes the session with a code from [`wire::close`], unless it is already closed.
     pub fn close(&self, code: u32, reason: &str) {
         if !self.is_closed() {
             self.connection.close(self.codes().encode(code), reason.as_bytes());
         }
     }
 
-    /// Whether it has ended.
+    /// Whether the session is closed.
     pub fn is_closed(&self) -> bool {
         self.connection.close_reason().is_some()
     }
 
-    /// The code with which the other end has ended it.
+    /// Returns the code with which the peer closed the session.
     pub fn close_code(&self) -> Option<u32> {
         let ConnectionError::ApplicationClosed(close) = self.connection.close_reason()? else { return None };
         Some(self.codes().decode(close.error_code))

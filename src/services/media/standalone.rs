@@ -1,4 +1,4 @@
-//! A media balancer without a cluster, from start to stop. Its table is a file, and health is what it finds itself.
+//! Runs a standalone media balancer. It reads its table from a file and determines relay health on its own.
 
 use std::{
     future::ready,
@@ -33,26 +33,25 @@ use tokio::time::timeout;
 
 use super::server::MediaServer;
 
-/// How long the port stays closed for the first table to be in force, which takes one turn of an actor.
+/// The longest time that the port stays closed while the first table is activated, which takes one actor turn.
 const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What it is started with.
+/// The options for starting a standalone media balancer.
 #[derive(Debug)]
 pub struct Options {
-    /// The file of its table.
+    /// The path of the table file.
     pub table: PathBuf,
     /// The port for clients.
     pub listen: SocketAddr,
-    /// What it shows them.
+    /// The certificate that clients are shown.
     pub certificate: CertificateFiles,
     /// The port for status and metrics.
     pub admin: Option<SocketAddr>,
 }
 
-/// Runs it in the foreground until a signal.
+/// Runs the balancer in the foreground until it receives a signal.
 ///
-/// # Errors
-/// What kept it from starting, or why it ended by itself.
+/// # Errors Fails if the balancer cannot start or exits unexpectedly.
 pub fn run(options: Options) -> Result<(), Failure> {
     runtimes::run_balancer(serve(options))
 }
@@ -85,7 +84,8 @@ async fn serve(Options { table: file, listen, certificate, admin }: Options) -> 
     result
 }
 
-/// Without a cluster there is no data directory. Balancers that share the temporary one differ in their port or their table.
+/// Returns the path of the session file. A standalone balancer has no data directory, so the file is in the temporary
+/// directory, with a name derived from the port and the table.
 fn sessions_file(table: &Path, listen: SocketAddr) -> PathBuf {
     let name = sha256(&[listen.to_string().as_bytes(), table.as_os_str().as_encoded_bytes()]);
     std::env::temp_dir().join(format!("postroad-media-{}", HEXLOWER.encode(&name[..8])))
@@ -101,7 +101,7 @@ async fn first_table(balancer: &MediaHandle) {
     }
 }
 
-/// Follows the certificate, whose files are named by flags here and not by keys.
+/// Loads and watches the certificate. The error hint refers to flags, because there are no configuration keys here.
 fn follow(files: CertificateFiles) -> Result<Arc<ServerCertificate>, Failure> {
     const HINT: &str = "--certificate and --key are PEM files: the chain, leaf first, and its key";
     let unusable = files.unusable;
@@ -112,7 +112,7 @@ fn follow(files: CertificateFiles) -> Result<Arc<ServerCertificate>, Failure> {
 struct Standalone {
     handle: Arc<MediaHandle>,
     file: PathBuf,
-    /// The first error in the file, if it had one when it was read last.
+    /// The first error in the file, if the last reload failed.
     refused: Mutex<Option<String>>,
 }
 
@@ -130,7 +130,7 @@ impl Standalone {
         self.handle.load(table);
     }
 
-    /// A wrong file changes nothing (CA-2).
+    /// Reloads the table. An invalid file changes nothing (CA-2).
     fn reload(&self) {
         let loaded = table::load(&self.file).map(|table| self.load(table));
         match &loaded {
@@ -146,7 +146,7 @@ impl Standalone {
         BalancerReport { refused_snapshot: lock(&self.refused).clone(), ..report }
     }
 
-    /// Opens the admin port until the process ends, and returns its address.
+    /// Serves the admin port until the process exits, and returns its address.
     async fn serve_admin(self: Arc<Self>, address: SocketAddr) -> Result<SocketAddr, Failure> {
         let listener = AdminListener::bind(address, "--admin").await?;
         let address = listener.address();

@@ -1,5 +1,5 @@
-//! A viewer's subscription. It follows its namespace from one media relay to the next, and the viewer sees one answer
-//! and one alias. The old relay goes on until the new one has taken over (CA-11).
+//! Serves a viewer's subscription and moves it when its namespace moves to another media relay. The viewer sees only
+//! one response and one track alias. The old relay keeps delivering until the new relay has taken over (CA-11).
 
 use std::{
     sync::{Arc, Mutex, atomic::Ordering::Relaxed},
@@ -26,7 +26,7 @@ use super::{
     wire::{DONE_GOING_AWAY, Message, error, kind},
 };
 
-/// The shortest pause before a new relay is asked, so that the publisher gets there first.
+/// The minimum delay before subscribing at a new relay, so that the publisher gets there first.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 
 /// Serves a subscription that a relay has accepted, until it ends.
@@ -45,7 +45,7 @@ pub(super) async fn serve(client: &Arc<Client>, passed: Passed, first: Answered,
     let Ok((source, answer)) = search.adopt(first, alias) else { return };
     if viewer.sender.send(&answer).await.is_ok() {
         let subscription = Subscription { viewer, alias, source, search, attempt: None, leaving: JoinSet::new() };
-        // Whatever fails, dropping it cancels both sides.
+        // On any error, dropping the subscription cancels both sides.
         let _ = subscription.run().await;
     }
 }
@@ -55,9 +55,9 @@ struct Source {
     exchange: Exchange,
     _counted: Counted,
     _standby: JoinSet<()>,
-    /// Updates of the viewer that it has not answered.
+    /// The number of viewer updates that the relay has not responded to.
     unanswered: u32,
-    /// When it has ended, and with which `PUBLISH_DONE`.
+    /// When the relay ended the subscription, and its `PUBLISH_DONE` if it sent one.
     ended: Option<(Instant, Option<Message>)>,
 }
 
@@ -67,7 +67,7 @@ struct Subscription<'a> {
     source: Source,
     search: Search<'a>,
     attempt: Option<Attempt<'a>>,
-    /// Earlier relays, which still deliver their last groups.
+    /// Previous relays that are still delivering their last groups.
     leaving: JoinSet<()>,
 }
 
@@ -86,13 +86,14 @@ impl Subscription<'_> {
                 message = self.source.exchange.stream.receiver.message(), if deadline.is_none() => {
                     self.on_relay(message).await?;
                 }
-                // The deadline changes with the search.
+                // Wake up periodically, because the deadline depends on the state of the search.
                 () = sleep(ROUTING_DELAY), if deadline.is_some() => {}
             }
         }
     }
 
-    /// When the viewer is told that its relay has ended the subscription: soon, unless the relay goes altogether.
+    /// Returns when to tell the viewer that the relay has ended the subscription. That happens soon unless the relay
+    /// itself is going away.
     fn deadline(&self) -> Option<Instant> {
         let (ended, _) = self.source.ended.as_ref()?;
         Some(*ended + self.search.patience())
@@ -101,7 +102,7 @@ impl Subscription<'_> {
     async fn on_viewer(&mut self, message: Option<Message>) -> Result<(), StreamError> {
         if let Some(update) = message.as_ref().filter(|message| message.kind == kind::REQUEST_UPDATE) {
             Arc::make_mut(&mut self.search.passed.request).update(update).ok_or(StreamError::Malformed)?;
-            // The attempt under way is dropped, because it asks for what the viewer wanted before this update.
+            // Drop the attempt in flight, because it uses the parameters from before this update.
             self.attempt = None;
             self.source.unanswered = self.source.unanswered.saturating_add(1);
         }
@@ -149,8 +150,8 @@ impl Subscription<'_> {
             drop(exchange);
             track.forget(generation);
         });
-        // The updates that the old relay has not answered are confirmed here: the new relay has accepted them as part
-        // of the subscription.
+        // Acknowledge the updates that the old relay did not respond to. The new relay accepted them as part of the
+        // subscription.
         for _ in 0..unanswered {
             self.viewer.sender.send(&Message::ok()).await?;
         }
@@ -160,7 +161,7 @@ impl Subscription<'_> {
     async fn end(self) {
         let has_moved = self.search.passed.generation > 1;
         let done = match self.source.ended.and_then(|(_, done)| done) {
-            // The relay has counted its own streams only.
+            // The relay's stream count covers only its own streams, so omit it.
             Some(done) if has_moved => Message::done(done.number().unwrap_or_default(), &done.reason()),
             Some(done) => done,
             None => {
@@ -174,20 +175,20 @@ impl Subscription<'_> {
     }
 }
 
-/// A request to the next relay that is under way. It survives messages from the present relay, which could otherwise
-/// keep its viewers from moving.
+/// A request to the next relay that is in flight. It survives messages from the current relay, which could otherwise
+/// prevent its viewers from moving.
 struct Attempt<'a> {
     relay: Name,
     answer: BoxFuture<'a, Result<Answered, Unserved>>,
 }
 
-/// The search for a subscription's next relay. It may be interrupted at any point, and goes on from this state.
+/// The search for a subscription's next relay. It may be interrupted at any point and resumes from this state.
 struct Search<'a> {
     client: &'a Arc<Client>,
-    /// What the next relay is asked.
+    /// The request to send to the next relay.
     passed: Passed,
     current: Backend,
-    /// Whether the subscription has to be made again, if only at the same relay.
+    /// Whether the subscription must be recreated, even if only at the same relay.
     must_leave: bool,
     began: Option<Instant>,
     retry_at: Instant,
@@ -196,7 +197,7 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Switches to a relay that has accepted the subscription. Returns its answer as the viewer would get it.
+    /// Switches to a relay that has accepted the subscription. Returns its response, rewritten for the viewer.
     fn adopt(&mut self, accepted: Answered, alias: u64) -> Result<(Source, Message), StreamError> {
         let Answered { backend, mut exchange, answer } = accepted;
         let viewer = Participant::Viewer(self.client.number());
@@ -213,7 +214,7 @@ impl<'a> Search<'a> {
         Ok((Source { exchange, _counted: counted, _standby: standby, unanswered: 0, ended: None }, answer))
     }
 
-    /// Where the subscription should move to.
+    /// Returns the relay that the subscription should move to, if any.
     fn destination(&self, routing: &Routing, now: MonotonicTime) -> Option<Name> {
         match routing.place_open(now, &self.passed.request.namespace, &self.current.relay).ok()? {
             Some(placed) => Some(placed.relay),
@@ -221,7 +222,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// How long the search may go on once the present relay has ended the subscription.
+    /// Returns how long the search may continue after the current relay has ended the subscription.
     fn patience(&self) -> Duration {
         let is_refused = self.failure.as_ref().is_some_and(|why| why.code != error::TIMEOUT);
         self.client.proxy.ask(|routing, now| match self.destination(routing, now) {
@@ -231,7 +232,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Why there is no next relay.
+    /// Explains why there is no next relay.
     fn failure(&self) -> Unserved {
         let relay = &self.current.relay;
         let placed =
@@ -242,7 +243,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Waits until the subscription belongs elsewhere, and was accepted there.
+    /// Waits until the subscription belongs on another relay and that relay has accepted it.
     async fn next_relay(&mut self, attempt: &mut Option<Attempt<'a>>) -> Answered {
         let proxy = &self.client.proxy;
         loop {
@@ -273,8 +274,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Begins a move as soon as its rate limit allows, unless one has begun already. Returns the time at which it
-    /// began.
+    /// Starts a move as soon as the rate limit allows, unless one has already started. Returns the start time.
     async fn begin(&mut self) -> Instant {
         if let Some(began) = self.began {
             return began;

@@ -1,5 +1,5 @@
-//! Media over QUIC Transport, drafts 18 and 22: the beginnings of messages and streams, as far as a balancer has to read or
-//! rewrite them. What follows passes as it is.
+//! The wire format of Media over QUIC Transport, drafts 18 and 22. Only the leading parts of messages and streams that
+//! a balancer must read or rewrite are parsed. The rest is forwarded unchanged.
 
 mod request;
 #[cfg(test)]
@@ -50,7 +50,7 @@ pub mod error {
     pub const REDIRECT: u64 = 0x34;
 }
 
-/// The codes that end a session.
+/// The codes for closing a session.
 #[allow(missing_docs, reason = "they have the names of the draft")]
 pub mod close {
     pub const NO_ERROR: u32 = 0x00;
@@ -59,34 +59,34 @@ pub mod close {
     pub const GOAWAY_TIMEOUT: u32 = 0x10;
 }
 
-/// The code of a stream that is given up.
+/// The code for canceling a stream.
 pub const CANCELLED: u32 = 0x01;
 
-/// The status of `PUBLISH_DONE` from a relay that goes.
+/// The `PUBLISH_DONE` status of a relay that is going away.
 pub const DONE_GOING_AWAY: u64 = 0x04;
 
-/// In `PUBLISH_DONE`, for a number of streams that is not known.
+/// The stream count in `PUBLISH_DONE` that means "unknown".
 const STREAMS_UNKNOWN: u64 = (1 << 62) - 1;
 
-/// The longest SETUP or request that is taken. Rewritten, it still fits the 16 bits of a message's length.
+/// The maximum size of a SETUP or request. Even after rewriting, it fits in a message's 16-bit length field.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
-/// The name of a draft in ALPN and in WebTransport's protocols.
+/// Returns a draft's protocol name for ALPN and WebTransport.
 pub fn protocol(draft: u8) -> String {
     format!("moqt-{draft}")
 }
 
-/// Reads from the beginning of bytes; nothing where they end too early.
+/// Parses values from the start of a byte slice. Each method returns `None` if the input is too short.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// So many bytes.
+    /// Reads `count` bytes.
     pub fn take(&mut self, count: usize) -> Option<&'a [u8]> {
         self.0.split_off(..count)
     }
 
-    /// An integer, whose first byte has a leading one for each further byte.
+    /// Reads a variable-length integer. Its first byte has one leading 1 bit for each additional byte.
     pub fn integer(&mut self) -> Option<u64> {
         let first = self.take(1)?[0];
         let further = first.leading_ones();
@@ -94,25 +94,26 @@ impl<'a> Reader<'a> {
         Some(self.take(further as usize)?.iter().fold(high, |value, byte| value << 8 | u64::from(*byte)))
     }
 
-    /// Bytes behind their length.
+    /// Reads length-prefixed bytes.
     pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let count = self.integer()?;
         self.take(count.try_into().ok()?)
     }
 
-    /// The fields of a namespace.
+    /// Reads the fields of a namespace.
     pub fn fields(&mut self) -> Option<Vec<&'a [u8]>> {
         (0..self.integer()?).map(|_| self.bytes()).collect()
     }
 
-    /// The bytes that `read` takes.
+    /// Runs `read` and returns the bytes that it consumed.
     fn spanned<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<&'a [u8]> {
         let before = self.0;
         read(self)?;
         Some(&before[..before.len() - self.0.len()])
     }
 
-    /// Keys and values up to the end. An even key has an integer, which is returned as it is encoded.
+    /// Reads key-value pairs to the end of the input. An even key has an integer value, which is returned still
+    /// encoded.
     fn pairs(mut self) -> Option<Vec<(u64, &'a [u8])>> {
         let mut pairs = Vec::new();
         let mut key = 0u64;
@@ -137,18 +138,18 @@ impl Writer {
         self.raw(&value.to_be_bytes()[8 - further as usize..])
     }
 
-    /// Bytes as they are.
+    /// Appends raw bytes.
     pub fn raw(mut self, bytes: &[u8]) -> Self {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    /// Bytes behind their length.
+    /// Appends length-prefixed bytes.
     pub fn bytes(self, bytes: impl AsRef<[u8]>) -> Self {
         self.integer(bytes.as_ref().len() as u64).raw(bytes.as_ref())
     }
 
-    /// The message with this body.
+    /// Finishes a message with this body.
     pub fn message(self, kind: u64) -> Message {
         Message { kind, body: self.0 }
     }
@@ -159,42 +160,42 @@ impl Writer {
 pub struct Message {
     /// One of [`kind`].
     pub kind: u64,
-    /// What follows its length.
+    /// The payload after the length field.
     pub body: Vec<u8>,
 }
 
 impl Message {
-    /// Reads one.
+    /// Parses a message.
     pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let kind = reader.integer()?;
         let length = u16::from_be_bytes(reader.take(2)?.try_into().ok()?);
         Some(Self { kind, body: reader.take(length.into())?.to_vec() })
     }
 
-    /// Its bytes; nothing if it is too long.
+    /// Encodes the message, or returns `None` if it is too long.
     pub fn encode(&self) -> Option<Vec<u8>> {
         let length = u16::try_from(self.body.len()).ok()?;
         Some(Writer::default().integer(self.kind).raw(&length.to_be_bytes()).raw(&self.body).0)
     }
 
-    /// The integer that it begins with: a request's id, a track's alias, or a code.
+    /// Returns the leading integer, which is a request id, a track alias or a code.
     pub fn number(&self) -> Option<u64> {
         Reader(&self.body).integer()
     }
 
-    /// The same message with another such number.
+    /// Returns a copy of the message with a different leading integer.
     pub fn with_number(&self, number: u64) -> Option<Self> {
         let mut rest = Reader(&self.body);
         rest.integer()?;
         Some(Writer::default().integer(number).raw(rest.0).message(self.kind))
     }
 
-    /// The code of a `REQUEST_ERROR`; nothing for other messages.
+    /// Returns the code of a `REQUEST_ERROR`, or `None` for other messages.
     pub fn error_code(&self) -> Option<u64> {
         (self.kind == kind::REQUEST_ERROR).then(|| self.number().unwrap_or(error::INTERNAL_ERROR))
     }
 
-    /// The reason of a `REQUEST_ERROR` or `PUBLISH_DONE`, safe to show.
+    /// Returns the reason of a `REQUEST_ERROR` or `PUBLISH_DONE`, sanitized for display.
     pub fn reason(&self) -> String {
         let mut reader = Reader(&self.body);
         let reason = reader.integer().and(reader.integer()).and(reader.bytes());
@@ -206,7 +207,7 @@ impl Message {
         Writer::default().integer(0).message(kind::REQUEST_OK)
     }
 
-    /// `REQUEST_ERROR`, with the time after which another try may succeed.
+    /// `REQUEST_ERROR`, optionally with the delay after which a retry may succeed.
     pub fn error(code: u64, retry: Option<Duration>, reason: &str) -> Self {
         let retry = retry.map_or(0, |retry| retry.as_millis() as u64 + 1);
         Writer::default()
@@ -216,25 +217,25 @@ impl Message {
             .message(kind::REQUEST_ERROR)
     }
 
-    /// `REQUEST_ERROR` that says to ask for the same at another URL.
+    /// `REQUEST_ERROR` that redirects the request to another URL.
     pub fn redirect(url: &[u8], reason: &str) -> Self {
         let error = Self::error(error::REDIRECT, Some(Duration::ZERO), reason);
         Writer(error.body).bytes(url).integer(0).bytes("").message(error.kind)
     }
 
-    /// `PUBLISH_DONE` without a number of streams.
+    /// `PUBLISH_DONE` with an unknown stream count.
     pub fn done(status: u64, reason: &str) -> Self {
         let reason = cleaned(reason, REASON_BYTES_MAX);
         Writer::default().integer(status).integer(STREAMS_UNKNOWN).bytes(reason).message(kind::PUBLISH_DONE)
     }
 }
 
-/// A session is to end, and perhaps to go on elsewhere.
+/// A GOAWAY message, which announces the end of a session and may name a new URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GoAway {
-    /// Where, or nothing.
+    /// The new URL, or empty.
     pub url: Vec<u8>,
-    /// When it will be closed; zero if that is open.
+    /// The time until the session is closed, or zero if it is unspecified.
     pub timeout: Duration,
 }
 
@@ -245,30 +246,31 @@ impl GoAway {
         Some(Self { url: reader.bytes()?.to_vec(), timeout: Duration::from_millis(reader.integer()?) })
     }
 
-    /// The `host:port` of the URL, without the rest, which may hold a secret.
+    /// Returns the URL's `host:port`. The rest is omitted because it may contain a secret.
     pub fn server(&self) -> Option<String> {
         let (_, rest) = str::from_utf8(&self.url).ok()?.split_once("://")?;
         let server = rest.split(['/', '?']).next()?;
         [server.to_owned(), format!("{server}:443")].into_iter().find(|server| host_and_port("", server).is_ok())
     }
 
-    /// The message. Draft 18 adds the first request that was not served.
+    /// Builds the message. Draft 18 also includes the id of the first request that was not served.
     pub fn message(&self, draft: u8, unserved: u64) -> Message {
         let body = Writer::default().bytes(&self.url).integer(self.timeout.as_millis() as u64);
         if draft == 18 { body.integer(unserved) } else { body }.message(kind::GOAWAY)
     }
 }
 
-/// The options of a client's SETUP that are passed on to its relays. Any other option could make client and relay agree
-/// on an extension that the balancer does not know.
+/// The options of a client's SETUP that are forwarded to its relays. Any other option could make the client and the
+/// relay agree on an extension that the balancer does not support.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Setup {
-    /// Path and query of its URL, which may hold a secret.
+    /// The path and query of the client's URL, which may contain a secret.
     pub path: Vec<u8>,
     /// Its authorization tokens.
     pub tokens: Vec<Vec<u8>>,
-    /// Whether the sender wants to hear of namespaces only when it asks. Otherwise relays of moq-net announce each of theirs
-    /// on a stream of its own. They hold the sender to the same, so such a session must announce nothing.
+    /// Whether the sender wants namespace announcements only on request. Otherwise moq-net relays announce each of
+    /// their namespaces on a separate stream. They apply the same rule to the sender, so such a session must not
+    /// announce anything.
     pub solicits: bool,
 }
 
@@ -293,7 +295,7 @@ impl Setup {
         })
     }
 
-    /// The message, to the server at `authority`; that is empty in a server's own.
+    /// Builds the message for the server at `authority`, which is empty in a server's own SETUP.
     pub fn message(&self, authority: &str) -> Message {
         let tokens = self.tokens.iter().map(|token| (Self::TOKEN, &token[..]));
         let own = [(Self::AUTHORITY, authority.as_bytes()), (Self::IMPLEMENTATION, b"postroad")];
@@ -308,7 +310,7 @@ impl Setup {
     }
 }
 
-/// What objects belong to. The number is one of their session, so the balancer replaces it.
+/// The track or request that objects belong to. The id is specific to a session, so the balancer rewrites it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     /// The track with this alias.
@@ -317,15 +319,15 @@ pub enum Owner {
     Fetch(u64),
 }
 
-/// What a unidirectional stream is, by its beginning.
+/// The type of a unidirectional stream, determined from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamHeader {
     Control,
     Objects {
         owner: Owner,
-        /// Which of a track's.
+        /// The subgroup, if the stream belongs to a track.
         subgroup: Option<Subgroup>,
-        /// The publisher's priority, where it is not the track's.
+        /// The publisher priority, if the stream overrides the track's.
         priority: Option<u8>,
     },
     /// Padding, or something unknown.
@@ -334,7 +336,7 @@ pub enum StreamHeader {
 
 impl StreamHeader {
     const FETCH: u64 = 0x05;
-    /// Bits of the type of a subgroup's stream.
+    /// The flag bits in the stream type of a subgroup.
     const SUBGROUP: u64 = 0x10;
     const ID_OF_FIRST_OBJECT: u64 = 0x02;
     const HAS_ID: u64 = 0x04;
@@ -358,14 +360,14 @@ impl StreamHeader {
     }
 }
 
-/// The track and the group of a datagram with an object.
+/// Parses the track and group of an object datagram.
 pub fn datagram_header(datagram: &[u8]) -> Option<(Owner, u64)> {
     let mut reader = Reader(datagram);
     reader.integer().filter(|flags| *flags < 0x80)?;
     Some((Owner::Track(reader.integer()?), reader.integer()?))
 }
 
-/// The beginning of a stream with objects, or a datagram, with another number for its [`Owner`].
+/// Rewrites the [`Owner`] id at the start of an object stream or datagram.
 pub fn with_owner(bytes: &[u8], number: u64) -> Option<Vec<u8>> {
     let mut reader = Reader(bytes);
     let flags = reader.integer()?;

@@ -1,4 +1,4 @@
-//! The health of media relays, from what the balancers' own sessions find.
+//! Determines the health of media relays from what the balancers observe on their own sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +15,10 @@ use crate::{
 
 type Reports<'a> = BTreeMap<&'a Name, &'a BalancerReport>;
 
-/// Gives each relay the median of the states that the balancers report, because all of them must use the same state. A
-/// balancer that reaches no relay has lost its own network, and counts only if that is true of all. If this leaves no
-/// relay, each relay gets the best state that any balancer reports.
+/// Assigns each relay the median of the reported states, because all balancers must use the same state.
+///
+/// A balancer that reaches no relay has lost its own network, and is ignored unless that is true of all balancers. If
+/// the result has no usable relay, each relay gets the best state that any balancer reports.
 pub(super) fn judge(table: &Table, before: &Findings, reports: &Reports<'_>) -> Findings {
     let mut connected = reports.clone();
     connected.retain(|_, report| {
@@ -42,15 +43,15 @@ fn state(report: &BalancerReport, relay: &Name) -> Option<RelayState> {
     report.relays.get(relay).map(|health| health.state)
 }
 
-/// Picks one reported state for each relay. The states are sorted best first, and `deciding` maps their number to the
-/// index of the one that counts.
+/// Picks one reported state for each relay. The states are sorted best first, and `deciding` maps their count to the
+/// index of the state to pick.
 fn vote(table: &Table, before: &Findings, voters: &Reports<'_>, deciding: fn(usize) -> usize) -> Findings {
     let health = table.relays.keys().filter_map(|relay| {
         let mut opinions: Vec<&RelayHealth> = voters.values().filter_map(|report| report.relays.get(relay)).collect();
         opinions.stable_sort_by_key(|opinion| (opinion.state, &opinion.successor));
         let known = before.health.get(relay);
         let found = opinions.get(deciding(opinions.len())).copied().or(known)?;
-        // If only the wording of the reason differs, the old one stays, so that no new version is made.
+        // If only the reason's text differs, keep the old reason, so that no new version is created.
         let same = known.filter(|known| (known.state, &known.successor) == (found.state, &found.successor));
         (found.state != RelayState::Up).then(|| (relay.clone(), same.unwrap_or(found).clone()))
     });

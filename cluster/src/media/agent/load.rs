@@ -1,4 +1,4 @@
-//! The bound on the load of media relays (CA-10).
+//! Enforces the load limit of media relays by moving namespaces off overloaded relays (CA-10).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ use crate::{
     },
 };
 
-/// The subscriptions of the active relays.
+/// The subscription counts of the active relays.
 struct Loads {
     relays: BTreeMap<Name, u64>,
-    /// By hash key, the relay and the subscriptions of namespaces that no pin holds.
+    /// The relay and subscription count of each unpinned hash key.
     movable: BTreeMap<Namespace, (Name, u64)>,
     capacity: u64,
 }
 
-/// Moves namespaces from relays that are full to the next in their order with room. They stay there for as long as they
-/// are in use, so that none goes back and forth.
+/// Moves namespaces from full relays to the next relay in their hash order that has capacity. A moved namespace stays
+/// there for as long as it is in use, so that it does not flap between relays.
 pub(super) fn bound<'a>(table: &Table, findings: &mut Findings, reported: impl Iterator<Item = &'a NamespaceLoad>) {
     let mut subscriptions: BTreeMap<&Namespace, u64> = BTreeMap::new();
     for load in reported {

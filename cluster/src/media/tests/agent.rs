@@ -1,4 +1,4 @@
-//! The agent over real records: its vote, its confirmations, and the bound on load.
+//! Tests the agent against real records: its health vote, its confirmations and the load limit.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,8 @@ impl Leader {
         self.on(Event::Reported { from: NodeId(from), report: Box::new(report) });
     }
 
-    /// The first balancers report a word each, and the agent decides 250 ms later. Returns whether it has confirmed.
+    /// Each word of `reports` is one balancer's report, and the agent decides 250 ms later. Returns whether it
+    /// confirmed.
     fn round(&mut self, reports: &str) -> bool {
         for (from, states) in (1..).zip(reports.split_whitespace()) {
             self.hear(from, self.report(states));
@@ -117,7 +118,7 @@ fn it_confirms_four_times_within_the_maximum_age_and_only_what_was_reported() {
     assert_eq!(leader.cluster.records.confirmed[&balancer(1)], timestamp(29_750));
 }
 
-// Two balancers fall silent, then `a` dies. Their last reports still outvote the third.
+// Two balancers stop reporting, and then `a` dies. Their last reports still outvote the third balancer.
 #[test]
 fn health_is_as_old_as_the_reports_that_decide_it() {
     let mut leader = Leader::new(table(3));
@@ -180,7 +181,7 @@ fn a_flapping_balancer_causes_few_confirmations() {
     assert_eq!(in_a_minute, 8 + EARLY_CONFIRMATIONS_MAX as usize);
 }
 
-// Redirected clients go to a dead relay until the agent says so.
+// Redirected clients are sent to a dead relay until the agent reports that it is down.
 #[test]
 fn a_flapping_balancer_does_not_delay_the_news_of_a_dead_relay() {
     let mut leader = Leader::new(table(3));
@@ -212,7 +213,7 @@ fn a_full_relay_sheds_namespaces_for_as_long_as_they_are_in_use() {
 }
 
 proptest! {
-    // It may even name relays that the table has not.
+    // The hostile balancer may even name relays that are not in the table.
     #[test]
     fn one_hostile_balancer_of_three_changes_no_health(truth in "[urg][urgx]{2}", lie in "[urgx-]{5}") {
         let mut leader = Leader::new(table(3));
@@ -221,7 +222,7 @@ proptest! {
         prop_assert_eq!(&leader.findings().health, &findings(&truth).health);
     }
 
-    // A relay stays above its bound only with namespaces that fit nowhere else.
+    // A relay stays above its limit only if its namespaces fit nowhere else.
     #[test]
     fn loads_come_to_rest_within_their_bound(sizes in vec(prop_oneof![20 => 1..500_u32, 1 => Just(u32::MAX)], 1..16)) {
         let (mut leader, loads) = (Leader::new(table(3)), crowded(&sizes));

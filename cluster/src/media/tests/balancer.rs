@@ -1,4 +1,4 @@
-//! The routing of a balancer: its age, and its own view of media relays.
+//! Tests a balancer's routing: the maximum age, and the balancer's own view of the media relays.
 
 use core::time::Duration;
 
@@ -17,7 +17,7 @@ const AGENT: Source = Source::Agent { boot: 1 };
 
 struct Balancer {
     behavior: MediaBalancer,
-    /// As its effects have published it.
+    /// The routing that the effects last published.
     routing: Routing,
     now_ms: u64,
 }
@@ -143,7 +143,7 @@ fn a_goaway_is_followed_only_to_a_relay_of_the_table() {
     }
 }
 
-// It disagrees with the others as little as can be.
+// This keeps its placement as close as possible to that of the other balancers.
 #[test]
 fn a_balancer_that_has_missed_the_goaway_follows_the_agreed_successor() {
     let mut view = view("uug");
@@ -159,7 +159,7 @@ fn a_budget_is_renewed_with_its_window() {
 }
 
 proptest! {
-    // CA-11: and the order stays the table's.
+    // CA-11: the table's order of preference is unchanged.
     #[test]
     fn the_local_view_only_takes_relays_away(agreed in "[ux]{3}", local in "[ux-]{3}") {
         let is_left = |index: &usize| agreed.as_bytes()[*index] != b'x' && local.as_bytes()[*index] != b'x';
@@ -167,7 +167,7 @@ proptest! {
         prop_assert_eq!(Balancer::new(AGENT, view(&agreed), &local).place().ok(), expected);
     }
 
-    // CA-12: without an agent there is only the balancer's own.
+    // CA-12: without an agent, only the balancer's own observations exist.
     #[test]
     fn redirects_follow_the_distributed_health(agreed in "[urgx]{3}", local in "[ugx-]{3}") {
         let table = Table { mode: Mode::Redirect, ..table(3) };

@@ -1,4 +1,4 @@
-//! Two media relays send the same track while a subscription moves.
+//! Tests a moving subscription, during which two media relays send the same track.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ fn track() -> impl Iterator<Item = Subgroup> {
     (0..16).map(|number| Subgroup { group: number / 2, id: number % 2 })
 }
 
-/// Streams begin in order, and end in any.
+/// A relay whose streams start in order and end in any order.
 #[derive(Default)]
 struct Relay {
     unsent: VecDeque<Subgroup>,
@@ -23,7 +23,7 @@ struct Relay {
 }
 
 impl Relay {
-    /// Goes on with an open stream, or begins the next if there is no such one.
+    /// Advances an open stream, or starts the next stream if `stream` is not open.
     fn step(&mut self, handover: &mut Handover, generation: u32, stream: usize) {
         let open = (stream < self.open.len()).then(|| self.open.remove(stream));
         match open.or_else(|| Some((self.unsent.pop_front()?, Verdict::Wait))) {
@@ -38,7 +38,7 @@ impl Relay {
 }
 
 proptest! {
-    // Whichever relay is ahead. The new one's first group may lack its beginning, so it counts for nothing.
+    // This holds whichever relay is ahead. The new relay's first group may be missing its start, so it does not count.
     #[test]
     fn a_move_loses_no_subgroup(skipped in 0..12_usize, steps in vec((any::<bool>(), 0..4_usize), 0..60)) {
         let mut handover = Handover::default();

@@ -1,4 +1,4 @@
-//! Hash, pins and successors.
+//! Tests placement by hash, pins and successors.
 
 use proptest::prelude::*;
 
@@ -9,7 +9,7 @@ fn placed(table: &Table, findings: &Findings, text: &str) -> String {
     findings.place(table, &namespace(text)).map_or_else(String::new, |it| format!("{}: {it}", it.relay))
 }
 
-// Balancers of different releases agree, so these never change.
+// Balancers of different releases must agree, so these values must never change.
 #[test]
 fn the_hash_keeps_its_values() {
     let orders = [("", "bgcdheaf"), ("live", "bcfhagde"), (FINAL, "hcdfeagb"), ("a%2Fb/%FF", "dfehacbg")];
@@ -18,7 +18,7 @@ fn the_hash_keeps_its_values() {
     }
 }
 
-// That holds for those of a relay that is down too, and with names that differ in one letter.
+// This also holds for the namespaces of a relay that is down, and for names that differ by one character.
 #[test]
 fn namespaces_spread_evenly() {
     for states in ["uu", "uuu", "uuuuuuuu", "uuxuu"] {
@@ -33,7 +33,7 @@ fn namespaces_spread_evenly() {
 }
 
 proptest! {
-    // CA-10: and they move to where they are while it is down.
+    // CA-10: they move to the same relays as when that relay is down.
     #[test]
     fn removing_a_relay_moves_only_its_own(key in "[a-z]{1,8}/[0-9]{1,4}", states in "u{0,4}xu{1,4}") {
         let (whole, down, key) = (table(states.len()), findings(&states), namespace(&key));
@@ -65,7 +65,7 @@ fn a_pin_precedes_the_longest_prefix_the_load_and_the_hash() {
     assert_eq!(placed(&table, &findings("uux"), "tv/one/hd"), "b: c is down; next by the pin of the prefix tv/one");
 }
 
-// Whoever announces a prefix at one relay has to meet all of its viewers there.
+// A publisher that announces a prefix at only one relay must find all of its viewers there.
 #[test]
 fn a_prefix_is_split_if_namespaces_below_it_are_elsewhere() {
     let pin = |text| [(namespace(text), name("a"))].into();

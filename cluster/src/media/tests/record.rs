@@ -1,4 +1,4 @@
-//! Versions in the agreed state.
+//! Tests how media versions are recorded in the cluster state.
 
 use super::*;
 use crate::{
@@ -51,7 +51,7 @@ fn what_is_invalid_or_overtaken_changes_nothing() {
     assert_eq!(cluster.confirm(Version(1), findings("uuux")), Applied::Unchanged);
 }
 
-// `a` is the same server in both tables, `b` is another, and `d` goes.
+// `a` is the same server in both tables, `b` is a different server, and `d` is removed.
 #[test]
 fn going_back_is_a_new_audited_version_that_revives_no_relay() {
     let (mut cluster, mut second) = (Cluster::new(table(3)), table(4));

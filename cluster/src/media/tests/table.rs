@@ -1,4 +1,4 @@
-//! Namespaces as text, and what is wrong with a table.
+//! Tests the text form of namespaces and the validation of tables.
 
 use proptest::{collection::vec, prelude::*};
 

@@ -1,5 +1,5 @@
-//! The two halves of a session's streams. One that is dropped before its end is cancelled: a clean end would claim that all
-//! was sent.
+//! The sending and receiving halves of a session's streams. A half that is dropped before its end is canceled, because
+//! a clean end would imply that all data was sent.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
@@ -11,19 +11,19 @@ use crate::media::{
     wire::{CANCELLED, Message, Reader},
 };
 
-/// Why a stream does not go on.
+/// Why a stream failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamError {
-    /// The other end has given it up with this code.
+    /// The peer canceled the stream with this code.
     Cancelled(u32),
-    /// Its session has ended.
+    /// The session has ended.
     Closed,
-    /// It holds something else than it should.
+    /// The stream contains invalid data.
     Malformed,
 }
 
 impl StreamError {
-    /// The code for the stream that this one is passed on to.
+    /// Returns the code with which to cancel the stream on the other side of the balancer.
     pub const fn code(self) -> u32 {
         if let Self::Cancelled(code) = self { code } else { CANCELLED }
     }
@@ -35,7 +35,7 @@ impl From<ConnectionError> for StreamError {
     }
 }
 
-/// How error codes are written.
+/// How error codes are encoded.
 #[derive(Clone, Copy)]
 pub(super) enum Codes {
     Quic,
@@ -60,14 +60,15 @@ impl Codes {
 }
 
 pub struct RequestStream {
-    /// What this end sends.
+    /// The sending half.
     pub sender: Sender,
-    /// What the other one does.
+    /// The receiving half.
     pub receiver: Receiver,
 }
 
 impl RequestStream {
-    /// The next message; nothing, once, when the other end sends no more. It may cancel either half alone.
+    /// Returns the next message. It returns `None` once when the peer finishes sending, and an error if the peer
+    /// cancels either half.
     pub async fn next(&mut self) -> Result<Option<Message>, StreamError> {
         tokio::select! {
             biased;
@@ -76,12 +77,13 @@ impl RequestStream {
         }
     }
 
-    /// Waits until the other end gives the request up.
+    /// Waits until the peer cancels the request.
     pub async fn cancelled(&mut self) {
         while self.next().await.is_ok() {}
     }
 
-    /// Sends the last message, and waits until it has arrived: the cancellation of the other half would overtake it.
+    /// Sends a final message and waits until it has arrived. Otherwise the cancellation of the other half could
+    /// overtake it.
     pub async fn end_with(&mut self, message: &Message) {
         if self.sender.send(message).await.is_ok() {
             self.sender.finish();
@@ -102,7 +104,7 @@ impl Sender {
         Self { stream, codes, is_finished: false }
     }
 
-    /// Writes bytes without copying them, and waits while the other end takes no more.
+    /// Writes bytes without copying them, and waits if the peer applies backpressure.
     pub async fn write(&mut self, chunks: &mut [Bytes]) -> Result<(), StreamError> {
         self.stream.write_all_chunks(chunks).await.map_err(|error| match error {
             WriteError::Stopped(code) => StreamError::Cancelled(self.codes.decode(code)),
@@ -115,20 +117,20 @@ impl Sender {
         self.write(&mut [message.encode().ok_or(StreamError::Malformed)?.into()]).await
     }
 
-    /// Ends it after what was written.
+    /// Finishes the stream after the data written so far.
     pub fn finish(&mut self) {
         self.is_finished = true;
         let _ = self.stream.finish();
     }
 
-    /// Gives it up, unless it is finished.
+    /// Cancels the stream unless it is finished.
     pub fn cancel(&mut self, code: u32) {
         if !self.is_finished {
             let _ = self.stream.reset(self.codes.encode(code));
         }
     }
 
-    /// Waits until the other end wants no more of it.
+    /// Waits until the peer asks to stop the stream.
     pub async fn stopped(&self) -> StreamError {
         match self.stream.stopped().await {
             Ok(Some(code)) => StreamError::Cancelled(self.codes.decode(code)),
@@ -144,13 +146,13 @@ impl Drop for Sender {
     }
 }
 
-/// The receiving half. Nothing is lost when a wait for it is given up.
+/// The receiving half. Its reads are cancel safe.
 pub struct Receiver {
     stream: RecvStream,
     codes: Codes,
-    /// WebTransport's prefix, until it has come.
+    /// The expected WebTransport prefix, until it has been received.
     prefix: Option<Bytes>,
-    /// What has come of a message or header.
+    /// The received part of a message or header.
     buffer: BytesMut,
     has_ended: bool,
 }
@@ -160,8 +162,8 @@ impl Receiver {
         Self { stream, codes, prefix, buffer: BytesMut::new(), has_ended: false }
     }
 
-    /// Waits until `read` finds enough bytes, and leaves them in the buffer. Returns the value and the number of bytes
-    /// that it takes, or `None` at the end of the stream.
+    /// Waits until `read` has enough bytes to parse a value, and leaves the bytes in the buffer. Returns the value and
+    /// its length in bytes, or `None` at the end of the stream.
     pub async fn peek<T>(
         &mut self,
         read: impl Fn(&mut Reader<'_>) -> Option<T>,
@@ -186,24 +188,25 @@ impl Receiver {
         }
     }
 
-    /// The same, and takes the bytes.
+    /// Like `peek`, but consumes the bytes.
     pub async fn read<T>(&mut self, read: impl Fn(&mut Reader<'_>) -> Option<T>) -> Result<Option<T>, StreamError> {
         let Some((value, length)) = self.peek(read).await? else { return Ok(None) };
         self.buffer.advance(length);
         Ok(Some(value))
     }
 
-    /// The next message; nothing at the end of the stream.
+    /// Returns the next message, or `None` at the end of the stream.
     pub async fn message(&mut self) -> Result<Option<Message>, StreamError> {
         self.read(Message::read).await
     }
 
-    /// Takes what was peeked at, and whatever came with it.
+    /// Takes the peeked bytes and any others that are in the buffer.
     pub fn take_peeked(&mut self) -> BytesMut {
         std::mem::take(&mut self.buffer)
     }
 
-    /// Fills `chunks` with what follows that, and returns how many; nothing at the end of the stream.
+    /// Fills `chunks` with the data that follows the buffer. Returns the number of chunks, or `None` at the end of the
+    /// stream.
     pub async fn chunks(&mut self, chunks: &mut [Bytes]) -> Result<Option<usize>, StreamError> {
         let count = self.stream.read_chunks(chunks).await.map_err(|error| match error {
             ReadError::Reset(code) => StreamError::Cancelled(self.codes.decode(code)),
@@ -213,7 +216,7 @@ impl Receiver {
         Ok(count)
     }
 
-    /// Reads it to its end. Control streams, also those of HTTP/3, must not be cancelled.
+    /// Reads and discards the rest of the stream. Control streams, including those of HTTP/3, must not be canceled.
     pub async fn ignore(mut self) {
         self.skip_to_end().await;
     }
@@ -222,7 +225,7 @@ impl Receiver {
         while let Ok(Some(_)) = self.chunks(&mut [Bytes::new()]).await {}
     }
 
-    /// Gives it up.
+    /// Cancels the stream.
     pub fn cancel(&mut self, code: u32) {
         let _ = self.stream.stop(self.codes.encode(code));
     }

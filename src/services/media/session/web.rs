@@ -1,4 +1,5 @@
-//! The beginning of a WebTransport session: HTTP/3's settings, and the CONNECT request with the draft.
+//! Establishes a WebTransport session: sends the HTTP/3 settings, and accepts the CONNECT request that selects the
+//! draft.
 
 use bytes::{Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
@@ -10,26 +11,27 @@ use web_transport_proto::{
 use super::stream::StreamError;
 use crate::media::wire;
 
-/// The name of HTTP/3 in ALPN.
+/// The ALPN name of HTTP/3.
 pub const HTTP_3: &str = "h3";
 
-/// HTTP/3's code for a connection that ends well.
+/// The HTTP/3 code for a clean close.
 const H3_NO_ERROR: u32 = 0x100;
 
-/// All that a client may send behind its request. The reader keeps whatever follows a malformed capsule.
+/// The maximum number of bytes that a client may send after its request. The capsule reader buffers everything that
+/// follows a malformed capsule.
 const CAPSULES_BYTES_MAX: u64 = 64 << 10;
 
-/// The one session of a connection.
+/// The WebTransport session of a connection. Each connection has only one.
 pub(super) struct WebTransport {
     pub(super) path: String,
     pub(super) uni_prefix: Bytes,
     pub(super) request_prefix: Bytes,
     pub(super) datagram_prefix: Bytes,
-    /// The end of either would end the session.
+    /// Kept open, because closing either stream would end the session.
     _streams: [SendStream; 2],
 }
 
-/// Accepts the client's request, in the first of these drafts that it offers.
+/// Accepts the client's request, using the first of these drafts that the client offers.
 pub(super) async fn accept(connection: &Connection, drafts: &[u8]) -> Result<(u8, WebTransport), StreamError> {
     let mut control = connection.open_uni().await?;
     let mut settings = Settings::default();
@@ -44,14 +46,14 @@ pub(super) async fn accept(connection: &Connection, drafts: &[u8]) -> Result<(u8
     let Some((request, &draft)) = request.zip(draft) else {
         let _ = ConnectResponse::new(StatusCode::BAD_REQUEST).write(&mut send).await;
         let _ = send.finish();
-        // Closing the connection now would lose the answer.
+        // Closing the connection now would lose the response.
         let _ = send.stopped().await;
         return Err(StreamError::Malformed);
     };
     ConnectResponse::OK.with_protocol(wire::protocol(draft)).write(&mut send).await.map_err(|_| StreamError::Closed)?;
     tokio::spawn(close_with(connection.clone(), receive));
 
-    // It is the client's first request, so its stream and the session have the number 0.
+    // This is the client's first request, so its stream id and the session id are 0.
     let id = VarInt::from_u32(0);
     let query = request.url.query().map(|query| format!("?{query}")).unwrap_or_default();
     let web = WebTransport {

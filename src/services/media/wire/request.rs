@@ -1,4 +1,5 @@
-//! The first message of a request, its parameters, and the priority that they give its objects.
+//! Parses and rewrites the first message of a request, including its parameters and the priority that they give its
+//! objects.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use postroad_core::collect::StableSort;
 
 use super::{Message, REQUEST_BYTES_MAX, Reader, Writer, kind};
 
-/// Keys of parameters and of a track's properties.
+/// The keys of parameters and track properties.
 const RENDEZVOUS_TIMEOUT: u64 = 0x04;
 const PUBLISHER_PRIORITY: u64 = 0x0e;
 const SUBSCRIBER_PRIORITY: u64 = 0x20;
@@ -16,16 +17,16 @@ const GROUP_ORDER: u64 = 0x22;
 /// The group order in which the newest comes first.
 const DESCENDING: u8 = 2;
 
-/// The type of a FETCH in draft 18 that names its track itself.
+/// The draft 18 FETCH type that names its own track.
 const STANDALONE: u64 = 1;
 
-/// Namespace and name together, as the protocol has it.
+/// The protocol's limit on the combined size of the namespace and the track name.
 const NAME_BYTES_MAX: usize = 4_096;
 
-/// Keys with their values as they are encoded.
+/// Keys with their encoded values.
 type Parameters<'a> = Vec<(u64, &'a [u8])>;
 
-/// Each key has an encoding of its own, so that an unknown one hides all behind it.
+/// Parses the parameters. Each key has its own value encoding, so nothing after an unknown key can be parsed.
 fn parameters<'a>(reader: &mut Reader<'a>, draft: u8) -> Option<Parameters<'a>> {
     let mut key = 0u64;
     let all = (0..reader.integer()?).map(|_| {
@@ -41,9 +42,9 @@ fn skip_value(reader: &mut Reader<'_>, key: u64, draft: u8) -> Option<()> {
         0x02 | RENDEZVOUS_TIMEOUT | 0x06 | 0x08 | 0x0a | 0x32 => 1,
         // The largest object.
         0x09 => 2,
-        // The filter of locations, by its type.
+        // The location filter, whose length depends on its type.
         0x21 if draft > 18 => *[0, 1, 2, 3, 4, 0].get(reader.integer()? as usize)?,
-        // Whether to forward, and whether with properties.
+        // Whether to forward objects, and whether to include properties.
         0x10 | SUBSCRIBER_PRIORITY | GROUP_ORDER | 0x35 => return reader.take(1).map(drop),
         // A token, and filters.
         0x03 | 0x21 | 0x23 | 0x25..=0x29 => return reader.bytes().map(drop),
@@ -52,30 +53,30 @@ fn skip_value(reader: &mut Reader<'_>, key: u64, draft: u8) -> Option<()> {
     (0..integers).try_for_each(|_| reader.integer().map(drop))
 }
 
-/// A request. It may hold a token, so it is never printed.
+/// A request. It may contain a token, so it is never printed.
 #[derive(Clone)]
 pub struct Request {
     /// One of [`kind`].
     pub kind: u64,
-    /// Its id in the session that it came by.
+    /// Its id in the session that it arrived on.
     pub id: u64,
     /// Its namespace, or the prefix.
     pub namespace: Namespace,
     /// The name of its track, if it has one.
     pub track: Vec<u8>,
-    /// Another number of that session: the alias in a PUBLISH, or the subscription that a FETCH joins.
+    /// A second id from that session: the alias in a PUBLISH, or the subscription that a FETCH joins.
     pub reference: Option<u64>,
     draft: u8,
-    /// What is between the id and the reference.
+    /// The bytes between the id and the reference.
     head: Vec<u8>,
     /// The range of a FETCH in draft 18.
     range: Vec<u8>,
-    /// The parameters, and all behind them.
+    /// The parameters and everything after them.
     tail: Vec<u8>,
 }
 
 impl Request {
-    /// Nothing if the message is no valid request.
+    /// Parses a request. Returns `None` if the message is not a valid request.
     pub fn read(message: &Message, draft: u8) -> Option<Self> {
         let kind = message.kind;
         let has_track = match kind {
@@ -103,18 +104,19 @@ impl Request {
         Some(Self { kind, id, namespace, track, reference, draft, head, range, tail: reader.0.to_vec() })
     }
 
-    /// The message with the numbers of another session.
+    /// Encodes the request with the ids of another session.
     pub fn message(&self, id: u64, reference: Option<u64>) -> Message {
         let body = reference.into_iter().fold(Writer::default().integer(id).raw(&self.head), Writer::integer);
         body.raw(&self.range).raw(&self.tail).message(self.kind)
     }
 
-    /// The subscription that it joins, if it is such a FETCH.
+    /// Returns the subscription that the request joins, if it is a joining FETCH.
     pub fn joins(&self) -> Option<u64> {
         if self.kind == kind::FETCH { self.reference } else { None }
     }
 
-    /// Takes over the parameters of a `REQUEST_UPDATE`, for the next relay. Nothing if they cannot be read.
+    /// Merges the parameters of a `REQUEST_UPDATE` into the request, for use at the next relay. Returns `None` if they
+    /// cannot be parsed.
     pub fn update(&mut self, update: &Message) -> Option<()> {
         let mut own = Reader(&self.tail);
         let mut update = Reader(&update.body);
@@ -134,14 +136,14 @@ impl Request {
         Some(())
     }
 
-    /// How long the subscriber wants to wait for a publisher that is not there yet; an hour at most.
+    /// Returns how long the subscriber is willing to wait for a publisher to appear, capped at one hour.
     pub fn rendezvous_timeout(&self) -> Duration {
         let all = parameters(&mut Reader(&self.tail), self.draft).unwrap_or_default();
         let ms = all.iter().find(|(key, _)| *key == RENDEZVOUS_TIMEOUT).and_then(|(_, value)| Reader(value).integer());
         Duration::from_millis(ms.unwrap_or(0)).min(Duration::from_hours(1))
     }
 
-    /// The priority that it asks for.
+    /// Returns the requested priority.
     pub fn priority(&self) -> Priority {
         let mut priority = Priority { subscriber: 128, publisher: 128, order: None };
         priority.read(Reader(&self.tail), self.draft);
@@ -149,7 +151,7 @@ impl Request {
     }
 }
 
-/// What decides the order in which streams are sent. Lower numbers come first.
+/// The values that determine the order in which streams are sent. Lower numbers come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Priority {
     subscriber: u8,
@@ -158,7 +160,7 @@ pub struct Priority {
 }
 
 impl Priority {
-    /// Takes over what a later message of the request says.
+    /// Applies the priority fields of a later message of the request.
     pub fn update(&mut self, message: &Message, draft: u8) {
         let mut reader = Reader(&message.body);
         let has_number = matches!(message.kind, kind::SUBSCRIBE_OK | kind::REQUEST_UPDATE);
@@ -167,7 +169,7 @@ impl Priority {
         }
     }
 
-    /// Reads parameters, and the track's properties behind them, as far as they are understood.
+    /// Reads the parameters and the track properties after them, as far as they are understood.
     fn read(&mut self, mut reader: Reader<'_>, draft: u8) -> Option<()> {
         for parameter in parameters(&mut reader, draft)? {
             match parameter {
@@ -186,8 +188,8 @@ impl Priority {
         Some(())
     }
 
-    /// QUIC's priority of a stream, where higher comes first: the subscriber's, then the publisher's, then the order of
-    /// groups. It is negative, so that control messages precede all objects.
+    /// Computes a stream's QUIC priority, in which higher values come first. It orders by subscriber priority, then
+    /// publisher priority, then group order. The result is negative, so that control messages precede all objects.
     pub fn of_stream(self, publisher: Option<u8>, group: u64) -> i32 {
         let group = if self.order == Some(DESCENDING) { !group } else { group };
         let publisher = publisher.unwrap_or(self.publisher);

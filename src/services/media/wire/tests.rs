@@ -1,4 +1,4 @@
-//! The bytes here are what another implementation, aiomoqt 0.13, writes.
+//! Tests the wire format against bytes written by another implementation, aiomoqt 0.13.
 
 use data_encoding::HEXLOWER;
 
@@ -17,7 +17,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     HEXLOWER.decode(hex.as_bytes()).unwrap()
 }
 
-/// What `read` makes of all the bytes, while it waits for more with any fewer.
+/// Parses `bytes` with `read`, and checks that every shorter prefix is reported as incomplete.
 fn read_whole<T>(bytes: &[u8], read: impl Fn(&mut Reader<'_>) -> Option<T>) -> T {
     assert!((0..bytes.len()).all(|length| read(&mut Reader(&bytes[..length])).is_none()), "{bytes:02x?}");
     read(&mut Reader(bytes)).unwrap()
@@ -84,7 +84,7 @@ fn requests_beyond_the_limits_are_not_read() {
     assert_eq!(Writer(vec![0; 1 << 16]).message(kind::SUBSCRIBE).encode(), None);
 }
 
-// The next relay is asked for what the viewer wants by now.
+// The next relay must receive the viewer's current parameters.
 #[test]
 fn updates_are_merged_into_their_request() {
     for (draft, first, merged) in [
