@@ -96,7 +96,7 @@ pub struct BalancerConfig {
     pub source: Option<IpAddr>,
     /// Whether a PROXY header tells the nodes who the client is.
     pub proxy_protocol: bool,
-    /// Sources whose connections must begin with a PROXY header.
+    /// Sources whose connections must start with a PROXY header.
     pub proxy_protocol_from: TrustedSources,
     /// The database's protocol.
     pub protocol: Protocol,

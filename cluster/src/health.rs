@@ -1,5 +1,5 @@
-//! Distributed health checks. Nodes probe servers in the same way as clients would, and a vote decides which servers are
-//! reachable.
+//! Distributed health checks. Nodes probe servers in the same way as clients would, and a vote decides which servers
+//! are reachable.
 //!
 //! | Topic | Module |
 //! |---|---|

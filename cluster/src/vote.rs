@@ -347,7 +347,7 @@ impl Vote<'_> {
         (missed > 0 && missed >= reached).then_some(Doubt::Contradicted { missed, reached })
     }
 
-    /// A checker is trusted only if it reliably reaches more than half of all servers (MH-15).
+    /// A checker is distrusted if its probes are failing or unreliable for at least half of all servers (MH-15).
     fn is_trusted_checker(&self, number: usize) -> bool {
         let opinions = &self.probers[number].opinions;
         let unsteady = opinions.iter().filter(|(_, opinion)| *opinion != Opinion::Reached).count();

@@ -134,7 +134,7 @@ impl HttpListener {
             let member = self.open.admit().await;
             let accepted = tokio::select! {
                 biased;
-                // That cohort has begun to drain, so the connection has to join the next one.
+                // That cohort has started to drain, so the connection has to join the next one.
                 () = member.reaches(Stage::Draining) => continue,
                 accepted = listener.accept() => accepted,
             };

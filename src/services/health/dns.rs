@@ -1,5 +1,5 @@
-//! An authoritative DNS server through which clients find the healthy servers of each route. It serves one zone from this
-//! node's snapshot, so it works without a control node.
+//! An authoritative DNS server through which clients find the healthy servers of each route. It serves one zone from
+//! this node's snapshot, so it works without a control node.
 //!
 //! | Name | Records |
 //! |---|---|
