@@ -1,4 +1,5 @@
-//! The actor that probes one node: it resolves the node's name, probes it, and reports the outcome to the balancer.
+//! The actor that probes one database node. It resolves the node's name, runs the probe, and sends the result to the
+//! balancer's `database` actor.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

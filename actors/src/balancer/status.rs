@@ -1,4 +1,4 @@
-//! The status of a balancer: its decisions, open connections and counters (DB-41, DB-46).
+//! Builds a database balancer's status from its routing decisions, open connections and counters (DB-41, DB-46).
 
 pub use postroad_api::status::balancer::{BalancerStatus, NodeStatus, PortStatus};
 use postroad_cluster::balancer::database::{report::Report, settings::Port};

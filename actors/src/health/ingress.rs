@@ -1,4 +1,5 @@
-//! The actors that keep dead hosts out of DNS: the prober of other ingress nodes, and the leader's publisher.
+//! The actors for DNS failover, which keep dead hosts out of DNS. One probes other ingress nodes, and the other
+//! publishes the resulting addresses on the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

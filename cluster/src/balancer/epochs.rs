@@ -1,4 +1,5 @@
-//! The highest epoch that each database node has had, shared among all balancers of the cluster.
+//! Records the highest epoch (failover count) that each database node has had. All balancers of the cluster share these
+//! records, so that each can recognize a former primary.
 
 use std::collections::BTreeMap;
 

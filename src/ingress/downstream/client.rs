@@ -1,4 +1,4 @@
-//! The state that the requests of one connection share, and the policy that all connections share.
+//! Defines the per-connection state that a client's requests share, and the policy that applies to all connections.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
