@@ -1,4 +1,4 @@
-//! The addresses of a node's actors in its supervision tree, and how to find them.
+//! The paths of a node's actors in its supervision tree, and functions that look the actors up.
 
 use postroad_cluster::{
     alert::notifier::Notifier,
@@ -28,7 +28,7 @@ use postroad_runtime::{handle::Handle, registry::ActorRegistry, supervisor::Supe
 /// The supervisor of the sessions with relays.
 pub(crate) const SESSIONS: &str = "node/sessions";
 
-/// The supervisor of the pairs of nodes.
+/// The supervisor of the peer actors, one for each node that shares a link with this node.
 pub(crate) const PEERS: &str = "node/peers";
 
 /// The supervisor of the node's links.
@@ -37,25 +37,25 @@ pub(crate) const LINKS: &str = "node/links";
 /// The supervisor of the node's database balancers.
 pub(crate) const BALANCERS: &str = "node/balancers";
 
-/// The supervisor of the votes on workloads.
+/// The supervisor of the lease voters.
 pub(crate) const VOTERS: &str = "node/voters";
 
-/// The supervisor of the votes on the spares of workloads.
+/// The supervisor of the spare voters.
 pub(crate) const SPARE_VOTERS: &str = "node/spare-voters";
 
 /// The supervisor of the health checks of this node's replicas.
 pub(crate) const CHECKERS: &str = "node/checkers";
 
-/// The supervisor of the data that workloads keep on this host.
+/// The supervisor of the custodians, which replicate workload data on this host.
 pub(crate) const CUSTODIANS: &str = "node/custodians";
 
-/// The supervisor of the backups and restores of that data.
+/// The supervisor of the archivists, which back up and restore that data.
 pub(crate) const ARCHIVISTS: &str = "node/archivists";
 
-/// The supervisor of the workloads that this node may run.
+/// The supervisor of the claimants, which compete for workload leases.
 pub(crate) const CLAIMANTS: &str = "node/claimants";
 
-/// The supervisor of replicas of workloads that have several.
+/// The supervisor of the replicas that run without a lease.
 pub(crate) const PLACEMENTS: &str = "node/placements";
 
 /// The id of a session's actor below [`SESSIONS`].
@@ -63,7 +63,7 @@ pub(crate) fn session_id(relay: NodeId) -> String {
     format!("relay-{}", relay.0)
 }
 
-/// The id of a pair's actor below [`PEERS`].
+/// The id of a peer's actor below [`PEERS`].
 pub(crate) fn peer_id(peer: NodeId) -> String {
     format!("peer-{}", peer.0)
 }
@@ -78,7 +78,7 @@ pub(crate) fn node(registry: &ActorRegistry) -> Option<Handle<Node>> {
     registry.find("node/self")
 }
 
-/// The actor of the connections to control nodes.
+/// The actor that manages the connections to control nodes.
 pub(crate) fn control(registry: &ActorRegistry) -> Option<Handle<ControlConnections>> {
     registry.find("node/control")
 }
@@ -108,17 +108,17 @@ pub(crate) fn dns(registry: &ActorRegistry) -> Option<Handle<Responder>> {
     registry.find("node/dns")
 }
 
-/// The actor that judges servers, on control nodes.
+/// The actor that counts the health votes on servers, on control nodes.
 pub(crate) fn judge(registry: &ActorRegistry) -> Option<Handle<Judge>> {
     registry.find("node/judge")
 }
 
-/// The actor that notifies people of problems, on control nodes.
+/// The actor that sends alerts, on control nodes.
 pub(crate) fn notifier(registry: &ActorRegistry) -> Option<Handle<Notifier>> {
     registry.find("node/notifier")
 }
 
-/// The actor that plans for workloads, on control nodes.
+/// The workload scheduler, on control nodes.
 pub(crate) fn planner(registry: &ActorRegistry) -> Option<Handle<Planner>> {
     registry.find("node/planner")
 }
@@ -143,22 +143,22 @@ pub(crate) fn media(registry: &ActorRegistry) -> Option<Handle<MediaBalancer>> {
     registry.find("node/media")
 }
 
-/// The vote on a workload.
+/// The voter on a workload's lease.
 pub(crate) fn voter(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Voter, LeaseResponse>> {
     registry.find(&format!("{VOTERS}/{workload}"))
 }
 
-/// The vote on a workload's spares.
+/// The voter on a workload's spares.
 pub(crate) fn spare_voter(registry: &ActorRegistry, workload: &Name) -> Option<Handle<SpareVoter, SpareAnswer>> {
     registry.find(&format!("{SPARE_VOTERS}/{workload}"))
 }
 
-/// The health checks of this node's replica of a workload.
+/// The health checker of this node's replica of a workload.
 pub(crate) fn checker(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Checker>> {
     registry.find(&format!("{CHECKERS}/{workload}"))
 }
 
-/// The actor that looks after a workload's data on this host.
+/// The actor that replicates a workload's data on this host.
 pub(crate) fn custodian(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Custodian>> {
     registry.find(&format!("{CUSTODIANS}/{workload}"))
 }
@@ -173,12 +173,12 @@ pub(crate) fn backup_scheduler(registry: &ActorRegistry) -> Option<Handle<Schedu
     registry.find("node/backups")
 }
 
-/// This node's part in running a workload.
+/// The actor that competes for a workload's lease and runs the replica while it holds the lease.
 pub(crate) fn claimant(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Claimant>> {
     registry.find(&format!("{CLAIMANTS}/{workload}"))
 }
 
-/// One of several replicas of a workload, on this node.
+/// The actor that runs this node's replica of a workload without a lease.
 pub(crate) fn placement(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Placement>> {
     registry.find(&format!("{PLACEMENTS}/{workload}"))
 }
@@ -194,7 +194,7 @@ pub(crate) fn relay_service(registry: &ActorRegistry) -> Option<Handle<Relay, No
     registry.find("node/relay")
 }
 
-/// On relays: says whether a node has a session with this one.
+/// On relays, returns a function that reports whether a node has a session with this relay.
 pub(crate) fn relay_sessions(registry: &ActorRegistry) -> Option<impl Fn(NodeId) -> bool + use<>> {
     let (relay, _) = relay_service(registry)?.published()?;
     Some(move |node| relay.sessions.contains_key(&node))
@@ -210,12 +210,12 @@ pub(crate) fn sessions(registry: &ActorRegistry) -> Vec<Handle<Session>> {
     children(registry, SESSIONS)
 }
 
-/// The pair of this node and another.
+/// The actor for another node.
 pub(crate) fn peer(registry: &ActorRegistry, peer: NodeId) -> Option<Handle<Peer>> {
     registry.find(&format!("{PEERS}/{}", peer_id(peer)))
 }
 
-/// All pairs.
+/// All peer actors.
 pub(crate) fn peers(registry: &ActorRegistry) -> Vec<Handle<Peer>> {
     children(registry, PEERS)
 }

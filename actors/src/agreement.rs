@@ -1,4 +1,5 @@
-//! How a capability's actors use the agreed state: changes reach them as events, and their proposals enter the log.
+//! Connects a capability's actors to the replicated state: it delivers state changes as events, and submits proposals
+//! to the log.
 
 use std::pin::Pin;
 
@@ -20,26 +21,29 @@ use crate::context::NodeContext;
 
 pub(crate) type Asking<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What a control node does for another capability, whether or not it leads.
+/// The services that a control node provides to other capabilities, whether or not it is the leader.
 pub(crate) trait ControlPlane: Send + Sync {
-    /// Has the leader commit an action, and returns the version of the state after it.
+    /// Commits an action through the leader, and returns the resulting state version.
     fn propose(&self, action: CapabilityAction) -> Asking<'_, Result<Version, Refusal>>;
 
-    /// Encrypts a value with a new key, which the control nodes have stored by then.
+    /// Encrypts a value with a new key. The control nodes have stored the key when this returns.
     fn seal<'a>(&'a self, value: &'a SecretValue) -> Asking<'a, Result<Sealed, Refusal>>;
 
-    /// Fetches the keys that this node lacks, and returns whether it has all of them.
+    /// Fetches the keys that this node is missing, and returns whether it now has all of them.
     fn fetch_keys(&self) -> Asking<'_, bool>;
 
-    /// Takes a backup of the cluster's state. Also returns the secrets whose values it lacks.
+    /// Takes a backup of the cluster state. Also returns the secrets whose values are missing from it.
     fn take_backup(&self) -> Asking<'_, Result<(BackupDocument, Vec<Name>), Refusal>>;
 
-    /// Asks a node for the last lines of its replica. There are none if it does not answer, or runs an earlier release.
+    /// Fetches the last output lines of a node's replica. Returns no lines if the node does not respond or runs an
+    /// earlier release.
     fn last_output(&self, node: NodeId, workload: Name) -> Asking<'_, Vec<String>>;
 }
 
-/// Sends the actor two kinds of event for as long as it lives: the Raft term in which this node leads (`None` if it
-/// does not lead), and the event that `state_changed` makes from the agreed state, whenever that event changes.
+/// Sends two kinds of events to the actor for as long as it runs:
+///
+/// - The Raft term in which this node is the leader, or `None` if it is not the leader.
+/// - The event that `state_changed` builds from the replicated state, whenever that event changes.
 pub(crate) async fn follow<B: Behavior>(
     consensus: Consensus,
     me: Handle<B>,
@@ -66,7 +70,7 @@ pub(crate) async fn follow<B: Behavior>(
     }
 }
 
-/// Proposes an action, and sends the actor the event `done` once that was answered, or was not.
+/// Proposes an action, and sends `done` to the actor once the proposal has succeeded or failed.
 pub(crate) fn propose<B: Behavior>(
     node: &NodeContext,
     consensus: &Consensus,

@@ -1,9 +1,9 @@
-//! Alerts, as a capability of a node: the control node that leads notifies people of problems and of their end.
+//! The alert capability of a node. The leader sends a notification when a problem starts and when it is resolved.
 //!
-//! - `notifier`: the actor that decides and sends
-//! - `causes`: which problems can follow from which
-//! - [`status`]: the alerts as people see them
-//! - `problems`: what prevents people from being notified
+//! - `notifier`: the actor that sends notifications
+//! - `causes`: which problems can cause which other problems
+//! - [`status`]: the alert list shown to users
+//! - `problems`: problems that prevent notifications
 
 mod causes;
 mod notifier;
@@ -41,7 +41,7 @@ use crate::{
     problem::{Problem, ProblemCollector, Severity},
 };
 
-/// What the actor of the alerts and the API share.
+/// The state shared by the notifier actor and the API.
 pub struct Alerts {
     node: Arc<NodeContext>,
     sender: Arc<dyn AlertSender>,
@@ -79,13 +79,13 @@ impl Alerts {
         Arc::new(Self { node, sender, consensus })
     }
 
-    /// Whether this node notifies people of problems now, so that it has to be given them.
+    /// Whether this node is currently responsible for notifications, and so needs the list of problems.
     pub fn is_notifying(&self) -> bool {
         self.consensus.as_ref().is_some_and(Consensus::is_leader) && !self.sender.integrations().is_empty()
     }
 
-    /// Hands over all problems of the fleet as they are now, every few seconds: each with the other node that alone
-    /// reports it, if there is one.
+    /// Passes all current problems of the fleet to the notifier. Called every few seconds. Each problem comes with the
+    /// name of its sole reporter, if that is another node.
     pub fn observe(&self, problems: impl IntoIterator<Item = (Problem, Option<String>)>) {
         let Some(notifier) = addresses::notifier(&self.node.registry) else { return };
         let problems = problems.into_iter().filter_map(|(problem, reporter)| {
@@ -95,20 +95,20 @@ impl Alerts {
             notifiable(problem, reporter.as_deref().or(own))
         });
         let problems: Vec<_> = problems.collect();
-        // Level 1 cannot record consequences, so there each is an alert of its own.
+        // Level 1 cannot record consequences, so at that level each gets a separate alert.
         let state = self.consensus.as_ref().map(Consensus::state).filter(|state| state.level >= Level(2));
         let causes = state.map_or_else(Causes::new, |state| causes::find(&problems, &state));
         let _ = notifier.send(Event::Observed { problems, causes });
     }
 
-    /// The alerts; on control nodes. Only the one that leads knows of failed deliveries.
+    /// Lists the alerts, on control nodes. Only the leader knows about failed deliveries.
     pub fn list(&self) -> Option<AlertList> {
         let consensus = self.consensus.as_ref()?;
         let notifier = self.notifier().filter(|_| consensus.is_leader());
         Some(status::alerts(&consensus.state(), notifier.as_deref(), self.node.wall()))
     }
 
-    /// Sends a test through every configured integration, all at the same time, and returns the results.
+    /// Sends a test notification through all configured integrations concurrently, and returns the results.
     pub async fn test(&self) -> Vec<TestResult> {
         let id = format!("test-{:016x}", self.node.entropy.next_u64());
         let outgoing = self.outgoing(&id, AlertMessage::test(self.node.wall()));
@@ -143,7 +143,7 @@ impl Alerts {
     }
 }
 
-/// Why a delivery was cancelled.
+/// The error for a delivery that timed out.
 fn late() -> DeliveryError {
     DeliveryError::temporary(format!("it took longer than {} s", DELIVERY_TIMEOUT.as_secs()))
 }

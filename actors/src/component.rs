@@ -1,5 +1,5 @@
-//! The interface of a node's capabilities: their actors, what they do on a new snapshot, their part of reports and
-//! status, and how they stop.
+//! The interface that each capability implements on a node: its actors, its reaction to new snapshots, its part of
+//! reports and status, and its shutdown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,48 +32,48 @@ pub(crate) trait Component {
     /// The actors below the node's root, in the order in which they start.
     fn children(self: &Arc<Self>) -> Vec<ChildSpec>;
 
-    /// Applies the snapshot `after`. Without `before`, nothing of the capability runs yet, except what an earlier
-    /// incarnation of the node's own actor has started.
+    /// Applies the snapshot `after`. If `before` is `None`, nothing of the capability is running yet, except what the
+    /// node's own actor started before it was restarted.
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot);
 
     /// Adds its part to the report for the leader.
     fn report(&self, report: &mut FleetReport);
 
-    /// Takes note of what a node reports; on the control node that leads.
+    /// Handles a node's report. Called on the leader.
     fn heard(&self, _from: NodeId, _report: &FleetReport) {}
 
-    /// What this node has found out and the cluster should agree on; nothing once the node's snapshot has it.
+    /// Local findings that should be committed to the cluster state. Empty once the node's snapshot includes them.
     fn proposals(&self) -> Vec<Action> {
         Vec::new()
     }
 
-    /// Its state.
+    /// Builds the capability's status.
     fn status(&self, input: &StatusInput<'_>) -> Self::Status;
 
     /// Adds its problems.
     fn problems(status: &Self::Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>);
 
-    /// Notifies peers that the node stops, while the actors still run.
+    /// Notifies peers that the node is stopping, while the actors are still running.
     fn say_goodbye(&self) -> impl Future<Output = ()> + Send {
         ready(())
     }
 
-    /// The first step of a handover: whatever takes long, while connections still run and new ones are accepted.
+    /// The first step of a handover. Does the slow work while connections are still served and accepted.
     fn prepare_handover(&self) -> impl Future<Output = ()> + Send {
         ready(())
     }
 
-    /// The second step: brings its connections to a point from which another worker can go on. The node accepts no
-    /// new ones by then, and applications wait from here on.
+    /// The second step. Brings the connections into a state from which another worker can resume them. The node no
+    /// longer accepts connections, and applications are stalled from here on.
     fn detach(&self, _stragglers: Stragglers) -> impl Future<Output = Result<Detached, Deferred>> + Send {
         ready(Ok(Detached::default()))
     }
 
-    /// Undoes both steps, as far as they have come: the handover does not take place.
+    /// Aborts the handover, and undoes whatever the first two steps have done.
     fn resume(self: &Arc<Self>) {}
 
-    /// The last step, in place of [`Component::say_goodbye`]: leaves its parcels at the handover port. The capability
-    /// takes them from there when the next worker makes it.
+    /// The last step, which replaces [`Component::say_goodbye`]. Deposits the capability's parcels at the handover
+    /// port, where the next worker picks them up when it creates the capability.
     fn deposit(&self) -> impl Future<Output = io::Result<()>> + Send {
         ready(Ok(()))
     }
@@ -83,51 +83,50 @@ pub(crate) trait Component {
         ready(())
     }
 
-    /// Ends everything that is not an actor at once, as a crash would.
+    /// Immediately terminates everything that is not an actor, as a crash would.
     fn release(&self) {}
 }
 
-/// Composes a node's report, and hands those of other nodes to the capabilities.
+/// Builds this node's report, and passes other nodes' reports to the capabilities.
 pub(crate) trait Reporter: Send + Sync {
     /// The current report.
     fn report(&self) -> FleetReport;
 
-    /// Takes note of what a node reports; on the control node that leads.
+    /// Handles a node's report. Called on the leader.
     fn heard(&self, from: NodeId, report: &FleetReport);
 
-    /// What the node proposes beside it.
+    /// The actions that the node proposes along with its report.
     fn proposals(&self) -> Vec<Action>;
 }
 
-/// What a status is made from, besides what each capability knows itself.
+/// The shared inputs from which each capability builds its status.
 pub(crate) struct StatusInput<'a> {
-    /// The node that answers.
+    /// The responding node.
     pub(crate) me: NodeId,
-    /// The present time.
+    /// The current time.
     pub(crate) now: WallTime,
     pub(crate) names: BTreeMap<NodeId, Name>,
     /// The replicated state of the cluster; on control nodes.
     pub(crate) agreed: Option<Arc<ClusterState>>,
-    /// The last reports of the nodes that are present, where the leader was reached: older ones prove nothing.
+    /// The latest reports of the nodes that are online, if the leader was reached. Older reports prove nothing.
     pub(crate) reports: BTreeMap<NodeId, FleetReport>,
-    /// When each node has reported last to the present leader.
+    /// When each node last reported to the current leader.
     pub(crate) heard: BTreeMap<NodeId, WallTime>,
-    /// The newest version that each node is known to have applied: what it has applied once stays so, however old the
-    /// report is.
+    /// The newest version that each node is known to have applied. This stays valid no matter how old the report is.
     pub(crate) applied: BTreeMap<NodeId, Version>,
-    /// Nodes that have reported lately; `None` where the leader was not reached.
+    /// The nodes that reported recently. `None` if the leader was not reached.
     pub(crate) present: Option<BTreeSet<NodeId>>,
     /// The release of each node, where it is known; on control nodes.
     pub(crate) releases: BTreeMap<NodeId, Release>,
     /// The control nodes that vote; on control nodes.
     pub(crate) control_voters: BTreeSet<NodeId>,
-    /// Since when each condition holds.
+    /// When each condition was first seen.
     pub(crate) seen: &'a ProblemAges,
 }
 
 #[cfg(test)]
 impl<'a> StatusInput<'a> {
-    /// What node 1 knows by these reports alone.
+    /// The input for node 1, based only on these reports.
     pub(crate) fn of_reports(reports: BTreeMap<NodeId, FleetReport>, seen: &'a ProblemAges) -> Self {
         Self {
             me: NodeId(1),
@@ -146,28 +145,28 @@ impl<'a> StatusInput<'a> {
 }
 
 impl StatusInput<'_> {
-    /// The name of a node, or its number.
+    /// The name of a node, or its ID if the name is unknown.
     pub(crate) fn name(&self, node: NodeId) -> String {
         self.names.get(&node).map_or_else(|| node.to_string(), ToString::to_string)
     }
 
-    /// Whether the state of the whole fleet is known: what it agreed on, and what its nodes report.
+    /// Whether both the replicated state and the nodes' reports are available.
     pub(crate) const fn knows_fleet(&self) -> bool {
         self.agreed.is_some() && self.present.is_some()
     }
 
-    /// Whether the node is the record of a lost host, whose place no other has taken yet.
+    /// Whether the node is a placeholder for a lost host that has not been replaced yet.
     pub(crate) fn awaits_host(&self, node: NodeId) -> bool {
         self.agreed.as_ref().is_some_and(|state| state.awaits_host(node))
     }
 
-    /// Whether the leader was reached and has not heard this node lately.
+    /// Whether the leader was reached and has no recent report from this node.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         self.present.as_ref().is_some_and(|present| !present.contains(&node))
     }
 
-    /// The kind of a problem that an unreachable node causes. Its silence began with its last report; if that was to an
-    /// earlier leader, it may still be about to report to this one.
+    /// The kind of a problem caused by an unreachable node. The problem starts at the node's last report. If that went
+    /// to an earlier leader, the problem is delayed, because the node may be about to report to this leader.
     pub(crate) fn silence(&self, node: NodeId, severity: Severity, code: &'static str) -> Kind {
         match self.heard.get(&node) {
             Some(heard) => at_once(severity, code).since(*heard),

@@ -1,4 +1,4 @@
-//! The capabilities of a node. A new one is a line in the list at the end.
+//! Creates and drives the capabilities of a node. To add a capability, add a line to the list at the end.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -36,9 +36,9 @@ use crate::{
     workload::Workloads,
 };
 
-/// What is opened before the capabilities are made, for those that need it.
+/// The resources that are opened before the capabilities are created.
 pub(crate) struct Opened {
-    /// How often the node has started.
+    /// The number of times that the node has started.
     pub(crate) boots: u32,
     /// The outbound socket, for circuits.
     pub(crate) socket: Arc<NodeSocket>,
@@ -46,19 +46,19 @@ pub(crate) struct Opened {
     pub(crate) switch: Option<Arc<Switch>>,
     /// The member of the Raft group, on control nodes.
     pub(crate) consensus: Option<Consensus>,
-    /// What sends requests to other control nodes.
+    /// The client for requests to other control nodes.
     pub(crate) client: Arc<ControlClient>,
     /// How servers are probed.
     pub(crate) server_probes: Arc<dyn ServerProbes>,
-    /// The member of the Raft group again, for the vote, the alerts, the agent and the planning of workloads.
+    /// A second handle to the Raft member, for health votes, alerts, the agent and workload planning.
     pub(crate) judging: Option<Consensus>,
-    /// Notifies people of problems.
+    /// Sends alert notifications.
     pub(crate) alert_sender: Arc<dyn AlertSender>,
     /// Runs replicas of workloads, on hosts that do.
     pub(crate) replica_runner: Option<Arc<dyn ReplicaRunner>>,
-    /// The replicas that an earlier run of the node has left.
+    /// The replicas left by an earlier run of the node.
     pub(crate) replicas: Vec<FoundReplica>,
-    /// The workloads of whose data this host has a record.
+    /// The workloads for which this host has a data record.
     pub(crate) recorded_data: Vec<postroad_cluster::id::Name>,
     pub(crate) releases: Option<Arc<dyn ReleaseStore>>,
     pub(crate) acme: Option<Arc<dyn AcmeClient>>,
@@ -68,8 +68,8 @@ pub(crate) struct Opened {
     pub(crate) report_soon: Arc<Notify>,
 }
 
-/// Makes each capability, and calls each in turn. They keep their types, so that the API reaches what only one of them
-/// has.
+/// Creates each capability and calls them in order. They keep their concrete types, so that the API can use their
+/// specific methods.
 macro_rules! components {
     (|$node:ident, $opened:ident| $($name:ident: $type:ty = $make:expr,)+) => {
         /// The capabilities of a node, in the order in which their actors start.
@@ -112,7 +112,7 @@ macro_rules! components {
                 tokio::join!(biased; $(self.$name.prepare_handover(),)+);
             }
 
-            /// In turn: relays come first, and only they wait for other nodes.
+            /// Runs sequentially. Relays come first, and are the only capability that waits for other nodes.
             pub(crate) async fn detach(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
                 let mut detached = Detached::default();
                 $(detached += self.$name.detach(stragglers).await?;)+
@@ -123,7 +123,7 @@ macro_rules! components {
                 $(self.$name.resume();)+
             }
 
-            /// Each deposits, whether or not another has failed.
+            /// Every capability deposits its parcels, even if another fails.
             pub(crate) async fn deposit(&self) -> io::Result<()> {
                 [$(self.$name.deposit().await,)+].into_iter().collect()
             }
@@ -172,7 +172,7 @@ components! { |node, opened|
     balancer: Balancers = Balancers::new(node, opened.balancers),
     // Probes of servers, and the vote on which of them are reachable.
     health: Health = Health::new(node, opened.server_probes, opened.judging.clone()),
-    // People are notified of problems.
+    // Alert notifications.
     alert: Alerts = Alerts::new(node, opened.alert_sender, opened.judging.clone()),
     // The media balancer, and the configuration agent.
     media: Media = Media::new(node, opened.judging.clone(), Arc::clone(&opened.report_soon)),
@@ -192,6 +192,6 @@ components! { |node, opened|
         Certificates::new(node, opened.judging.clone(), control.clone(), opened.acme, Arc::clone(&opened.report_soon)),
     // Workers that the supervisor has restarted.
     workers: Workers = Workers::new(node, opened.releases.clone()),
-    // The run that replaces the program on every node, and this node's part in it.
+    // Rolling updates of the binary, and this node's part in them.
     update: Updates = Updates::new(node, opened.judging, opened.releases, control.clone(), opened.report_soon),
 }

@@ -41,16 +41,16 @@ use crate::{
     trace::TraceSpans,
 };
 
-/// Why connections end when their node stops.
+/// The close reason for connections when the node stops.
 pub(crate) const STOPPING_REASON: &str = "this node stops";
 
-/// What all capabilities of one node share. Each has a context of its own around it.
+/// The state shared by all capabilities of a node. Each capability wraps it in its own context.
 pub struct NodeContext {
     /// This node.
     pub me: NodeId,
     pub cluster: Name,
     pub name: Name,
-    /// The clock over the time floor.
+    /// The clock, which never goes below the time floor.
     pub clock: Arc<FlooredClock>,
     /// Random numbers.
     pub entropy: Arc<dyn Entropy>,
@@ -62,7 +62,7 @@ pub struct NodeContext {
     /// The node's database.
     pub store: NodeStore,
     pub settings: NodeSettings,
-    /// Its certificate, and whom it trusts.
+    /// The node's certificate and trust anchors.
     pub credentials: Credentials,
     /// The keys of secrets.
     pub keyring: Keyring,
@@ -82,7 +82,7 @@ pub struct NodeContext {
 pub struct NodeHandover {
     /// Keeps the open connections while there is no worker.
     pub port: Arc<dyn Handover>,
-    /// Leaves new connections in the listeners' backlogs meanwhile.
+    /// Leaves new connections in the listeners' backlogs during a handover.
     pub intake: Intake,
 }
 
@@ -91,23 +91,24 @@ pub struct NodeHandover {
 pub(crate) struct CurrentSnapshot {
     active: RwLock<Option<HeldSnapshot>>,
     changed: Notify,
-    /// The version of the newest one on disk.
+    /// The version of the newest snapshot on disk.
     pub(crate) stored: Arc<AtomicU64>,
     pub(crate) was_stored: Arc<Notify>,
-    /// Why a later one was refused.
+    /// Why a later snapshot was rejected.
     refused: Mutex<Option<RefusedSnapshot>>,
-    /// The nodes that the revocations name.
+    /// The nodes listed in the forwarded revocations.
     forwarded: Mutex<BTreeSet<NodeId>>,
     pinned: Mutex<Option<PinnedControls>>,
-    /// The keys of control nodes that have lately ceased to sign, each with the end of its grace.
+    /// The keys of control nodes that recently stopped signing, each with the end of its grace period.
     departed: Mutex<BTreeMap<NodeId, ([u8; 32], MonotonicTime)>>,
     trust_update: Mutex<()>,
 }
 
-/// Control nodes that are known from a better source than one snapshot: the agreed state, or a re-enrolment.
+/// Control nodes that are known from a more trustworthy source than a single snapshot: the replicated state, or a
+/// re-enrollment.
 #[derive(Debug)]
 struct PinnedControls {
-    /// The hash of that snapshot's content.
+    /// The content hash of the overruled snapshot.
     overruled: [u8; 32],
     addresses: BTreeMap<NodeId, String>,
 }
@@ -115,7 +116,7 @@ struct PinnedControls {
 #[derive(Clone, Debug)]
 pub(crate) struct RefusedSnapshot {
     pub(crate) reason: String,
-    /// Whether the node misses something by it, which it does not by an older snapshot.
+    /// Whether the rejected snapshot was newer than the current one, so that the node is missing changes.
     pub(crate) is_newer: bool,
 }
 
@@ -141,12 +142,12 @@ impl NodeContext {
     /// Changes the stored identity.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub fn update_identity(&self, change: impl FnOnce(&mut NodeIdentity)) -> Result<(), StoreError> {
         self.credentials.update(&self.store, change)
     }
 
-    /// Stores the time floor. A leap of the time is stored at once, or a crash would take it back.
+    /// Persists the time floor. A time jump is persisted immediately, because a crash would otherwise undo it.
     pub(crate) fn save_time(&self) {
         if let Err(error) = self.clock.save(&self.store) {
             tracing::error!(%error, "cannot store the time floor");
@@ -158,7 +159,7 @@ impl NodeContext {
         read(&self.snapshot.active).as_ref().map(|held| Arc::clone(&held.active))
     }
 
-    /// The version of the snapshot with which this node would start after a crash, at least.
+    /// The minimum snapshot version that this node would start with after a crash.
     pub(crate) fn stored_version(&self) -> Version {
         Version(self.snapshot.stored.load(Ordering::Relaxed))
     }
@@ -173,7 +174,7 @@ impl NodeContext {
         read(&self.snapshot.active).clone()
     }
 
-    /// Sets the snapshot if the present one yields to it.
+    /// Replaces the current snapshot if `accepted` supersedes it.
     pub(crate) fn set_snapshot_if_newer(&self, accepted: HeldSnapshot) {
         let mut present = write(&self.snapshot.active);
         if present.as_ref().is_none_or(|present| present.active.yields_to(&accepted.active)) {
@@ -203,23 +204,23 @@ impl NodeContext {
         }
     }
 
-    /// The key with which a control node has signed until a moment ago, unless it was revoked.
+    /// The key of a control node that recently stopped signing, unless the node was revoked.
     pub(crate) fn departed_signer_key(&self, signer: NodeId) -> Option<[u8; 32]> {
         let (key, ends) = *lock(&self.snapshot.departed).get(&signer)?;
         (self.now() < ends && !self.snapshot()?.content.revoked_nodes.contains(&signer)).then_some(key)
     }
 
-    /// Why the last snapshot was refused, unless one was accepted since.
+    /// Why the last snapshot was rejected, unless another has been accepted since.
     pub(crate) fn refused_snapshot(&self) -> Option<String> {
         lock(&self.snapshot.refused).clone().map(|refused| refused.reason)
     }
 
-    /// The same, if that snapshot was newer than the current one.
+    /// Like `refused_snapshot`, but only if the rejected snapshot was newer than the current one.
     pub(crate) fn missed_snapshot(&self) -> Option<String> {
         lock(&self.snapshot.refused).clone().filter(|refused| refused.is_newer).map(|refused| refused.reason)
     }
 
-    /// Notes why a snapshot was refused, and returns whether that is the first since one was accepted.
+    /// Records why a snapshot was rejected. Returns whether this is the first rejection since a snapshot was accepted.
     pub(crate) fn set_refused_snapshot(&self, refused: RefusedSnapshot) -> bool {
         lock(&self.snapshot.refused).replace(refused).is_none()
     }
@@ -229,10 +230,11 @@ impl NodeContext {
         self.snapshot.changed.notified()
     }
 
-    /// The trust anchors of a snapshot: its revocations, and the authorities that this node has trusted since it joined.
-    /// One control node signs a snapshot, so that it must not replace the authority over all of them.
+    /// The trust anchors for a snapshot: its revocations, and the authorities that this node has trusted since it
+    /// joined. A snapshot is signed by a single control node, so it must not be able to replace the root CA.
     pub(crate) fn anchors(&self, accepted: &ActiveSnapshot) -> Anchors {
-        // A forwarded list cannot revoke a control node: a compromised one could then cut every node off the others.
+        // A forwarded list cannot revoke a control node, because a compromised control node could then cut every node
+        // off from the others.
         let content = &accepted.content;
         let mut revoked_nodes = lock(&self.snapshot.forwarded).clone();
         revoked_nodes.retain(|node| *node != self.me && !content.issuers.contains_key(node));
@@ -243,7 +245,8 @@ impl NodeContext {
         Anchors { revoked_nodes, ..self.stored_identity().anchors() }
     }
 
-    /// Trusts and stores these control nodes in place of those of the current snapshot, until another one is accepted.
+    /// Trusts and stores these control nodes instead of those in the current snapshot, until another snapshot is
+    /// accepted.
     pub(crate) fn pin_controls(&self, addresses: BTreeMap<NodeId, String>) -> Result<(), StoreError> {
         let stored = self.update_identity(|stored| stored.controls.clone_from(&addresses));
         let overruled = self.snapshot().map(|snapshot| snapshot.header.content_hash);
@@ -252,22 +255,23 @@ impl NodeContext {
         stored
     }
 
-    /// The control nodes that count in place of those of this snapshot, if any do.
+    /// The pinned control nodes that override this snapshot, if any.
     pub(crate) fn pinned_controls(&self, snapshot: &ActiveSnapshot) -> Option<BTreeMap<NodeId, String>> {
         let pinned = lock(&self.snapshot.pinned);
         Some(pinned.as_ref().filter(|pinned| pinned.overruled == snapshot.header.content_hash)?.addresses.clone())
     }
 
-    /// Trusts whom the current snapshot and the forwarded revocations allow, in open connections too.
+    /// Applies the current snapshot and the forwarded revocations to the trust store. This also affects open
+    /// connections.
     pub(crate) fn update_trust(&self) {
-        // Of two updates at once, the one that has read the newer snapshot must come last.
+        // Serialize concurrent updates, so that the update that read the newer snapshot comes last.
         let _updating = lock(&self.snapshot.trust_update);
         if let Some(accepted) = self.snapshot() {
             self.credentials.trust.replace(self.anchors(&accepted));
         }
     }
 
-    /// Sets the nodes that the newest list of revocations names, which may be newer than the snapshot.
+    /// Sets the revoked nodes from the newest revocation list, which may be newer than the snapshot.
     pub(crate) fn set_revoked_nodes(&self, nodes: &BTreeSet<NodeId>) {
         let before = std::mem::replace(&mut *lock(&self.snapshot.forwarded), nodes.clone());
         if before != *nodes {
@@ -280,47 +284,47 @@ impl NodeContext {
         self.keyring.get(sealed.key)?.open(&self.cluster, sealed)
     }
 
-    /// The present wall time, after the time floor.
+    /// The current wall time, never below the time floor.
     pub fn wall(&self) -> WallTime {
         self.clock.wall()
     }
 
-    /// The present moment of the node's clock.
+    /// The current monotonic time.
     pub fn now(&self) -> MonotonicTime {
         self.clock.now()
     }
 }
 
-/// Open connections by number, so that behaviors can name them. A number is never used twice.
+/// Open connections by number, so that behaviors can refer to them. Numbers are never reused.
 #[derive(Debug, Default)]
 pub struct Connections {
     last: AtomicU64,
     open: Mutex<BTreeMap<u64, Connection>>,
-    /// On a relay, it answers the requests for a capability that nodes send over these connections.
+    /// On a relay, handles the capability requests that nodes send over these connections.
     pub(crate) relay_answerer: OnceLock<Weak<dyn RelayAnswerer>>,
-    /// When this node has sent the last report that a leader with a majority has confirmed.
+    /// When this node sent the last report that was confirmed by a leader with a quorum.
     pub(crate) confirmed_report: Mutex<Option<MonotonicTime>>,
 }
 
 impl Connections {
-    /// Gives a connection its number.
+    /// Registers a connection and returns its number.
     pub fn add(&self, connection: Connection) -> u64 {
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         lock(&self.open).insert(number, connection);
         number
     }
 
-    /// The connection of a number.
+    /// Looks up a connection.
     pub fn get(&self, number: u64) -> Option<Connection> {
         lock(&self.open).get(&number).cloned()
     }
 
-    /// Removes it; it closes once nobody else holds it.
+    /// Removes a connection. It closes once its last handle is dropped.
     pub fn remove(&self, number: u64) -> Option<Connection> {
         lock(&self.open).remove(&number)
     }
 
-    /// Closes the connections of peers that still show a key which a re-enrolment has replaced.
+    /// Closes connections to peers that still present a key that was replaced by re-enrollment.
     pub(crate) fn close_replaced(&self, before: &NodeSnapshot, after: &NodeSnapshot) {
         for (node, view) in &after.peers {
             let Some(old) = before.peers.get(node).filter(|old| old.public != view.public) else { continue };
@@ -331,7 +335,7 @@ impl Connections {
         }
     }
 
-    /// Forgets every connection.
+    /// Drops all connections.
     pub fn clear(&self) {
         let all = std::mem::take(&mut *lock(&self.open));
         drop(all);

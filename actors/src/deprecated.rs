@@ -1,5 +1,5 @@
-//! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
-//! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
+//! Deprecated aliases for items that were renamed since earlier releases. Each module `in_PATH` is re-exported at that
+//! path. `docs/reference/compatibility.md` lists the names that could not keep their old meaning.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Dialling by name: resolves `host:port` and races its addresses.
+//! Connects to a node by name: resolves `host:port` and races connections to its addresses.
 
 use std::{
     fmt, io,
@@ -15,21 +15,22 @@ use postroad_transport::{
 
 use crate::{context::NodeContext, ports::sleep};
 
-/// Why an address was not connected to.
+/// Why a connection attempt failed.
 #[derive(Debug)]
 pub enum DialError {
     /// The node's settings forbid it.
     Blocked(String),
     /// The name did not resolve.
     Resolve(String, io::Error),
-    /// The name stands for no address.
+    /// The name resolved to no addresses.
     NoAddress(String),
-    /// None of its addresses accepted the connection: the error of one that answered, else of the first.
+    /// No address accepted the connection. Holds the error from an address that responded, or else from the first
+    /// address.
     Connect(ConnectError),
 }
 
 impl DialError {
-    /// The node that answered in place of the expected one. Its certificate and its role were checked.
+    /// The node that responded instead of the expected node. Its certificate and role were verified.
     pub(crate) const fn other_node(&self) -> Option<NodeId> {
         match self {
             Self::Connect(ConnectError { failure: ConnectFailure::OtherNode { found, .. }, .. }) => Some(*found),
@@ -75,7 +76,7 @@ pub(crate) async fn dial(
     }
     let found =
         context.network.resolve(address).await.map_err(|error| DialError::Resolve(address.to_owned(), error))?;
-    // A refusal may say that this node was removed, which the silence of another address must not hide.
+    // A rejection may report that this node was removed. A timeout on another address must not mask that.
     let refusal = OnceLock::new();
     let attempt = |found| {
         let transport = Arc::clone(&transport);

@@ -43,7 +43,7 @@ pub struct NodeIdentity {
     reset_secret: [u8; 32],
 }
 
-/// What a control node stores in addition.
+/// The additional keys that a control node stores.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Issuing {
     issuer_seed: [u8; 32],
@@ -130,7 +130,7 @@ impl From<TrustError> for IdentityError {
 }
 
 impl NodeIdentity {
-    /// A new node's identity. The reset secret is drawn once and outlives restarts.
+    /// Creates the identity of a new node. The reset secret is generated once and persists across restarts.
     #[expect(clippy::too_many_arguments, reason = "each is one fact of the join, named where it is called")]
     #[must_use]
     pub fn new(
@@ -158,13 +158,13 @@ impl NodeIdentity {
         }
     }
 
-    /// The identity in `store`.
+    /// Loads the identity from `store`.
     pub fn load(store: &NodeStore) -> Result<Self, IdentityError> {
         let bytes = store.get(Table::Identity, KEY)?.ok_or(IdentityError::Absent)?;
         codec::decode(&bytes).map_err(|error| IdentityError::Malformed(error.to_string()))
     }
 
-    /// Stores it, durable when this returns.
+    /// Stores the identity. It is durable when this returns.
     pub fn save(&self, store: &NodeStore) -> Result<(), StoreError> {
         store.write(vec![self.put()])
     }
@@ -187,20 +187,20 @@ impl NodeIdentity {
         SigningKey::from_seed(self.seed)
     }
 
-    /// Takes the key and the certificate of a re-enrolment, and the control nodes that came with it.
+    /// Installs the key, certificate and control node addresses from a re-enrollment.
     pub(crate) fn replace_key(&mut self, key: &SigningKey, chain: Vec<Vec<u8>>, controls: BTreeMap<NodeId, String>) {
         self.seed = *key.seed();
         self.chain = chain;
         self.controls = controls;
     }
 
-    /// The secret behind connection ids and stateless resets.
+    /// The secret from which connection IDs and stateless reset tokens are derived.
     #[must_use]
     pub const fn reset_secret(&self) -> [u8; 32] {
         self.reset_secret
     }
 
-    /// Whom the node trusts before it has a snapshot.
+    /// The trust anchors that the node uses before it has a snapshot.
     #[must_use]
     pub fn anchors(&self) -> Anchors {
         Anchors { cluster: self.cluster.clone(), authorities: self.authorities.clone(), revoked_nodes: BTreeSet::new() }
@@ -221,7 +221,7 @@ impl NodeIdentity {
         });
     }
 
-    /// Takes other roles, and a certificate that has them. A node that is no control node keeps no key of one.
+    /// Sets new roles and the matching certificate. The issuing keys are deleted unless the node is a control node.
     pub(crate) fn set_roles(&mut self, roles: BTreeSet<Role>, chain: Vec<Vec<u8>>) {
         if !roles.contains(&Role::Control) {
             self.issuing = None;
@@ -230,7 +230,7 @@ impl NodeIdentity {
         self.chain = chain;
     }
 
-    /// The issuing and snapshot keys, of a control node.
+    /// The issuing and snapshot keys, on a control node.
     #[must_use]
     pub fn issuing(&self) -> Option<IssuingKeys> {
         self.issuing.as_ref().map(|issuing| IssuingKeys {
@@ -243,14 +243,14 @@ impl NodeIdentity {
 }
 
 impl IssuingKeys {
-    /// New keys, which no authority has certified.
+    /// Generates new, uncertified keys.
     pub(crate) fn generate(entropy: &dyn Entropy) -> Self {
         let issuer = SigningKey::generate(entropy);
         let snapshot = SigningKey::generate(entropy);
         Self { issuer, snapshot, certificate: None, snapshot_key_signature: None }
     }
 
-    /// What an authority certifies.
+    /// The public keys for the authority to certify.
     pub(crate) const fn public(&self, node: NodeId) -> ControlKeys {
         ControlKeys { node, issuer: self.issuer.public(), snapshot: self.snapshot.public() }
     }
@@ -268,7 +268,7 @@ impl IssuingKeys {
     }
 }
 
-/// A node's certificate, and whom it trusts.
+/// A node's certificate and trust anchors.
 pub struct Credentials {
     /// The certificate that it presents.
     pub identity: SharedIdentity,
@@ -295,7 +295,7 @@ impl Credentials {
     /// Changes the stored identity.
     ///
     /// # Errors
-    /// Those of the store; even so the change is in force until the node stops.
+    /// Fails if the store cannot be written. The change still applies until the node stops.
     pub fn update(&self, store: &NodeStore, change: impl FnOnce(&mut NodeIdentity)) -> Result<(), StoreError> {
         let mut stored = lock(&self.stored);
         change(&mut stored);
@@ -303,19 +303,19 @@ impl Credentials {
     }
 }
 
-/// Stores until when this node takes no part in leases, because it may have given promises that it has forgotten.
+/// Records that this node must stay out of leases until `until`, because it may have forgotten promises that it made.
 pub(crate) fn pause_leases(store: &NodeStore, until: WallTime) -> Result<(), StoreError> {
     let value = Some(until.0.to_le_bytes().to_vec());
     store.write(vec![KeyWrite { table: Table::Identity, key: LEASES_PAUSED.to_vec(), value }])
 }
 
-/// Whether that pause still lasts. With a store that cannot be read, no voter or claimant begins anyway.
+/// Whether the lease pause is still in effect. If the store is unreadable, no voter or claimant starts anyway.
 pub(crate) fn are_leases_paused(store: &NodeStore, now: WallTime) -> bool {
     let is_ahead = |bytes: Vec<u8>| bytes.try_into().is_ok_and(|until| now.0 < u64::from_le_bytes(until));
     store.get(Table::Identity, LEASES_PAUSED).is_ok_and(|until| until.is_some_and(is_ahead))
 }
 
-/// Increments the stored count of the node's starts and returns it: with it, session generations grow over restarts.
+/// Increments and returns the stored start count, which keeps session generations increasing across restarts.
 pub fn count_boot(store: &NodeStore) -> Result<u32, StoreError> {
     let last = store.get(Table::Identity, BOOTS)?;
     let last = last.and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_le_bytes);

@@ -1,4 +1,4 @@
-//! Whether a node accepts connections of applications. During a handover they wait in the listeners' backlogs.
+//! Pauses accepting application connections during a handover, so that they wait in the listeners' backlogs.
 
 use std::{
     io,
@@ -8,7 +8,7 @@ use std::{
 use postroad_transport::network::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
-/// A gate before every listener whose connections a handover passes on. It is open at first.
+/// A gate in front of every listener whose connections survive a handover. It starts open.
 #[derive(Debug, Default)]
 pub struct Intake {
     is_closed: AtomicBool,
@@ -16,10 +16,10 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// The next connection of a listener, once the gate is open. No connection is lost if this future is dropped.
+    /// Accepts the next connection once the gate is open. This is cancel safe: dropping the future loses no connection.
     ///
     /// # Errors
-    /// Those of the listener.
+    /// Returns the listener's errors.
     pub async fn accept(&self, listener: &dyn TcpListener) -> io::Result<TcpStream> {
         loop {
             let changed = self.changed.notified();
@@ -40,7 +40,7 @@ impl Intake {
         self.set(true);
     }
 
-    /// Accepts them again.
+    /// Resumes accepting connections.
     pub fn open(&self) {
         self.set(false);
     }

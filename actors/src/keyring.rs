@@ -1,4 +1,5 @@
-//! The keys of secrets that this node holds: in memory, and on disk under a key that is derived from the node's own.
+//! The encryption keys for secrets that this node holds. They are kept in memory, and on disk under a key derived from
+//! the node's own key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use postroad_store::{KeyWrite, NodeStore, StoreError, Table};
 use postroad_trust::{SecretKey, SigningKey};
 use tokio::sync::oneshot;
 
-/// What precedes a key's number in the name of its row.
+/// The prefix of a key's row name, which is followed by the key ID.
 const ROW: &[u8] = b"secret-key/";
 
 /// The keys of secrets on one node.
@@ -29,7 +30,7 @@ pub struct Keyring {
 struct Held {
     key: SecretKey,
     is_stored: bool,
-    /// Since when nothing names it, if that is so.
+    /// When the key became unreferenced, if it is.
     unused_since: Option<WallTime>,
 }
 
@@ -38,7 +39,7 @@ fn row(id: SecretKeyId, value: Option<Vec<u8>>) -> KeyWrite {
 }
 
 impl Keyring {
-    /// The keys in `store`. An unreadable one is left out, and so it is fetched again.
+    /// Loads the keys from `store`. An unreadable key is skipped, which causes it to be fetched again.
     pub(crate) fn load(store: NodeStore, node_key: SigningKey, entropy: Arc<dyn Entropy>) -> Result<Self, StoreError> {
         let mut keys = BTreeMap::new();
         for (name, wrapped) in store.list(Table::Identity)? {
@@ -53,7 +54,7 @@ impl Keyring {
         Ok(Self { store, node_key: Mutex::new(node_key), entropy, keys: Arc::new(Mutex::new(keys)) })
     }
 
-    /// The numbers of all keys.
+    /// The IDs of all keys.
     pub fn ids(&self) -> BTreeSet<SecretKeyId> {
         lock(&self.keys).keys().copied().collect_set()
     }
@@ -62,13 +63,12 @@ impl Keyring {
         lock(&self.keys).get(&id).map(|held| held.key.clone())
     }
 
-    /// Adds a key in memory. A key that is there already is never replaced.
+    /// Adds a key in memory. An existing key is never replaced.
     pub(crate) fn add(&self, key: SecretKey) {
         lock(&self.keys).entry(key.id()).or_insert(Held { key, is_stored: false, unused_since: None });
     }
 
-    /// Writes the keys that are not on disk yet, ahead of whatever the node writes after this call. The future only
-    /// tells the outcome.
+    /// Queues the unsaved keys for writing, ahead of any later write by the node. The future only reports the outcome.
     pub(crate) fn store(&self) -> impl Future<Output = Result<(), String>> + use<> {
         let new: Vec<SecretKey> =
             lock(&self.keys).values().filter(|held| !held.is_stored).map(|held| held.key.clone()).collect();
@@ -93,7 +93,7 @@ impl Keyring {
         async move { outcome.await.unwrap_or_else(|_| Err("the node's database is closed".to_owned())) }
     }
 
-    /// Writes all keys again, for a node that has got a new key of its own.
+    /// Rewrites all keys after the node's own key has changed.
     pub(crate) fn store_under(&self, node_key: SigningKey) -> impl Future<Output = Result<(), String>> + use<> {
         *lock(&self.node_key) = node_key;
         for held in lock(&self.keys).values_mut() {
@@ -104,8 +104,8 @@ impl Keyring {
 
     /// Deletes the keys that no state or snapshot has referred to for [`KEY_UNUSED_FOR`].
     ///
-    /// That time is measured up to `agreed`, the time of the state or snapshot from which `named` is. So a node that
-    /// is behind or cut off deletes nothing: an entry that it has not applied may name the key.
+    /// That time is measured up to `agreed`, the time of the state or snapshot that `named` comes from. A node that is
+    /// behind or cut off therefore deletes nothing, because an entry that it has not applied may refer to the key.
     pub(crate) fn forget_unused(&self, named: &BTreeSet<SecretKeyId>, now: WallTime, agreed: WallTime) {
         let mut writes = Vec::new();
         lock(&self.keys).retain(|id, held| {

@@ -1,9 +1,9 @@
-//! The actors of a node. Each runs a behavior of `postroad-cluster`, and performs its effects through [`ports`].
-//! [`postroad_runtime`] says how an actor works.
+//! The actors of a node. Each runs a behavior from `postroad-cluster`, and executes its effects through [`ports`].
+//! [`postroad_runtime`] explains how an actor works.
 //!
-//! Start with [`start`], which makes the tree below. Its actors start from top to bottom, and stop in the opposite
-//! order. An actor that fails is restarted alone. An entry that ends with `/` is a supervisor, and the path of an actor
-//! names its supervisors, as in `node/links/link-1`. Every control node is also a relay.
+//! Start with [`start`], which builds the tree below. Its actors start from top to bottom, and stop in the opposite
+//! order. A failed actor is restarted individually. An entry that ends with `/` is a supervisor, and an actor's path
+//! includes its supervisors, as in `node/links/link-1`. Every control node is also a relay.
 //!
 //! ```text
 //! actor               runs on         job
@@ -30,7 +30,7 @@
 //! ├─ agent            control nodes   judges the health and the loads of media relays
 //! ├─ media            all             decides where the media balancer places namespaces
 //! ├─ planner          control nodes   decides which nodes may run each workload, and which relays vote on it
-//! ├─ backups          control nodes   begins backups when they are due, and backs up the cluster's state
+//! ├─ backups          control nodes   starts backups when they are due, and backs up the cluster's state
 //! ├─ voters/          all
 //! │  └─ WORKLOAD      relays          votes on the workload's lease
 //! ├─ spare-voters/    all
@@ -46,22 +46,22 @@
 //! ├─ placements/      all
 //! │  └─ WORKLOAD                      runs a replica without a lease, or waits as a spare
 //! ├─ preparer         with an engine  keeps the host ready to start containers
-//! ├─ orderer          control nodes   orders the certificates of the ingress by ACME
+//! ├─ orderer          control nodes   orders ingress certificates through ACME
 //! ├─ coordinator      control nodes   decides which node is next in an update
 //! ├─ installer        not protected   prepares and installs this node's next release
-//! ├─ self             all             stores the snapshot, has the capabilities apply it, renews the certificate
-//! ├─ dns              if configured   answers DNS queries for the routes
+//! ├─ self             all             stores and applies the snapshot, renews the certificate
+//! ├─ dns              if configured   responds to DNS queries for the routes
 //! └─ ingress          all             opens the configured HTTP ports, and keeps their certificates current
 //! ```
 //!
 //! The actors that run only on control nodes do their job on the leader, and are idle on the others. A node is
 //! "protected" if its configuration sets `relay.protected`, and has a container engine if it sets `workload.engine`.
 //!
-//! [`start`] makes the tree down to `self`, in the order of the capabilities in [`components`]. The program then adds
+//! [`start`] builds the tree down to `self`, in the order of the capabilities in [`components`]. The binary then adds
 //! `dns` and `ingress`. The children of the inner supervisors come and go with the node's snapshot.
 //!
-//! Each capability has a module of its name, such as [`relays`] or [`workload`]. What all actors of a node share is in
-//! [`context`]. [`setup`] creates a cluster or joins one, and [`recovery`] brings one back after it has lost control
+//! Each capability has its own module, such as [`relays`] or [`workload`]. [`context`] holds the state that all actors
+//! of a node share. [`setup`] creates or joins a cluster, and [`recovery`] recovers a cluster that has lost control
 //! nodes.
 
 mod addresses;

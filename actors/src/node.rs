@@ -1,4 +1,4 @@
-//! The actor of the node itself: keeps the snapshot, has the capabilities apply it, and renews the certificate.
+//! The node's own actor, which stores the snapshot, passes it to the capabilities, and renews the certificate.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,18 +20,19 @@ use crate::{
 
 type Me = Handle<Node>;
 
-/// How long all control nodes together may take to renew the certificate: some that are down, and one that answers.
+/// The overall timeout for certificate renewal. It allows for several control nodes that are down, and one that
+/// responds.
 const RENEW_TIMEOUT: Duration = CALL_TIMEOUT.saturating_mul(4).saturating_add(JOIN_ANSWER_TIMEOUT);
 
-/// How often the node looks whether its certificate is due. That is a time of day, and a timer of several days would miss
-/// it on a host whose clock is set forward, or whose virtual machine was paused.
+/// How often the node checks whether its certificate is due for renewal. The due time is a wall-clock time, which a
+/// timer of several days would miss if the clock is set forward or the virtual machine is paused.
 const RENEW_CHECK_INTERVAL: Duration = Duration::from_mins(5);
 
-/// Carries out the node's effects.
+/// Executes the node's effects.
 pub(crate) struct NodeHandler {
     context: Arc<NodeContext>,
     components: Arc<Components>,
-    /// The last snapshot that this incarnation has had the components apply.
+    /// The last snapshot that was applied to the components since this actor was last started.
     applied: Option<Arc<ActiveSnapshot>>,
 }
 
@@ -91,7 +92,7 @@ impl EffectHandler<Node> for NodeHandler {
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
             Effect::Snapshot { accepted } => {
-                // Whoever fetched it has set it already, with its signed bytes.
+                // The task that fetched the snapshot has already set it, along with its signed bytes.
                 let held =
                     HeldSnapshot { active: Arc::from(accepted), signed: None, signature: None, unreadable: Vec::new() };
                 self.context.set_snapshot_if_newer(held);

@@ -1,4 +1,5 @@
-//! What a node is started with: its ports, its settings, and the clock that never goes below the time floor.
+//! The inputs for starting a node: its ports (traits for I/O), its settings, and a clock that never goes below the time
+//! floor.
 
 use std::{
     collections::BTreeSet,
@@ -77,7 +78,7 @@ pub struct Ports {
     pub network: Arc<dyn Network>,
     /// How servers are probed.
     pub server_probes: Arc<dyn ServerProbes>,
-    /// Notifies people of problems.
+    /// Sends alert notifications.
     pub alert_sender: Arc<dyn AlertSender>,
     /// Runs replicas of workloads, on hosts that do.
     pub replica_runner: Option<Arc<dyn ReplicaRunner>>,
@@ -85,10 +86,11 @@ pub struct Ports {
     pub handover: Arc<dyn Handover>,
     /// Keeps and installs releases, on hosts that can.
     pub releases: Option<Arc<dyn release::ReleaseStore>>,
-    /// Reaches the authorities of certificates. A control node without it orders none.
+    /// The ACME client. A control node without one orders no certificates.
     #[doc(hidden)]
     pub acme: Option<Arc<dyn acme::AcmeClient>>,
-    /// The runtime for packets and flows. Apart from the actors', so that a long turn of an actor delays none of them.
+    /// The runtime for packets and flows. It is separate from the actors' runtime, so that a slow actor does not delay
+    /// traffic.
     pub io_runtime: Handle,
     /// Differs for each boot of the host, so that monotonic times of two boots are not compared.
     pub boot_id: u64,
@@ -111,28 +113,28 @@ pub struct NodeSettings {
     pub retention: Retention,
     /// Observes the Raft group, for the simulation's checks.
     pub observer: Option<Arc<dyn Observer>>,
-    /// Measures what the relay has left. Without it the relay refuses nothing under load.
+    /// Measures the relay's remaining capacity. Without it, the relay rejects nothing under load.
     pub resources: Option<Arc<dyn resources::ResourceMeter>>,
-    /// The host's part in DNS. Without it the node neither probes ingress nodes nor judges them.
+    /// The host's DNS integration. Without it, the node neither probes nor judges ingress nodes.
     #[doc(hidden)]
     pub dns: Option<Arc<dyn dns::DnsHost>>,
     /// Relays that this node never dials; for tests.
     pub blocked_relays: BTreeSet<String>,
     /// The largest QUIC packet that this node's circuits send, in bytes without our header; for tests.
     pub packet_bytes_max: u32,
-    /// How much a flow sends within a second until it gets a lane; for tests.
+    /// How many bytes a flow must send within a second to get a lane. For tests.
     pub lane_after_bytes: u64,
     /// Sources whose connections to a link's listener must begin with a PROXY header (DB-30).
     pub proxy_protocol_from: TrustedSources,
-    /// What links may reach through this node.
+    /// The targets that links may reach through this node.
     pub allowed_targets: AllowedTargets,
-    /// Whether the node refuses the cluster everything that touches its host (RP-47).
+    /// Whether the node rejects every cluster request that would touch its host (RP-47).
     pub is_protected: bool,
-    /// What counts as an alert.
+    /// The alert thresholds.
     pub alerts: Policy,
-    /// What the node announces of its program. It reads no format level above this one's.
+    /// The release that the node announces. It reads no format level above this release's level.
     pub release: Release,
-    /// How long every node must have read the next format level until this node, while it leads, raises it.
+    /// How long every node must support the next format level before this node, as the leader, raises the level.
     pub level_raise_wait: Duration,
 }
 
@@ -181,7 +183,7 @@ pub struct FlooredClock {
     floor: Mutex<TimeFloor>,
     /// How far the host's clock is ahead of the leader's time, in milliseconds, as last measured.
     host_ahead_ms: AtomicI64,
-    /// The same for this clock.
+    /// Like `host_ahead_ms`, for this clock.
     own_ahead_ms: AtomicI64,
     pub(crate) patience: Arc<patience::Patience>,
 }
@@ -193,7 +195,7 @@ impl fmt::Debug for FlooredClock {
 }
 
 impl FlooredClock {
-    /// The clock of `ports` over the floor that `store` holds.
+    /// Wraps the clock of `ports` with the time floor from `store`.
     pub fn new(ports: &Ports, store: &NodeStore) -> Result<Self, StoreError> {
         let floor = Mutex::new(TimeFloor::load(store)?);
         let clock = Arc::clone(&ports.clock);
@@ -212,18 +214,18 @@ impl FlooredClock {
         self.boot_id
     }
 
-    /// Raises the floor to the issue time of something signed and verified.
+    /// Raises the floor to the issue time of a verified, signed message.
     pub fn accept_issue_time(&self, issued: WallTime) {
         lock(&self.floor).accept_issue_time(issued);
     }
 
-    /// How far this time is ahead of the host's clock, since something later was seen or signed.
+    /// How far this clock is ahead of the host's clock because it has seen a later time.
     pub fn ahead(&self) -> Duration {
         self.wall().since(self.inner.wall())
     }
 
     /// Measures how far the host's clock and this clock are ahead of the leader's time. `made` is the leader's time in
-    /// a message that has just arrived, and that was under way for at most `age_max`.
+    /// a message that just arrived and was in transit for at most `age_max`.
     pub(crate) fn compare(&self, made: WallTime, age_max: Duration) {
         for (wall, measured) in [(self.inner.wall(), &self.host_ahead_ms), (self.wall(), &self.own_ahead_ms)] {
             let ahead_max = wall.0.cast_signed().saturating_sub(made.0.cast_signed());
@@ -240,12 +242,12 @@ impl FlooredClock {
         if ahead < CLOCK_OFF_MIN { Duration::ZERO } else { ahead }
     }
 
-    /// The host's clock, which anybody may have set.
+    /// The host's clock, which may have been set to any time.
     pub(crate) fn of_host(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.inner)
     }
 
-    /// Goes on from a time that the cluster has confirmed.
+    /// Continues from a time that the cluster has confirmed.
     pub(crate) fn confirm(&self, wall: WallTime) {
         lock(&self.floor).confirm(self.inner.now(), wall);
     }
@@ -257,7 +259,7 @@ impl FlooredClock {
         if Duration::from_millis(ahead_ms.unsigned_abs()) < CLOCK_OFF_MIN { 0 } else { ahead_ms / 1_000 }
     }
 
-    /// Forgets the floor: from now on the host's clock counts, however early it is.
+    /// Resets the floor, so that the host's clock is trusted again no matter how early it is.
     pub fn reset(&self, store: &NodeStore) -> Result<(), StoreError> {
         *lock(&self.floor) = TimeFloor::default();
         self.save(store)
@@ -265,7 +267,7 @@ impl FlooredClock {
 
     /// Stores the floor.
     pub fn save(&self, store: &NodeStore) -> Result<(), StoreError> {
-        // The time now becomes part of the floor.
+        // Reading the clock raises the floor to the current time.
         let _ = self.wall();
         let floor = lock(&self.floor).put();
         store.write(vec![floor])
@@ -298,8 +300,8 @@ impl Clock for FlooredClock {
     }
 }
 
-/// Like [`ActorHandle::spawn_for_event`], for work that waits for another node. The timeout is longer while this node
-/// runs late.
+/// Like [`ActorHandle::spawn_for_event`], for work that waits for another node. The timeout is extended while this node
+/// is overloaded.
 pub(crate) fn spawn_patiently<B: Behavior, R: Send + 'static>(
     (me, clock): (&ActorHandle<B, R>, &dyn Clock),
     within: Duration,

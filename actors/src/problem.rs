@@ -1,4 +1,4 @@
-//! The problems in `status`: each with its cause, since when, and what to do next; worst first.
+//! Collects the problems shown by `status`, most severe first. Each has a cause, a start time and a next step.
 
 use std::{collections::BTreeMap, fmt::Display, sync::Mutex, time::Duration};
 
@@ -14,7 +14,7 @@ pub(crate) use postroad_cluster::printable::some;
 /// How long a [`lasting`] condition must hold before it counts as a problem. Joins, starts and elections take less.
 const SETTLED: Duration = Duration::from_secs(10);
 
-/// When each present condition was first seen.
+/// When each current condition was first seen.
 #[derive(Debug, Default)]
 pub struct ProblemAges(Mutex<BTreeMap<String, Seen>>);
 
@@ -24,19 +24,20 @@ struct Seen {
     last: WallTime,
 }
 
-/// A condition that was not seen for this long has ended; if it returns, it counts as new.
+/// A condition that has not been seen for this long is over. If it returns, it counts as new.
 const SIGHTING_FORGOTTEN: Duration = Duration::from_secs(20);
 
-/// The maximum of remembered conditions: a few for each relay, node and link. Further ones always count as new.
+/// The maximum number of tracked conditions, which allows a few for each relay, node and link. Further conditions
+/// always count as new.
 const SIGHTINGS_MAX: usize = 16_384;
 
 impl ProblemAges {
-    /// Since when a condition holds: `now`, if it is new.
+    /// Returns when a condition was first seen, or `now` if it is new.
     pub fn since(&self, condition: impl Display, now: WallTime) -> WallTime {
         self.since_begun(condition, now, now)
     }
 
-    /// The same for a condition that is known to have begun before it was seen.
+    /// Like `since`, for a condition that is known to have started before it was seen.
     fn since_begun(&self, condition: impl Display, began: WallTime, now: WallTime) -> WallTime {
         let mut seen = lock(&self.0);
         let condition = condition.to_string();
@@ -68,17 +69,17 @@ pub(crate) struct Kind {
     code: &'static str,
     /// How long its condition must hold before it counts.
     settles_after: Duration,
-    /// When it began, if that is known.
+    /// When it started, if known.
     began: Option<WallTime>,
 }
 
 impl Kind {
-    /// Sets the time at which the problem began, where that is known.
+    /// Sets the known start time of the problem.
     pub(crate) const fn since(self, began: WallTime) -> Self {
         Self { began: Some(began), ..self }
     }
 
-    /// Sets how long the condition must hold, where ordinary work takes longer than [`SETTLED`].
+    /// Sets how long the condition must hold, for cases where normal operation takes longer than [`SETTLED`].
     pub(crate) const fn after(self, settles_after: Duration) -> Self {
         Self { settles_after, ..self }
     }
@@ -110,7 +111,7 @@ impl<'a> ProblemCollector<'a> {
         self.push(kind, subject.into(), message.into(), hint.into(), false);
     }
 
-    /// Adds a problem of this node, which others do not see.
+    /// Adds a problem that is local to this node.
     pub(crate) fn add_own(
         &mut self,
         kind: Kind,
@@ -126,7 +127,7 @@ impl<'a> ProblemCollector<'a> {
         self.found.iter().any(|problem| problem.code == code)
     }
 
-    /// Puts a sentence before the hint of a problem, if an earlier capability has added that problem.
+    /// Prepends advice to the hint of a problem, if an earlier capability added that problem.
     pub(crate) fn advise_first(&mut self, code: &str, subject: &str, advice: &str) {
         if let Some(problem) = self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)
         {
@@ -134,7 +135,7 @@ impl<'a> ProblemCollector<'a> {
         }
     }
 
-    /// Adds that a node cannot read parts of its snapshot, for these reasons. They may be a peer's words.
+    /// Reports that a node cannot read parts of its snapshot. The reasons may be untrusted text from a peer.
     pub(crate) fn unreadable_parts(&mut self, node: &str, reasons: impl Iterator<Item = String>, local: bool) {
         let reasons = some(reasons.map(|reason| shortened(&reason, REASON_BYTES_MAX)));
         let message = format!(
@@ -150,7 +151,7 @@ impl<'a> ProblemCollector<'a> {
         );
     }
 
-    /// Adds that a node cannot write to its database, for this reason. It may be a peer's words.
+    /// Reports that a node cannot write to its database. The reason may be untrusted text from a peer.
     pub(crate) fn store_failure(&mut self, node: &str, reason: &str, local: bool) {
         let message = format!(
             "node {node} cannot write to its disk, so it starts no replicas, casts no new lease votes, and would \
@@ -175,7 +176,7 @@ impl<'a> ProblemCollector<'a> {
         self.found.push(Problem { severity, code, subject, since, message, hint, local });
     }
 
-    /// What was found, worst first, bounded.
+    /// Returns a bounded list of the problems, most severe first.
     pub(crate) fn finish(mut self) -> Vec<Problem> {
         sort(&mut self.found);
         self.found

@@ -1,5 +1,5 @@
-//! Recovery from the loss of most control nodes, and from a clock that was wrong. [`backup`] is for the loss of all of
-//! them, and [`reenrol`] for a host that has lost its disk or its key.
+//! Recovery from a loss of quorum and from a wrong clock. [`backup`] handles the loss of all control nodes, and
+//! [`reenrol`] handles a host that lost its disk or its key.
 
 pub mod backup;
 pub mod reenrol;
@@ -37,7 +37,7 @@ use crate::{
     start::NodeHandle,
 };
 
-/// A control node that goes on alone.
+/// The result of making a control node continue alone.
 #[derive(Clone, Debug)]
 pub struct Recovered {
     pub cluster: Name,
@@ -45,11 +45,11 @@ pub struct Recovered {
     pub lost: Vec<(String, LostMember)>,
 }
 
-/// Makes this control node, which must not run, the only one of its cluster. `lost` names every other one that votes:
-/// nobody can undo this, and two halves of a cluster that go on alone would both be wrong.
+/// Makes this stopped control node the only control node of its cluster. `lost` must name every other voting control
+/// node, because this cannot be undone, and two halves that each continue alone would cause a split brain.
 ///
 /// # Errors
-/// If a control node is not named, or one that is named still answers.
+/// Fails if a control node is not named, or if a named node still responds.
 pub async fn go_on_alone(
     ports: &Ports,
     settings: &NodeSettings,
@@ -103,7 +103,7 @@ fn check_named(state: &ClusterState, others: &BTreeSet<NodeId>, lost: &BTreeSet<
     Err(refused(message, &hint))
 }
 
-/// Asks a control node that is said to be lost for a certificate: any answer proves that it is not.
+/// Requests a certificate from a supposedly lost control node. Any response proves that it is not lost.
 async fn check_silent(state: &ClusterState, node: NodeId, claimant: &Claimant<'_>) -> Result<(), SetupError> {
     let Some(address) = state.nodes.get(&node).and_then(|record| record.advertised.clone()) else { return Ok(()) };
     let answered = match claimant.ask(std::slice::from_ref(&address)).await {
@@ -124,7 +124,7 @@ async fn check_silent(state: &ClusterState, node: NodeId, claimant: &Claimant<'_
     ))
 }
 
-/// What was changed when a node trusts its clock again.
+/// The effect of resetting a node's time to its host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeReset {
     /// How far the node's time was ahead of its clock.
@@ -134,10 +134,11 @@ pub struct TimeReset {
 }
 
 impl NodeHandle {
-    /// Has this node use the control node at an address that it does not know, and returns all that this one names.
+    /// Points this node at a control node whose address it does not know, and returns all control nodes that the latter
+    /// lists.
     ///
     /// # Errors
-    /// If no control node of this cluster answers there.
+    /// Fails if no control node of this cluster responds at the address.
     pub async fn connect_control(&self, address: &str) -> Result<BTreeMap<NodeId, String>, Refusal> {
         let node = self.context();
         let control = self.control();
@@ -155,7 +156,7 @@ impl NodeHandle {
                 "See its control nodes: postroad status --verbose",
             ));
         }
-        // First try an ordinary connection. That also works for a node that the backup lacks, which presents its
+        // First try a normal connection. This also works for a node that is missing from the backup, which presents its
         // snapshot once it is connected.
         if let Some(found) = search::control_at(node, address).await {
             search::add_control(control, found, address);
@@ -176,11 +177,11 @@ impl NodeHandle {
         Ok(joined.controls)
     }
 
-    /// Trusts this host's clock again after it was set right. On a control node the cluster's time follows, if it was
-    /// taken ahead.
+    /// Trusts this host's clock again after it was corrected. On a control node, this also resets the cluster's time if
+    /// it had been moved ahead.
     ///
     /// # Errors
-    /// If the disk fails, the certificate is not renewed, or the cluster refuses.
+    /// Fails if the disk fails, the certificate cannot be renewed, or the cluster rejects the change.
     pub async fn reset_time(&self) -> Result<TimeReset, Refusal> {
         let node = self.context();
         let ahead = node.clock.ahead();

@@ -1,7 +1,8 @@
 //! Routed links: another capability chooses the target node of each connection, and relays only carry the bytes.
 //!
-//! A consumer has one such link to each possible target, and accepts connections on its link with itself. These traits are
-//! all that the two capabilities know of each other. They are called when a connection opens, and no actor takes part.
+//! A consumer has one routed link to each possible target, and accepts connections on its link to itself. These traits
+//! are the only interface between the two capabilities. They are called when a connection opens, without involving an
+//! actor.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +29,7 @@ use crate::ports::links::PeerStream;
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A node's routed link with itself.
+/// A node's routed link to itself.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnLink {
     pub(crate) id: LinkId,
@@ -57,18 +58,18 @@ impl OwnLink {
     }
 }
 
-/// How a link without a port of its own gets its connections.
+/// The shared listener of a link that has no port of its own.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedListener {
-    /// For people.
+    /// The addresses, for display.
     pub(crate) addresses: String,
-    /// Whether the shared ports are open, or why they are not; nothing while they may still open.
+    /// Whether the shared ports are open, or why not. `None` while they may still open.
     pub(crate) opened: Option<Result<(), String>>,
 }
 
-/// What relays offer to the router.
+/// The interface that the relay capability provides to the router.
 pub(crate) trait LinkCarrier: Send + Sync {
-    /// Until this is called, and once the router is dropped, routed links serve nothing.
+    /// Sets the router. Routed links serve nothing before this call or after the router is dropped.
     fn set_router(&self, router: Weak<dyn LinkRouter>);
 
     fn own_link(&self, own: LinkId) -> Option<OwnLink>;
@@ -76,28 +77,28 @@ pub(crate) trait LinkCarrier: Send + Sync {
     /// The routed link of that name to another node.
     fn link_to(&self, name: &Name, target: NodeId) -> Option<LinkId>;
 
-    /// Lists a flow that this process opens itself. Returns nothing if the link is gone or too many flows are open.
+    /// Registers a flow that this process opens itself. Returns `None` if the link is gone or too many flows are open.
     fn begin_flow(self: Arc<Self>, own: LinkId, counters: &Arc<FlowCounters>) -> Option<Box<dyn RoutedFlow>>;
 
-    /// Connects to the target of a link that people have added, on the target's own node.
+    /// Connects to the target of a user-defined link, on the target's own node.
     fn connect_to_target(&self, link: LinkId) -> BoxFuture<'_, Option<TcpStream>>;
 
-    /// Carries a connection that a container has made to the link or workload of that name, or resets it.
+    /// Forwards a container's connection to the named link or workload, or resets it.
     fn accept(self: Arc<Self>, name: &Name, tcp: TcpStream) -> BoxFuture<'static, ()>;
 
     /// The links over which this node may ask for the images of a workload, by the node at their end.
     fn image_links(&self, name: &Name) -> BTreeMap<NodeId, LinkId>;
 
-    /// Opens a stream to the node at the end of such a link, or of one for data. The caller bounds the wait.
+    /// Opens a stream to the node at the other end of an image or data link. The caller applies the timeout.
     fn open_images(self: Arc<Self>, link: LinkId) -> BoxFuture<'static, Option<Box<dyn PeerStream>>>;
 
-    /// Ends the flows that were accepted on `own` and lead to a node that is `meant`.
+    /// Closes the flows that were accepted on `own` and lead to a node that matches `meant`.
     fn end_flows(&self, own: LinkId, meant: &dyn Fn(NodeId) -> bool);
 
     /// Whether any relay carries a circuit to the node.
     fn reaches(&self, peer: NodeId) -> bool;
 
-    /// Whether flows to the node are detached for a handover of either end. They bound that wait themselves.
+    /// Whether flows to the node are detached for a handover at either end. They time out on their own.
     fn awaits(&self, peer: NodeId) -> bool;
 
     /// Completes once [`LinkCarrier::reaches`] may have changed for some node after this call, or a new snapshot has come.
@@ -112,12 +113,12 @@ pub(crate) trait LinkCarrier: Send + Sync {
 
 /// A connection in the node's list of flows. It stays there until this is dropped.
 pub(crate) trait RoutedFlow: Send + Sync {
-    /// Opens a stream on a link, and waits until the node at its end has connected to the target. No byte of the application
-    /// is sent before that, so it is always safe to try another link when this returns nothing.
-    /// `requests_for` asks for a stream to that backend, which [is guarded](LinkStream::is_guarded).
+    /// Opens a stream on a link, and waits until the remote node has connected to the target. No application data is
+    /// sent before that, so it is always safe to try another link when this returns `None`. `requests_for` asks for a
+    /// stream to that backend, which [is guarded](LinkStream::is_guarded).
     fn open(&self, link: LinkId, requests_for: Option<BackendId>) -> BoxFuture<'_, Option<Box<dyn LinkStream>>>;
 
-    /// Completes when the flow has to end: its route was revoked, or [`LinkCarrier::end_flows`] meant it.
+    /// Completes when the flow must close, because its route was revoked or [`LinkCarrier::end_flows`] matched it.
     fn ended(&self) -> OwnedNotified;
 
     /// Carries an application's connection to a target on this host, until it ends or the next worker takes both over.
@@ -126,31 +127,31 @@ pub(crate) trait RoutedFlow: Send + Sync {
     /// Completes when a handover needs the flow's connection: see [`RoutedFlow::set_aside`].
     fn worker_leaves(&self) -> BoxFuture<'_, ()>;
 
-    /// Leaves a connection that has reached no target yet to the next worker. Returns it if this worker stays after all.
+    /// Hands a connection that has not reached a target yet to the next worker. Returns it if the handover is aborted.
     fn set_aside(&self, tcp: TcpStream) -> BoxFuture<'_, Option<TcpStream>>;
 }
 
 /// A stream to a target on another node. If it is dropped without a shutdown, the target's connection is reset.
 pub(crate) trait LinkStream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// Carries an application's connection until it ends, as a plain link does, on lanes too.
+    /// Forwards an application's connection until it closes, like a plain link does, including over lanes.
     fn pump(self: Box<Self>, tcp: TcpStream, counters: Arc<FlowCounters>) -> BoxFuture<'static, FlowEnd>;
 
-    /// Whether the target's node refuses a later request that its target may not get, with an error that says so. An
-    /// older node does not. That also ends with a handover of either node, and with [`LinkStream::allow_lanes`].
+    /// Whether the target's node rejects later requests that its target must not receive, with a distinct error. Older
+    /// nodes do not. The guard also ends with a handover at either node, and with [`LinkStream::allow_lanes`].
     fn is_guarded(&self) -> bool;
 
-    /// Lets what this process reads and writes from now on take lanes, at the cost of a copy.
+    /// Allows this process's further reads and writes to use lanes, at the cost of a copy.
     fn allow_lanes(&mut self);
 }
 
-/// What relays ask of the capability that routes.
+/// The interface that the routing capability provides to the relay capability.
 pub(crate) trait LinkRouter: Send + Sync {
-    /// Connects to the target of that name on this node, unless that may get no connection now. `address` is the
-    /// link's. The caller bounds the wait.
+    /// Connects to the named target on this node, unless it must not receive connections now. `address` is the link's
+    /// address. The caller applies the timeout.
     fn connect_here(&self, name: &Name, address: &str) -> Option<Pending<TcpStream>>;
 
-    /// The same for several HTTP requests to one of the target's backends. A write fails before the first byte of one
-    /// that the target may not get.
+    /// Like `connect_here`, for several HTTP requests to one of the target's backends. If the target must not receive a
+    /// request, the write fails before the request's first byte.
     fn connect_for_requests_here(
         self: Arc<Self>,
         name: &Name,
@@ -158,8 +159,8 @@ pub(crate) trait LinkRouter: Send + Sync {
         backend: BackendId,
     ) -> Option<Pending<TcpStream>>;
 
-    /// Answers a host that asks for the images of a workload, or sends its data. The link has proved that the peer is
-    /// one of its hosts.
+    /// Serves a host that requests a workload's images or sends its data. The link has authenticated the peer as one of
+    /// the workload's hosts.
     fn serve_transfer<'a>(
         &'a self,
         link: LinkId,
@@ -177,10 +178,10 @@ pub(crate) trait LinkRouter: Send + Sync {
         counters: Arc<FlowCounters>,
     ) -> BoxFuture<'a, Result<FlowEnd, String>>;
 
-    /// Counts a flow to the target on `peer` that the last worker has opened, until the result is dropped.
+    /// Counts a flow that the previous worker opened to the target on `peer`, until the returned guard is dropped.
     fn count_flow(&self, own: LinkId, peer: NodeId) -> Box<dyn Send>;
 
-    /// Counts a connection that the last worker has made to the target of that name on this node.
+    /// Counts a connection that the previous worker opened to the named target on this node.
     fn adopt_here(&self, name: &Name, tcp: TcpStream) -> TcpStream;
 
     /// Keeps track of the targets. It runs for as long as the link exists.
@@ -189,6 +190,6 @@ pub(crate) trait LinkRouter: Send + Sync {
     /// The nodes to which the link's connections go, as far as that is known.
     fn targets(&self, own: LinkId) -> Vec<NodeId>;
 
-    /// Returns nothing for a link that has its own port, or accepts no connections on this node.
+    /// Returns `None` for a link that has its own port, or that accepts no connections on this node.
     fn shared_listener(&self, own: LinkId) -> Option<SharedListener>;
 }

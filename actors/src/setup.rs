@@ -1,4 +1,4 @@
-//! How nodes are set up: the first one creates a cluster, every other one joins it, and control nodes are certified.
+//! Node setup: creating a cluster on the first node, joining it from other nodes, and certifying control nodes.
 
 mod founding;
 
@@ -29,7 +29,7 @@ use crate::{
     ports::{FlooredClock, NodeSettings, Ports, sleep},
 };
 
-/// Why a node was not set up.
+/// Why node setup failed.
 #[derive(Debug)]
 pub enum SetupError {
     /// The data directory belongs to a node already.
@@ -44,11 +44,11 @@ pub enum SetupError {
     Trust(TrustError),
     /// The Raft group was not created.
     Consensus(ConsensusError),
-    /// The cluster refused.
+    /// The cluster rejected the request.
     Refused(Refusal),
-    /// No seed's name has an address: each with the reason.
+    /// No seed address could be resolved. Lists each address with its error.
     Unresolved(Vec<(String, String)>),
-    /// No seed admitted the node.
+    /// No control node admitted the node.
     Join(JoinError),
     /// The stored identity is not usable.
     Kept(IdentityError),
@@ -73,7 +73,7 @@ impl SetupError {
         }
     }
 
-    /// The refusal, if a rule or the cluster has refused.
+    /// The error response, if a rule or the cluster rejected the request.
     #[must_use]
     pub const fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -82,7 +82,7 @@ impl SetupError {
         }
     }
 
-    /// What it means for whoever asked.
+    /// The error category for the caller.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -156,11 +156,11 @@ pub struct Invitation {
     pub name: Name,
 }
 
-/// Joins a cluster; the data directory then belongs to the new node.
+/// Joins a cluster. The data directory then belongs to the new node.
 ///
 /// # Errors
-/// If the directory belongs to a node, or no seed admits it; the directory is unchanged but for the key, so that trying
-/// again with the same token gets the same answer.
+/// Fails if the directory already belongs to a node, or no control node admits the node. Only the key is left in the
+/// directory, so that a retry with the same token gets the same response.
 pub async fn join_cluster(
     ports: &Ports,
     settings: &NodeSettings,
@@ -171,10 +171,11 @@ pub async fn join_cluster(
     enrol(ports, settings, databases, invitation).await
 }
 
-/// Lengthens the join's timeouts if the last seed is only busy. A TCP connection shows that, because the seed's kernel
-/// accepts it however far behind the seed's process is.
+/// Extends the join's timeouts if the last seed address is merely overloaded. A TCP connection detects that, because
+/// the kernel accepts it no matter how far behind the process is.
 async fn wait_for_busy_seed(ports: &Ports, clock: Arc<FlooredClock>, seeds: Vec<Vec<SocketAddr>>) -> Infallible {
-    // Shortly before that seed is given up. Until then, TCP may take over from blocked UDP in its usual time.
+    // Wait until shortly before that address times out. Until then, TCP may take over from blocked UDP with its usual
+    // timing.
     sleep(&*clock, (JOIN_SEED_TIMEOUT * seeds.len() as u32).saturating_sub(JOIN_SEED_TIMEOUT / 8)).await;
     let addresses = seeds.last().map_or(&[][..], Vec::as_slice);
     if race(addresses, |pause| sleep(&*clock, pause), |address| ports.network.tcp_connect(address)).await.is_ok() {
@@ -237,7 +238,7 @@ pub(crate) async fn enrol(
     Ok(identity)
 }
 
-/// Seeds that do not resolve are skipped, as long as one does.
+/// Seed addresses that do not resolve are skipped, as long as at least one does.
 async fn resolve(ports: &Ports, seeds: &[String]) -> Result<Vec<Vec<SocketAddr>>, SetupError> {
     let (found, failed) = certificate::resolve(&*ports.network, seeds).await;
     if found.is_empty() && !failed.is_empty() {
@@ -249,8 +250,7 @@ async fn resolve(ports: &Ports, seeds: &[String]) -> Result<Vec<Vec<SocketAddr>>
     Ok(found)
 }
 
-/// The key of a join that has not succeeded yet, so that a repeated join uses the same one. It is never the `present`
-/// key of the node.
+/// Returns the stored key for a pending join, so that retries use the same key. It is never the node's `present` key.
 pub(crate) fn pending_key(
     entropy: &dyn Entropy,
     store: &NodeStore,
@@ -269,11 +269,11 @@ pub(crate) fn pending_key(
 }
 
 impl ControlService {
-    /// The keys that the authority has to certify before this control node may issue and sign. They are made and stored
-    /// at the first call.
+    /// The keys that the authority must certify before this control node may issue and sign. They are generated and
+    /// stored on the first call.
     ///
     /// # Errors
-    /// If the disk fails.
+    /// Fails if the disk fails.
     pub fn keys_to_certify(&self) -> Result<ControlKeys, Refusal> {
         Ok(self.issuing_keys()?.public(self.context.node.me))
     }
@@ -289,10 +289,10 @@ impl ControlService {
         Ok(keys)
     }
 
-    /// Makes this node a control node that issues and signs, by the authority's certificate for its keys.
+    /// Promotes this node to a signing control node, using the authority's certificate for its keys.
     ///
     /// # Errors
-    /// A refusal: it is another cluster's authority or for other keys, or the cluster rejected it.
+    /// Fails if the certificate is from another cluster's authority or for other keys, or if the cluster rejects it.
     pub async fn certify(&self, issuer: IssuerRecord) -> Result<(), Refusal> {
         let node = &self.context.node;
         let mut keys = self.issuing_keys()?;

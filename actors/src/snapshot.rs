@@ -1,4 +1,4 @@
-//! The current snapshot of a node: verified when it arrives, and stored for the next start.
+//! Verifies a node's snapshots when they arrive, and stores the current snapshot for the next start.
 
 use std::{
     fmt,
@@ -26,8 +26,8 @@ use crate::context::NodeContext;
 /// The key of the [`StoredSnapshot`].
 const SIGNED: &[u8] = b"signed";
 
-/// The key of the decoded snapshot, which is all that release 0.1.0 reads and writes. It is written for as long as the
-/// cluster is at level 1, so that the node can go back to that release.
+/// The key of the decoded snapshot, which is the only row that release 0.1.0 reads and writes. It is written while the
+/// cluster is at level 1, so that the node can be rolled back to that release.
 const DECODED: &[u8] = b"accepted";
 
 #[derive(Serialize, Deserialize)]
@@ -67,7 +67,7 @@ pub(crate) fn load(store: &NodeStore, reads: Level) -> Result<Option<HeldSnapsho
     let decoded = store.get(Table::Snapshot, DECODED)?.and_then(|bytes| ok_or_warn(read_decoded(&bytes)));
     Ok(match (signed, decoded) {
         (Some(signed), Some(decoded)) if signed.active.header == decoded.header => Some(signed),
-        // The signed row is missing or outdated, as it is when release 0.1.0 has run here last.
+        // The signed row is missing or outdated, which happens when release 0.1.0 ran here last.
         (_, Some(decoded)) => {
             Some(HeldSnapshot { active: Arc::new(decoded), signed: None, signature: None, unreadable: Vec::new() })
         }
@@ -82,7 +82,7 @@ fn read_signed(bytes: &[u8]) -> Result<HeldSnapshot, WireError> {
     Ok(held)
 }
 
-/// Falls back on the oldest format. If that fails too, the error is the one of the present format.
+/// Falls back to the oldest format. If that also fails, returns the error from the current format.
 fn read_decoded(bytes: &[u8]) -> Result<ActiveSnapshot, WireError> {
     codec::decode(bytes).or_else(|error| v0::snapshot::decode(bytes).map_err(|_| error))
 }
@@ -145,19 +145,19 @@ pub(crate) fn forget(store: &NodeStore) -> Result<(), StoreError> {
 pub(crate) enum SnapshotError {
     /// Its signatures or its hash are wrong.
     Untrusted {
-        /// Who has signed it, as it claims.
+        /// The claimed signer.
         signer: NodeId,
         /// What is wrong.
         error: TrustError,
     },
     /// It is signed correctly, but this node cannot use it, or not at this time.
     Refused(SnapshotRefusal),
-    /// It revokes control nodes that are still members, by the cluster's state.
+    /// It revokes control nodes that are still members according to the cluster state.
     RevokesControls { signer: NodeId },
 }
 
 impl SnapshotError {
-    /// Whether the error may only mean that another control node has sent its snapshot first.
+    /// Whether the error may just mean that another control node's snapshot arrived first.
     pub(crate) const fn is_overtaken(&self) -> bool {
         matches!(
             self,
@@ -166,7 +166,7 @@ impl SnapshotError {
         )
     }
 
-    /// Whether the same snapshot would be refused again. A refusal for its times is not final, because this node's
+    /// Whether the same snapshot would be rejected again. A rejection based on time is not final, because this node's
     /// clock may be wrong and get corrected.
     pub(crate) const fn is_final(&self) -> bool {
         !self.is_overtaken() && !matches!(self, Self::Refused(SnapshotRefusal::Expired | SnapshotRefusal::Early { .. }))
@@ -185,13 +185,13 @@ impl fmt::Display for SnapshotError {
     }
 }
 
-/// Checks a snapshot that has just arrived, at most `age_max` after the leader has issued it.
+/// Verifies a snapshot that just arrived, at most `age_max` after the leader issued it.
 ///
-/// The order of the checks is: the authority's signature for the signer's key, the snapshot's signature, the content's
+/// The checks run in this order: the authority's signature for the signer's key, the snapshot's signature, the content
 /// hash, the format level, the recipient, the version, the lease and the media table.
 ///
 /// # Errors
-/// See [`SnapshotError`]; nothing was changed.
+/// See [`SnapshotError`]. Nothing is changed in that case.
 pub(crate) fn verify(
     context: &NodeContext,
     signed: &SignedSnapshot,
@@ -210,8 +210,8 @@ pub(crate) fn verify(
     };
     let accepted = &held.active;
 
-    // Refuse a level that this release does not read. It would go into the header of this node's database, where it
-    // would keep the node from starting.
+    // Reject a level that this release cannot read. It would be written to the header of this node's database, and
+    // prevent the node from starting.
     let level = encoded_level.max(accepted.content.level);
     if level > context.settings.release.level {
         return Err(SnapshotError::Refused(SnapshotRefusal::Newer(level)));

@@ -1,4 +1,4 @@
-//! The parcel of a path whose two connections are both on this host.
+//! Packs and unpacks a spliced pair of local connections for a handover to the next worker.
 
 use postroad_core::codec::{self, Message};
 use postroad_transport::splice::{InTransit, Splice, Suspended};
@@ -9,7 +9,7 @@ use crate::ports::handover::Parcel;
 /// The next worker may be of any release, so this shape and that of each label never change.
 #[derive(Serialize, Deserialize)]
 struct Packed<L> {
-    /// What the owner of the path has to know of it.
+    /// The owner's metadata for the connection pair.
     label: L,
     /// The fields of each [`InTransit`].
     up: (Vec<u8>, bool),
@@ -20,7 +20,7 @@ impl<L: Serialize + DeserializeOwned> Message for Packed<L> {
     const NAME: &'static str = "connection that was handed over";
 }
 
-/// Stops a path and packs it. If that fails, both connections are reset.
+/// Suspends a splice and packs it. On failure, both connections are reset.
 pub(crate) fn pack<L: Serialize + DeserializeOwned>(label: L, splice: Splice) -> Option<Parcel> {
     let suspended = splice.suspend().inspect_err(|error| {
         tracing::warn!(%error, "a connection cannot be handed over, and was reset");
@@ -30,7 +30,7 @@ pub(crate) fn pack<L: Serialize + DeserializeOwned>(label: L, splice: Splice) ->
     Some(Parcel { bytes: codec::encode(&packed), connections: vec![client, node] })
 }
 
-/// The label and the path in a parcel. The connections of an unreadable parcel are reset.
+/// Unpacks the label and the suspended splice. The connections of an unreadable parcel are reset.
 pub(crate) fn unpack<L: Serialize + DeserializeOwned>(parcel: Parcel) -> Option<(L, Suspended)> {
     let transit = |(bytes, has_ended)| InTransit { bytes, has_ended };
     let unusable = match (codec::decode::<Packed<L>>(&parcel.bytes), <[_; 2]>::try_from(parcel.connections)) {

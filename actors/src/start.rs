@@ -1,4 +1,4 @@
-//! The tree of one node: created from its ports and its identity, started as a whole, stopped in order, killed at once.
+//! Starts a node's actor tree from its ports and identity, and stops it gracefully or kills it.
 
 use std::{
     collections::BTreeMap,
@@ -69,12 +69,12 @@ pub struct NodeHandle {
     components: Arc<Components>,
     service: Option<Arc<ControlService>>,
     role: Role,
-    /// An async lock, so that a caller may stop waiting for the end of the tree without dropping the tree.
+    /// An async lock, so that a caller can stop waiting for the tree to exit without dropping the tree.
     root: tokio::sync::Mutex<Option<ActorTree>>,
     tasks: Tasks,
 }
 
-/// Tasks that are not actors, such as the accept loops. They end with the node.
+/// Tasks that are not actors, such as the accept loops. They stop with the node.
 #[derive(Debug, Default)]
 struct Tasks(Mutex<Vec<tokio::task::AbortHandle>>);
 
@@ -90,11 +90,11 @@ impl Tasks {
     }
 }
 
-/// Starts the node that `databases` belong to. `balancers` is what this host has for the database balancers that the
-/// cluster may have it run.
+/// Starts the node that `databases` belong to. `balancers` is this host's configuration for the database balancers that
+/// the cluster may assign to it.
 ///
 /// # Errors
-/// Why it did not start; nothing of it runs then.
+/// Returns why the node did not start. Nothing is left running in that case.
 pub async fn start(
     ports: Ports,
     settings: NodeSettings,
@@ -102,7 +102,7 @@ pub async fn start(
     databases: Databases,
 ) -> Result<NodeHandle, StartError> {
     let mut identity = NodeIdentity::load(&databases.node)?;
-    // Data of a later release is found before anything is written.
+    // Detect data from a later release before anything is written.
     postroad_raft::check_level(&databases.log, &databases.state, settings.release.level)?;
     let stored = snapshot::load(&databases.node, settings.release.level)?;
     let stored = stored.map(|held| held.protected_if(settings.is_protected));
@@ -115,7 +115,7 @@ pub async fn start(
     let consensus = if identity.roles.contains(&Role::Control) {
         Some(member(&ports, &settings, &identity, &databases, &client, &clock).await?)
     } else {
-        // A former control node keeps nothing of what the cluster has agreed on.
+        // A former control node discards its copy of the replicated state.
         if databases.log.vote()?.is_some() {
             postroad_raft::forget_group(&databases.log, &databases.state).await.map_err(StartError::Consensus)?;
         }
@@ -183,8 +183,7 @@ pub async fn start(
     run(node, runtime, components, events, listening.map(|(endpoint, _)| endpoint)).await
 }
 
-/// The replicas of workloads that run on this host already. Each has a deadline, so they are found before anything
-/// else.
+/// Finds the replicas that are already running on this host. This happens first, because each has a deadline.
 async fn find_replicas(runner: Option<&dyn ReplicaRunner>) -> Result<Vec<FoundReplica>, StartError> {
     match runner {
         Some(runner) => runner.find().await.map_err(StartError::Replicas),
@@ -192,8 +191,8 @@ async fn find_replicas(runner: Option<&dyn ReplicaRunner>) -> Result<Vec<FoundRe
     }
 }
 
-/// Gives a control node a new certificate by its own issuing key. Others accept no expired one, and after a long stop of
-/// the whole cluster there is nobody else to issue it.
+/// Renews a control node's certificate with its own issuing key. Other nodes reject an expired certificate, and after a
+/// long outage of the whole cluster no other node could issue one.
 fn certify_itself(
     identity: &mut NodeIdentity,
     clock: &FlooredClock,
@@ -390,7 +389,7 @@ impl NodeHandle {
         &self.context().registry
     }
 
-    /// Waits until the tree has ended by itself, and returns how. [`NodeHandle::stop`] waits until this future is
+    /// Waits until the tree exits on its own, and returns the reason. [`NodeHandle::stop`] blocks until this future is
     /// dropped.
     pub async fn ended(&self) -> Exit {
         match self.root.lock().await.as_mut() {
@@ -399,7 +398,8 @@ impl NodeHandle {
         }
     }
 
-    /// Stops the node in order: it says goodbye, then actors stop, then the group's member, then the sockets.
+    /// Stops the node gracefully: notifies peers, then stops the actors, the Raft member and the sockets, in that
+    /// order.
     pub async fn stop(&self) {
         self.components.workload.finish_requests().await;
         self.components.say_goodbye().await;
@@ -411,7 +411,7 @@ impl NodeHandle {
         self.release();
         let node = self.context();
         node.outbound.close(CloseCode::Stopping, STOPPING_REASON);
-        // Peers that hear the goodbye need not wait for a timeout; a second is enough for that.
+        // Peers that receive the close do not have to wait for a timeout. One second is enough to deliver it.
         tokio::select! {
             biased;
             () = node.outbound.wait_idle() => {}
@@ -420,7 +420,7 @@ impl NodeHandle {
         node.save_time();
     }
 
-    /// Ends the node at once, as a crash would: nothing more is sent or stored.
+    /// Terminates the node immediately, as a crash would. Nothing more is sent or stored.
     pub fn kill(&self) {
         self.registry().kill_all();
         self.release();

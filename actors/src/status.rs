@@ -1,7 +1,9 @@
-//! What `status` shows, in exact numbers: how much may still be lost, what is wrong since when, and what to do next.
+//! Builds the output of `status`: the remaining redundancy in exact numbers, the current problems and their start
+//! times, and the next steps.
 //!
-//! Each capability reports its own state; this only composes the parts. It reads the cluster's state, published states
-//! of actors and counters. Nothing here waits for an actor, so that `status` answers even when one is stuck.
+//! Each capability reports its own state, and this module only combines the parts. It reads the cluster state, the
+//! published states of actors, and counters. It never waits for an actor, so `status` responds even when an actor is
+//! stuck.
 
 mod problems;
 
@@ -34,8 +36,8 @@ use crate::{
     workload::status::cluster_backups,
 };
 
-/// The state of this node and, on a control node, of the whole fleet. `facts` are the leader's, where it was reached;
-/// `rows` are the node's actors over the last [`inspect::ROWS_SECONDS`].
+/// Builds the status of this node and, on a control node, of the whole fleet. `facts` come from the leader, if it was
+/// reached. `rows` describe the node's actors over the last [`inspect::ROWS_SECONDS`].
 pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[ActorRow], seen: &ProblemAges) -> Status {
     let node = &components.control.node;
     let agreed = components.control.group().map(Consensus::state);
@@ -67,7 +69,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
         seen,
     };
     let mut parts = components.status(&input);
-    // The leader knows more of its group than its followers.
+    // The leader knows more about the Raft group than its followers do.
     parts.control.group = group.or(parts.control.group);
     let renewals = renewals(node);
     let actors = actors(node, rows);
@@ -184,16 +186,16 @@ fn actors(node: &NodeContext, rows: &[ActorRow]) -> Actors {
     }
 }
 
-/// A turn that takes longer is stuck: turns are computations.
+/// An actor that spends longer than this on one event is stuck, because event handling never blocks.
 const STUCK_MS: u64 = 1_000;
 
-/// Waiting events from which a mailbox counts as growing, if that lasts.
+/// The mailbox depth that counts as a growing backlog if it persists.
 const GROWING: usize = 64;
 
 /// Restarts within a minute that count as a restart storm; two more, and the supervisor itself fails.
 const STORM: usize = 3;
 
-/// The maximum of warnings; more of them have a common cause.
+/// The maximum number of warnings. Any more than this would have a common cause.
 const WARNINGS_MAX: usize = 20;
 
 /// The warning about an actor that is not down, if there is one.

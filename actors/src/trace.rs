@@ -1,4 +1,4 @@
-//! Trace spans of what a node does for a request outside of its actors.
+//! Records trace spans for the request handling that happens outside of a node's actors.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +20,7 @@ pub struct TraceSpan {
     pub kind: String,
     /// Who caused it: an actor's path, or a name for another source.
     pub by: Arc<str>,
-    /// When it began.
+    /// When it started.
     pub at: MonotonicTime,
     /// How long it took.
     pub took: Duration,
@@ -28,7 +28,7 @@ pub struct TraceSpan {
     pub failed: bool,
 }
 
-/// The last spans of all traces, oldest first, bounded.
+/// A bounded buffer of the latest spans of all traces, oldest first.
 #[derive(Debug, Default)]
 pub struct TraceSpans(Mutex<VecDeque<TraceSpan>>);
 

@@ -1,13 +1,13 @@
-//! A value whose signature or certificate has been checked: behaviors require it where an unchecked one would be a
-//! security hole.
+//! A wrapper type that marks a value as cryptographically verified. Behaviors require it wherever an unverified value
+//! would be a security hole.
 
 use serde::{Deserialize, Serialize};
 
-/// A value whose signature or certificate was checked.
+/// A value whose signature or certificate was verified.
 ///
-/// Only `postroad-trust` calls [`Verified::new_unchecked`], after it has checked a signature or a chain of
-/// certificates. It serializes because events do, for the journal of one node; no message on a wire may hold one,
-/// since a peer could then declare its own values checked.
+/// Only `postroad-trust` calls [`Verified::new_unchecked`], after it has verified a signature or a certificate chain.
+/// The type is serializable only because events are recorded in a node's journal. Network messages must never contain
+/// it, because a peer could then declare its own values verified.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Verified<T>(T);
 
@@ -22,7 +22,7 @@ impl<T> Verified<T> {
         &self.0
     }
 
-    /// The checked value itself; its type no longer shows that it was checked.
+    /// Unwraps the value.
     pub fn into_inner(self) -> T {
         self.0
     }

@@ -1,4 +1,5 @@
-//! Which problems can follow from a node or relay that is lost. The notifier checks by their times whether they do.
+//! Finds the problems that a lost node or relay could explain. The notifier confirms each match by comparing start
+//! times.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use postroad_cluster::{
 };
 use postroad_core::collect::Collect;
 
-/// What a problem would follow from.
+/// The possible root cause of a problem.
 enum Source {
     /// The loss of one of these nodes.
     Nodes(Vec<NodeId>),
@@ -20,8 +21,8 @@ enum Source {
     Path(Vec<NodeId>),
 }
 
-/// The problems that say that a node or a relay is lost. A problem that only one node reports never counts as a loss,
-/// because that node could then hide other problems as its consequences.
+/// The problems that report a lost node or relay. A problem that only one node reports never counts as a loss, because
+/// that node could then hide other problems as its consequences.
 struct Losses<'a> {
     nodes: BTreeMap<NodeId, &'a Problem>,
     relays: BTreeMap<NodeId, &'a Problem>,
@@ -56,7 +57,7 @@ fn name(problem: &Problem) -> &str {
     problem.subject.split(' ').nth(1).unwrap_or_default()
 }
 
-/// Nothing for a problem that follows from no loss. A route without a server is a problem of its own (MH-27).
+/// Returns `None` if no loss can explain the problem. A route without a server is a separate problem (MH-27).
 fn source(problem: &Problem, ids: &BTreeMap<&str, NodeId>, state: &ClusterState) -> Option<Source> {
     let node = |name: &str| ids.get(name).copied();
     let named = || name(problem).parse::<Name>().ok();
@@ -87,7 +88,7 @@ fn source(problem: &Problem, ids: &BTreeMap<&str, NodeId>, state: &ClusterState)
 }
 
 impl<'a> Losses<'a> {
-    /// The loss that has caused a problem with this source. If several fit, the latest one is taken as the cause.
+    /// The loss that caused a problem with this source. If several match, the most recent one is chosen.
     fn cause(&self, source: Source) -> Option<&'a Problem> {
         let last_of = |nodes: Vec<NodeId>| {
             nodes.iter().filter_map(|node| self.nodes.get(node).copied()).max_by_key(|problem| problem.since)

@@ -1,4 +1,4 @@
-//! The actor that notifies people of problems. It runs on every control node, and is idle where another one leads.
+//! The actor that sends alert notifications. It runs on every control node, and is idle except on the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{agreement, ports::sleep};
 
 type Me = Handle<Notifier>;
 
-/// Carries out the effects of the alerts.
+/// Executes the notifier's effects.
 pub(crate) struct NotifierHandler {
     alerts: Arc<Alerts>,
     consensus: Consensus,
@@ -44,7 +44,7 @@ impl NotifierHandler {
         me.spawn_for_event(DELIVERY_TIMEOUT, expired, async move { delivered(sending.await.err()) });
     }
 
-    /// A reminder that does not arrive is followed by the next one.
+    /// A failed reminder is not retried, because the next reminder replaces it.
     fn remind(&self, message: AlertMessage, me: &Me) {
         let Some(sending) = self.alerts.sender.remind(self.alerts.outgoing("reminder", message)) else { return };
         let limit = sleep(&*self.alerts.node.clock, DELIVERY_TIMEOUT);
@@ -63,7 +63,7 @@ impl NotifierHandler {
         });
     }
 
-    /// Sends a heartbeat, unless a majority follows another leader by now.
+    /// Sends a heartbeat, after confirming that a quorum still follows this node.
     fn send_heartbeat(&self, me: &Me) {
         let message = AlertMessage::test(self.alerts.node.wall());
         let sending = self.alerts.sender.send(Integration::Heartbeat, self.alerts.outgoing("heartbeat", message));

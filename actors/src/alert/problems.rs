@@ -1,4 +1,4 @@
-//! Problems with the delivery of alerts.
+//! Detects problems with alert delivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) fn find(status: &AlertSummary, input: &StatusInput<'_>, collector: &m
     missing_integrations(status, input, collector);
 }
 
-/// Control nodes without an integration that others have: any of them may lead next.
+/// Reports control nodes that are missing an integration that others have, because any of them may become the leader.
 fn missing_integrations(status: &AlertSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let Some(state) = &input.agreed else { return };
     let reports = input.reports.iter().map(|(node, report)| (*node, &report.alerts.integrations));

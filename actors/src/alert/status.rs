@@ -1,4 +1,4 @@
-//! The alerts as people see them: what is open, when people were notified, and what does not arrive.
+//! Builds the alert status for users: open alerts, notification times and delivery failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,8 @@ pub struct AlertSummary {
     pub failures: BTreeMap<Integration, String>,
 }
 
-/// Begins the reason for a heartbeat that was not sent on purpose. Its silence is the alert, so nothing has failed.
+/// The prefix of the reason for a deliberately withheld heartbeat. The missing heartbeat is the alert, so this is not a
+/// failure.
 pub(super) const HEARTBEAT_WITHHELD: &str = "this node cannot confirm that the cluster works";
 
 /// Why the last attempt failed, by integration.

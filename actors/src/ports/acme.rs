@@ -1,4 +1,4 @@
-//! The port through which certificates are ordered from an authority that speaks ACME (RFC 8555).
+//! The port for ordering certificates from an ACME CA (RFC 8555).
 
 use std::{fmt, future::Future, pin::Pin, time::Duration};
 
@@ -9,43 +9,44 @@ use postroad_cluster::certificate::{
 use postroad_core::time::WallTime;
 use postroad_trust::SecretValue;
 
-/// A running step. It is cancelled by dropping it.
+/// A step in progress. Dropping it cancels the step.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Setback>> + Send + 'a>>;
 
-/// Reaches authorities, and makes the keys that they are to know.
+/// Connects to CAs and generates account keys.
 pub trait AcmeClient: Send + Sync + fmt::Debug + 'static {
-    /// The private key for a new account.
+    /// Generates the private key for a new account.
     fn account_key(&self) -> Result<SecretValue, Setback>;
 
-    /// Prepares an order for a name. The authority does not hear of it yet.
+    /// Prepares an order for a host name, without contacting the CA.
     fn open(&self, authority: Authority, host: String) -> Pending<'_, Box<dyn AcmeOrder>>;
 }
 
-/// One order. Its steps come in this sequence, and one that has failed may be repeated.
+/// One certificate order. Its methods are called in the order listed, and a failed step may be retried.
 pub trait AcmeOrder: Send + Sync {
-    /// The authority answers with the account of a key that it knows, and creates one otherwise (RFC 8555, 7.3.1).
+    /// Logs in. The CA returns the existing account for a known key, and otherwise creates one (RFC 8555, 7.3.1).
     fn log_in<'a>(&'a mut self, key: &'a SecretValue) -> Pending<'a, ()>;
 
-    /// Deactivates that account. Another login follows then.
+    /// Deactivates the account. Another login follows.
     fn deactivate(&mut self) -> Pending<'_, ()>;
 
     fn place(&mut self) -> Pending<'_, ()>;
 
-    /// Nothing if the authority remembers an earlier proof.
+    /// Returns the challenge, or `None` if the CA has cached an earlier validation.
     fn challenge(&mut self) -> Pending<'_, Option<Challenge>>;
 
-    /// Has the authority look for the answer to that challenge.
+    /// Asks the CA to validate the challenge response.
     fn respond(&mut self) -> Pending<'_, ()>;
 
-    /// Polls until the authority accepts or rejects the proof.
+    /// Polls until the CA accepts or rejects the validation.
     fn await_proof(&mut self) -> Pending<'_, ()>;
 
-    /// Makes the certificate's key, and asks for the certificate.
+    /// Generates the certificate's key and requests the certificate.
     fn finalize(&mut self) -> Pending<'_, ()>;
 
-    /// Polls until it is issued. Returns the key with its chain, as the ingress reads them, and when it expires.
+    /// Polls until the certificate is issued. Returns the key and chain in the format that the ingress reads, and the
+    /// expiry time.
     fn download(&mut self) -> Pending<'_, (SecretValue, WallTime)>;
 
-    /// How long the authority has asked to be left alone, in its last error.
+    /// The retry delay that the CA requested in its last error.
     fn retry_after(&self) -> Duration;
 }

@@ -1,4 +1,4 @@
-//! The port through which people are notified of problems.
+//! The port for sending alert notifications.
 
 use std::{collections::BTreeSet, fmt, future::Future, pin::Pin};
 
@@ -9,10 +9,10 @@ use postroad_cluster::{
 
 pub use crate::deprecated::in_ports_alert::*;
 
-/// An alert message as it is sent, with what its readers need to know beside it.
+/// An alert message with the context that its recipients need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutgoingAlert {
-    /// Its number, which stays the same however often and by whomever it is sent.
+    /// The message's ID, which stays the same across retries and senders.
     pub id: String,
     pub cluster: Name,
     /// The control node that sends it.
@@ -20,10 +20,10 @@ pub struct OutgoingAlert {
     pub message: AlertMessage,
 }
 
-/// A running delivery. It is cancelled, by dropping it, when it takes too long.
+/// A delivery in progress. On timeout, it is canceled by being dropped.
 pub type DeliveryFuture = Pin<Box<dyn Future<Output = Result<(), DeliveryError>> + Send>>;
 
-/// Delivers alert messages as this host is configured to.
+/// Delivers alert messages through the integrations configured on this host.
 pub trait AlertSender: Send + Sync + fmt::Debug + 'static {
     /// The configured integrations.
     fn integrations(&self) -> BTreeSet<Integration>;
@@ -31,7 +31,7 @@ pub trait AlertSender: Send + Sync + fmt::Debug + 'static {
     /// Delivers an alert message. [`Integration::Heartbeat`] sends only a heartbeat.
     fn send(&self, integration: Integration, outgoing: OutgoingAlert) -> DeliveryFuture;
 
-    /// Repeats all open alerts, or the latest ends, to a receiver that keeps the state of each, where one does.
+    /// Resends all open or recently resolved alerts. Returns `None` unless a receiver tracks the state of each alert.
     fn remind(&self, _outgoing: OutgoingAlert) -> Option<DeliveryFuture> {
         None
     }

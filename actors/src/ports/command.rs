@@ -1,4 +1,4 @@
-//! A command that runs in or beside a replica while somebody reads its output: what is asked, and what is returned.
+//! Request and stream types for running a command in or alongside a replica while a user reads its output.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -6,17 +6,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncWrite, sync::mpsc};
 
-/// How long a command that nobody sees any more has between its hang-up and its kill.
+/// The time between SIGHUP and SIGKILL for a command whose client has gone away.
 pub const HANG_UP_GRACE: Duration = Duration::from_secs(5);
 
-/// A result, or a sentence that says why there is none.
+/// A result, or a human-readable error.
 pub type CommandFuture<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
 
-/// Takes a command's input as fast as the command reads it. A shutdown ends the input, unless there is a terminal.
+/// A command's input, with backpressure. Shutting it down closes the input, unless there is a terminal.
 pub type CommandInput = Pin<Box<dyn AsyncWrite + Send>>;
 
-/// What a command writes. Only a few parts wait here, so a slow reader slows the command. It closes at the end of the
-/// output, and an error says that a part is lost.
+/// A command's output. The channel is small, so a slow reader slows the command down. It closes at the end of the
+/// output, and an error means that a chunk was lost.
 pub type CommandOutput = mpsc::Receiver<Result<Written, String>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct CommandRequest {
     pub service: Option<String>,
     /// The program and its arguments.
     pub words: Vec<String>,
-    /// Without it, the command's input is empty, and what is written to it is dropped.
+    /// If false, the command's input is empty and writes to it are discarded.
     pub has_input: bool,
     /// With a terminal, all output counts as standard output.
     pub terminal: Option<TerminalSize>,
@@ -43,7 +43,7 @@ pub struct StartedCommand {
     pub control: Arc<dyn CommandControl>,
 }
 
-/// A part of a command's output, byte for byte.
+/// A chunk of a command's raw output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     /// Whether it went to standard error.
@@ -51,17 +51,17 @@ pub struct Written {
     pub bytes: Bytes,
 }
 
-/// Every call but [`Self::ended`] completes within a bounded time.
+/// Controls a running command. Every call except [`Self::ended`] completes within a bounded time.
 pub trait CommandControl: Send + Sync {
     fn resize(&self, size: TerminalSize) -> CommandFuture<()>;
 
-    /// Sends SIGHUP, as the loss of a terminal does. It succeeds if the command has ended.
+    /// Sends SIGHUP, as a lost terminal would. Succeeds if the command has already exited.
     fn hang_up(&self) -> CommandFuture<()>;
 
-    /// Sends SIGKILL. It succeeds if the command has ended.
+    /// Sends SIGKILL. Succeeds if the command has already exited.
     fn kill(&self) -> CommandFuture<()>;
 
-    /// The exit status, or 128 and the number of the signal that has killed the command. It may be called several
-    /// times, also while the command runs and after a call was dropped. Output may still wait to be read.
+    /// Waits for the exit status, which is 128 plus the signal number if a signal killed the command. May be called
+    /// repeatedly, including while the command runs and after a call was dropped. Unread output may remain.
     fn ended(&self) -> CommandFuture<i32>;
 }

@@ -1,4 +1,4 @@
-//! What a replica of containers is made from, and the way into its containers.
+//! The inputs for creating a container replica, and the handle for accessing its containers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,25 +21,27 @@ pub struct Preparation {
     pub workload: Name,
     pub program: ProgramSpec,
     pub setup: ContainerSetup,
-    /// The hosts that may have its images. Without them nothing is pulled, and an image that is not there is
+    /// The hosts that may have its images. If `None`, nothing is pulled, and an absent image is
     /// [`Missing`](super::engine::EngineErrorKind::Missing).
     pub peers: Option<Arc<dyn ImagePeers>>,
 }
 
-/// What containers are made from, besides their program. It is empty for a process.
+/// The inputs for creating containers, in addition to the program. Empty for a process.
 #[derive(Clone, Debug, Default)]
 pub struct ContainerSetup {
     /// The decrypted definition of a clone or of a Compose project.
     pub definition: Option<Definition>,
     pub links: ReplicaLinks,
-    /// The workload's original, if it is on this host. While its order is to take over and it runs, it is the replica.
+    /// The workload's original, if it is on this host. While it is running and its order is to take over, it is the
+    /// replica.
     pub original: Option<OriginalView>,
     /// The decrypted definitions of everything that this host prepares, whose fixed subnets must stay free.
     #[doc(hidden)]
     pub neighbors: Vec<Definition>,
     #[doc(hidden)]
     pub data: DataSetup,
-    /// Whether no node can go back to a release that knows nothing of what outlasts a replica.
+    /// Whether the cluster is at format level 4, so that no node can roll back to a release that is unaware of
+    /// resources that outlast a replica.
     #[doc(hidden)]
     pub has_level_4: bool,
     #[doc(hidden)]
@@ -54,25 +56,25 @@ pub trait ContainerHandle: Send + Sync {
     /// Whether the replica is the workload's original, or may turn out to be.
     fn is_original(&self) -> bool;
 
-    /// Why the engine has not started the replica yet, while that start is being tried again.
+    /// Why the engine has not started the replica yet, while the start is being retried.
     fn delay(&self) -> Option<String>;
 
-    /// Its containers as the engine sees them now; none until all of them have been started.
+    /// Queries the engine for the replica's containers. Empty until all of them have been started.
     fn inspect(&self) -> EngineFuture<Vec<Container>>;
 
     /// Connects to a port of the service that has the workload's port. It never waits for the engine.
     fn connect(&self, port: u16) -> Pending<TcpStream>;
 
-    /// The same for any service, where an empty name stands for that one. With `avoids_loopback`, the connection comes
-    /// from another address than 127.0.0.1. While a service has containers of two versions, a check reaches only those
-    /// of the replica's own.
+    /// Connects to a port of any service. An empty name means the main service. With `avoids_loopback`, the source
+    /// address is not 127.0.0.1. While a service has containers of two versions, a check reaches only the containers of
+    /// the replica's own version.
     #[doc(hidden)]
     fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool, is_check: bool) -> Pending<TcpStream>;
 
-    /// Runs a command in the container of a service, by default of the one that has the workload's port.
+    /// Runs a command in a service's container. The default is the service that has the workload's port.
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput>;
 
-    /// Runs the command of a health check there, in a container of the replica's own version.
+    /// Runs a health check command in a container of the replica's own version.
     #[doc(hidden)]
     fn exec_check(&self, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
         self.exec(None, command, timeout)
@@ -81,24 +83,24 @@ pub trait ContainerHandle: Send + Sync {
     /// Changes the links of the running containers (AV-17).
     fn set_links(&self, links: ReplicaLinks);
 
-    /// Tells a replica that was found which program it runs, and so which service has the port.
+    /// Tells a rediscovered replica which program it runs, and therefore which service has the port.
     fn set_program(&self, program: &ProgramSpec);
 
-    /// Whether the engine has been asked to start the containers, and that start has not ended. No other process of
-    /// the node could finish it.
+    /// Whether the engine is still in the middle of starting the containers. No other worker could finish that start.
     fn is_launching(&self) -> bool {
         false
     }
 
-    /// Its containers as the engine last described them; none until all of them have been started.
+    /// The containers as the engine last described them. Empty until all of them have been started.
     fn last_seen(&self) -> Vec<Container> {
         Vec::new()
     }
 
-    /// Tells a replica that was found what the node's last worker has seen, so that it is reached without the engine.
+    /// Gives a rediscovered replica the containers that the previous worker saw, so that it is reachable without the
+    /// engine.
     fn set_last_seen(&self, _containers: Vec<Container>) {}
 
-    /// Its services, if they restart alone. Those of a keeper of an earlier release do not.
+    /// The replica's services, if they restart individually. They do not under a keeper from an earlier release.
     #[doc(hidden)]
     fn project(&self) -> Option<&dyn ProjectHandle> {
         None
@@ -107,7 +109,7 @@ pub trait ContainerHandle: Send + Sync {
     #[doc(hidden)]
     fn set_timing(&self, _timing: Timing) {}
 
-    /// It never completes for a replica without such services.
+    /// Never completes for a replica without individually restarting services.
     #[doc(hidden)]
     fn news(&self) -> NewsFuture {
         Box::pin(std::future::pending())

@@ -8,10 +8,10 @@ use std::{
     pin::Pin,
 };
 
-/// Work of the port. It is cancelled by dropping it.
+/// An operation in progress. Dropping it cancels the operation.
 pub type DnsFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A host's part in DNS, as its own configuration says.
+/// A host's DNS integration, as set in its own configuration.
 pub trait DnsHost: Send + Sync + fmt::Debug + 'static {
     fn has_ingress(&self) -> bool;
 
@@ -19,9 +19,9 @@ pub trait DnsHost: Send + Sync + fmt::Debug + 'static {
 
     fn has_responder(&self) -> bool;
 
-    /// Where clients reach the ingress. There are none if that cannot be found out now.
+    /// The addresses at which clients reach the ingress. Empty if they cannot be determined right now.
     fn find_addresses(&self) -> DnsFuture<BTreeSet<SocketAddr>>;
 
-    /// Gives the command the addresses of a name. Nothing happens before the future is polled.
+    /// Runs the command with a name and its addresses. Nothing happens until the future is polled.
     fn run_command(&self, name: &str, addresses: &BTreeSet<IpAddr>) -> DnsFuture<Result<(), String>>;
 }

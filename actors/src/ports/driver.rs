@@ -1,4 +1,5 @@
-//! What the driver of containers offers beyond any runner of replicas: images, originals, and the inside of a replica.
+//! Re-exports the container driver's additions to the replica runner: images, originals, and access to a replica's
+//! containers.
 
 pub use super::{
     containers::{ContainerHandle, ContainerSetup, Preparation},

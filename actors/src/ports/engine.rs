@@ -1,4 +1,4 @@
-//! The port to a host's container engine. Nothing that an engine says proves that a replica has stopped: only the
+//! The port for a host's container engine. No response from an engine proves that a replica has stopped. Only the
 //! [`Fence`](super::fence::Fence) does.
 
 use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
@@ -29,39 +29,40 @@ use super::{
 /// A call to the engine. It completes within a bounded time, and nothing is sent until it is polled.
 pub type EngineFuture<T> = Pin<Box<dyn Future<Output = Result<T, EngineError>> + Send>>;
 
-/// Completes when something has happened. It has no deadline.
+/// Completes when an event occurs. It has no timeout.
 pub type WakeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A container engine on this host. Every call that changes something may be repeated.
+/// A container engine on this host. Calls that change something are idempotent.
 pub trait Engine: Send + Sync + fmt::Debug + 'static {
-    /// What the engine is now. It may have been upgraded since the last call.
+    /// Queries the engine's current details. It may have been upgraded since the last call.
     fn info(&self) -> EngineFuture<EngineInfo>;
 
-    /// The container or project that the query names, with all that is needed to adopt it. It changes nothing.
+    /// Describes the container or project that matches the query, with everything needed to adopt it. Changes nothing.
     fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>>;
 
-    /// The running containers that no node has created, apart from the one-offs of Compose.
+    /// Lists the running containers that no node created, excluding Compose one-offs.
     #[doc(hidden)]
     fn list_running(&self) -> EngineFuture<Vec<RunningContainer>> {
         Box::pin(std::future::ready(Err(EngineError::refused("this engine does not list its containers"))))
     }
 
-    /// A text that identifies the engine's image of this name, and is equal on all hosts. No registry is asked.
+    /// Returns an identifier for the engine's image with this name that is the same on all hosts. No registry is
+    /// contacted.
     fn find_image(&self, reference: String) -> EngineFuture<Option<String>>;
 
-    /// Pins the image with this id, or else the one of this name. It is pulled if the engine lacks it.
+    /// Pins the image with this ID, or else with this name. The image is pulled if the engine does not have it.
     fn pin(&self, reference: String, id: Option<String>) -> EngineFuture<PinnedImage>;
 
-    /// Does something with this host's volumes, files or images for a command.
+    /// Runs a task on this host's volumes, files or images on behalf of a command.
     #[doc(hidden)]
     fn storage(&self, _task: StorageTask) -> EngineFuture<serde_json::Value> {
         Box::pin(std::future::ready(Err(EngineError::refused("this engine has no volumes"))))
     }
 
-    /// Answers another host that asks for one of these images.
+    /// Serves another host's request for one of the `allowed` images.
     fn serve_images(&self, stream: Box<dyn PeerStream>, allowed: Vec<PinnedImage>) -> WakeFuture;
 
-    /// Takes an image from a command, which is not trusted. The image gets no name but one that holds its digest.
+    /// Receives an image from an untrusted client. The image's only name is one that contains its digest.
     #[doc(hidden)]
     fn receive_image(&self, _client: Box<dyn PeerStream>, _image: PinnedImage) -> WakeFuture {
         Box::pin(std::future::ready(()))
@@ -76,8 +77,8 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Gets the images that the engine lacks, and tries whether it would create the containers. This is cheap when
-    /// nothing is lacking. Without peers nothing is pulled, and an image that is not there is missing.
+    /// Fetches missing images, and does a dry run of creating the containers. This is cheap if nothing is missing.
+    /// Without peers, nothing is pulled and an absent image is reported as missing.
     fn prepare(&self, plan: Arc<ContainerPlan>, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()>;
 
     /// Creates those containers of a replica that do not exist yet. Each mounts the gate, and has no restart policy.
@@ -86,8 +87,8 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Starts those containers of a replica that have never been started.
     fn start(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()>;
 
-    /// Creates and starts a container for one command, and returns its id. This call is not repeated. The container is
-    /// removed as the replica of the epoch [`OneOffContainer::name`].
+    /// Creates and starts a container for one command, and returns its ID. This call is never retried. The container is
+    /// removed like a replica with the epoch [`OneOffContainer::name`].
     #[doc(hidden)]
     fn start_one_off(
         &self,
@@ -100,8 +101,8 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// The selected containers that exist.
     fn inspect(&self, selection: Selection) -> EngineFuture<Vec<Container>>;
 
-    /// Completes when a container may have started, stopped or changed its health since this was called, and when the
-    /// engine comes or goes.
+    /// Completes when a container may have started, stopped or changed its health since this call, or when the engine
+    /// starts or stops.
     fn changed(&self) -> WakeFuture;
 
     /// The replicas of this node that have containers or networks on the engine, in whatever state.
@@ -110,16 +111,16 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Removes the containers and networks that were created for a replica. An original is never among them.
     fn remove(&self, replica: ReplicaId) -> EngineFuture<()>;
 
-    /// Sets a container's restart policy, as `docker update --restart` names it, without touching its process.
+    /// Sets a container's restart policy, in the syntax of `docker update --restart`, without affecting its process.
     fn set_restart_policy(&self, container: String, policy: String) -> EngineFuture<()>;
 
-    /// Starts a container that Postroad has not created.
+    /// Starts a container that Postroad did not create.
     fn start_original(&self, container: String) -> EngineFuture<()>;
 
-    /// Stops a container that Postroad has not created, and keeps it.
+    /// Stops a container that Postroad did not create, without removing it.
     fn stop(&self, container: String) -> EngineFuture<()>;
 
-    /// Runs a command in a running container. At the timeout the command is killed, and has no exit code.
+    /// Runs a command in a running container. On timeout, the command is killed and has no exit code.
     fn exec(&self, container: String, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput>;
 
     /// Starts a command in a running container, with its streams.
@@ -128,17 +129,17 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Box::pin(std::future::ready(Err(EngineError::refused("this engine has no streams of commands"))))
     }
 
-    /// Copies what a container writes to the workload's output, until the container has stopped and all is copied. It
-    /// goes on where an earlier run of the node has left off.
+    /// Copies a container's output to the workload's output until the container has stopped and everything is copied.
+    /// Resumes where an earlier run of the node left off.
     fn record_output(&self, workload: Name, container: Container) -> WakeFuture;
 
-    /// What was recorded for a workload after a position, or the newest part of it.
+    /// Reads a workload's recorded output after a position, or the newest part.
     fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture;
 
     /// The sockets of a replica. It may be used before the replica has containers.
     fn network(&self, replica: &ReplicaId) -> Arc<dyn ReplicaNetwork>;
 
-    /// The calls for single services. Without them a project starts, fails and is replaced as a whole.
+    /// The per-service API. Without it, a project starts, fails and is replaced as a whole.
     #[doc(hidden)]
     fn projects(&self) -> Option<Arc<dyn ProjectEngine>> {
         None
@@ -147,17 +148,18 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
 
 /// Sockets inside the network namespaces of a replica's containers. No call waits for the engine.
 pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
-    /// Containers are about to start in the gate's cgroup. Listeners must be there before their programs run.
+    /// Announces that containers are about to start in the gate's cgroup. Listeners must exist before their programs
+    /// run.
     fn expect(&self, gate: &Gate);
 
-    /// These containers run now. It is called again after every look at them.
+    /// Reports the currently running containers. Called again after every inspection.
     fn enter(&self, containers: &[Container]);
 
     /// Connects to a port inside a service's container. The caller bounds the wait.
     fn connect(&self, service: &str, port: u16) -> Pending<TcpStream>;
 
-    /// The same among the containers that `is_chosen` takes by their service and their id. With `avoids_loopback`, the
-    /// connection comes from another address than 127.0.0.1.
+    /// Like `connect`, but only to containers that `is_chosen` accepts by service and ID. With `avoids_loopback`, the
+    /// source address is not 127.0.0.1.
     #[doc(hidden)]
     fn connect_among(
         &self,
@@ -169,43 +171,43 @@ pub trait ReplicaNetwork: Send + Sync + fmt::Debug {
         self.connect(service, port)
     }
 
-    /// The TCP ports on which a container listens, without those that the kernel has chosen.
+    /// The TCP ports on which a container listens, excluding ephemeral ports.
     #[doc(hidden)]
     fn listening_ports(&self, _container: &Container) -> BTreeSet<u16> {
         BTreeSet::new()
     }
 
-    /// Tells the containers of a project where its services are. Returns the ids of those that were to reload,
-    /// and have no proxy that could. It fails if a proxy has not taken the change over.
+    /// Tells a project's containers the addresses of its services. Returns the IDs of the containers that should have
+    /// reloaded but have no proxy that can. Fails if a proxy did not apply the change.
     #[doc(hidden)]
     fn announce(&self, _announcement: Announcement) -> EngineFuture<BTreeSet<String>> {
         Box::pin(std::future::ready(Ok(BTreeSet::new())))
     }
 
-    /// The links that the containers reach by name from now on, whether they run already or not.
+    /// Sets the links that the containers reach by name, whether or not they are already running.
     fn set_links(&self, links: ReplicaLinks);
 
-    /// The replica has stopped, so nothing may keep its namespaces alive.
+    /// Releases the replica's namespaces after it has stopped.
     fn close(&self);
 }
 
-/// Why a call to the engine has failed.
+/// An error from the engine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EngineError {
     pub kind: EngineErrorKind,
-    /// What happened and, where that is known, what to do. It holds no secret.
+    /// What happened and, if known, what to do. Never contains a secret.
     pub message: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EngineErrorKind {
-    /// The request was not sent, or something that it needs is away for now.
+    /// The request was not sent, or something that it needs is temporarily unavailable.
     Unavailable,
-    /// No answer has come. The engine may have carried out the request, or may still do so.
+    /// The engine did not respond. It may have executed the request, or may still do so.
     Unanswered,
     /// The engine has no such container or image.
     Missing,
-    /// The request is wrong, or the engine has refused it.
+    /// The request is invalid, or the engine rejected it.
     Refused,
 }
 
@@ -222,7 +224,7 @@ impl EngineError {
         Self::new(EngineErrorKind::Unavailable, message)
     }
 
-    /// Whether the error says nothing about the workload, so that it delays an operation and fails no replica.
+    /// Whether the error is unrelated to the workload. Such an error delays an operation but does not fail a replica.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         matches!(self.kind, EngineErrorKind::Unavailable | EngineErrorKind::Unanswered)
@@ -241,14 +243,14 @@ impl std::error::Error for EngineError {}
 pub struct EngineInfo {
     /// The product and its version, such as `Docker 28.5.2`.
     pub version: String,
-    /// As images name it, such as `linux/amd64`.
+    /// The platform in image notation, such as `linux/amd64`.
     pub platform: String,
     pub cgroup_driver: CgroupDriver,
     /// Podman 4 cannot change a restart policy, and runs health checks only under systemd.
     pub is_podman: bool,
 }
 
-/// Who makes the engine's cgroups.
+/// What manages the engine's cgroups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CgroupDriver {
     #[default]
@@ -256,7 +258,7 @@ pub enum CgroupDriver {
     Systemd,
 }
 
-/// A replica among those of one node.
+/// Identifies a replica on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicaId {
     pub workload: Name,
@@ -264,7 +266,7 @@ pub struct ReplicaId {
 }
 
 impl ReplicaId {
-    /// Stands for what a project keeps on a host from one replica to the next. No replica has this epoch.
+    /// The ID for the resources that a project keeps on a host across replicas. No replica has this epoch.
     #[doc(hidden)]
     #[must_use]
     pub const fn lasting(workload: Name) -> Self {
@@ -278,7 +280,7 @@ impl ReplicaId {
     }
 }
 
-/// What the containers of a replica are made from, whatever its epoch.
+/// The inputs for creating a replica's containers, independent of its epoch.
 #[derive(Clone, Debug)]
 pub struct ContainerPlan {
     pub workload: Name,
@@ -288,13 +290,13 @@ pub struct ContainerPlan {
     pub secrets: Vec<ReplicaSecret>,
     /// The names under which the containers reach links, with their addresses.
     pub hosts: Vec<(Name, std::net::IpAddr)>,
-    /// The same for the links that have an alias.
+    /// Like `hosts`, for the links that have an alias.
     #[doc(hidden)]
     pub aliases: Vec<(String, std::net::IpAddr)>,
     /// The decrypted definitions of everything that this host prepares, whose fixed subnets must stay free.
     #[doc(hidden)]
     pub neighbors: Vec<Definition>,
-    /// Whether the containers take the place of an original on its own host, and so publish its ports.
+    /// Whether the containers replace an original on its own host, and therefore publish its ports.
     pub has_original: bool,
     /// The workload's original, if that is on this host. The clones of a project join its networks.
     #[doc(hidden)]
@@ -303,17 +305,17 @@ pub struct ContainerPlan {
     pub data: DataSetup,
 }
 
-/// What changes for containers whose data may move.
+/// The settings for containers whose data may move between hosts.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct DataSetup {
-    /// Whether another host owns the data, so that this one has a copy at most.
+    /// Whether another host owns the data, so that this host has at most a copy.
     pub is_standby: bool,
-    /// The workload's original, on whichever host.
+    /// The workload's original, on any host.
     pub original: Option<Original>,
 }
 
-/// Where the fence wants the containers of a replica. They cannot start once it has closed the gate.
+/// The location that the fence assigns to a replica's containers. They cannot start once the fence has closed the gate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
     /// The directory that every container mounts. It holds the files of the replica's secrets.
@@ -324,13 +326,13 @@ pub struct Gate {
     pub cgroup: String,
 }
 
-/// A container for one command, which has the settings of a service and none of its ports and names.
+/// A container for one command. It has a service's settings, but none of its ports or names.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct OneOffContainer {
     /// An epoch that no replica has.
     pub name: Epoch,
-    /// What its command finds in `POSTROAD_EPOCH`.
+    /// The value of `POSTROAD_EPOCH` for the command.
     pub epoch: Epoch,
     pub gate: Gate,
     /// The containers of the running project, whose networks it joins.
@@ -338,16 +340,16 @@ pub struct OneOffContainer {
     pub request: CommandRequest,
 }
 
-/// Which containers are meant.
+/// A container filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection {
-    /// Those that this node has created for a replica.
+    /// The containers that this node created for a replica.
     Replica(ReplicaId),
-    /// Those with these full ids.
+    /// The containers with these full IDs.
     Ids(Vec<String>),
-    /// The running ones that have this name.
+    /// The running containers with this name.
     Named(String),
-    /// The running ones of this Compose project.
+    /// The running containers of this Compose project.
     Project(String),
 }
 
@@ -360,31 +362,31 @@ pub struct Container {
     /// Its Compose service; empty outside a project.
     pub service: String,
     pub state: ContainerState,
-    /// Whether it is meant to exit while the others go on.
+    /// Whether it is expected to exit while the other containers keep running.
     pub is_one_off: bool,
-    /// As `docker update --restart` names it.
+    /// The policy in the syntax of `docker update --restart`.
     pub restart_policy: String,
-    /// A name or a number, as its image or definition has it. The default is SIGTERM.
+    /// A signal name or number, from its image or definition. The default is SIGTERM.
     pub stop_signal: Option<String>,
-    /// The verdict of its own health check, if it has one.
+    /// The result of its own health check, if it has one.
     #[serde(skip)]
     pub health: Option<ContainerHealth>,
-    /// The file of the host that it sees as `/etc/hosts`; empty if it has none.
+    /// The host file that is mounted as its `/etc/hosts`. Empty if there is none.
     pub hosts_path: String,
-    /// The digest of its service's settings, if Postroad has created it for a project.
+    /// The digest of its service's settings, if Postroad created it for a project.
     #[doc(hidden)]
     pub settings: String,
-    /// What Compose has noted on it of its `depends_on`.
+    /// Its `depends_on` entries, as Compose recorded them on the container.
     #[doc(hidden)]
     #[serde(skip)]
     pub needs: Vec<Need>,
-    /// When it was last started, in the engine's words. That tells its runs apart.
+    /// Its last start time, as the engine formats it. This distinguishes its runs.
     #[doc(hidden)]
     pub run: String,
     /// The cgroup parent of its gate, if it outlasts its replica.
     #[doc(hidden)]
     pub lasting_gate: String,
-    /// The name that Compose would give it, if Postroad has created it with Compose's labels.
+    /// The name that Compose would give it, if Postroad created it with Compose's labels.
     #[doc(hidden)]
     pub wanted_name: String,
     /// Its Compose project, and its number among the containers of its service.
@@ -403,14 +405,14 @@ pub enum ContainerState {
     #[default]
     Created,
     Running {
-        /// Its first process, as the host numbers it.
+        /// The host PID of its first process.
         pid: u32,
     },
     Exited {
         status: i32,
         is_out_of_memory: bool,
     },
-    /// The engine's word for any other state. Such a container counts as possibly running.
+    /// Any other state, by the engine's name for it. Such a container is treated as possibly running.
     Other(String),
 }
 
@@ -424,28 +426,28 @@ impl Container {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerHealth {
-    /// Nothing while the container is still starting.
+    /// `None` while the container is still starting.
     pub is_healthy: Option<bool>,
-    /// What the last check has written.
+    /// The output of the last check.
     pub output: String,
-    /// How long ago the last check has ended, or else the container has started.
+    /// The time since the last check finished, or since the container started if there was no check.
     pub age: Duration,
-    /// The age up to which the engine can be expected to have checked again.
+    /// The age by which the engine should have run another check.
     pub age_max: Duration,
 }
 
-/// What a command in a container has done.
+/// The result of a command in a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecOutput {
-    /// Nothing if it was killed at its timeout.
+    /// `None` if the command was killed on timeout.
     pub exit_code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
-    /// Whether it wrote more than was kept.
+    /// Whether the output was truncated.
     pub is_cut: bool,
 }
 
-/// The beginning of what a command has written, for an answer that comes at its end.
+/// Buffers the start of a command's output, for a response that is sent when the command exits.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct KeptOutput {
@@ -455,7 +457,7 @@ pub struct KeptOutput {
 }
 
 impl KeptOutput {
-    /// How much of each output is kept. Both travel to the operator in one message, as JSON.
+    /// The limit for each output stream. Both are sent to the operator in one JSON message.
     const BYTES_MAX: usize = 64 << 10;
 
     pub fn add(&mut self, is_error: bool, bytes: &[u8]) {

@@ -1,5 +1,5 @@
-//! The port to the keepers of containers. A keeper talks only to the kernel, so it stops a replica by its deadline and
-//! proves it gone while the engine hangs, and whether or not this node still runs.
+//! The port for container fencing. A keeper (a watchdog process) talks only to the kernel. It therefore stops a replica
+//! by its deadline and proves that it is gone, even if the engine hangs or this node is no longer running.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,24 +24,24 @@ use super::{
     replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaEnd, ReplicaSecret},
 };
 
-/// Gives each replica that consists of containers a keeper.
+/// Starts a keeper for each container replica.
 pub trait Fence: Send + Sync + fmt::Debug + 'static {
-    /// Why this host cannot fence containers, with a next step; nothing if it can.
+    /// Why this host cannot fence containers, with a next step. `None` if it can.
     fn obstacle(&self) -> Option<String>;
 
-    /// Starts a keeper, which has recorded the replica and opened its gate when this completes. If that fails, nothing
-    /// is left, and the error is the replica's end.
+    /// Starts a keeper. On success, the keeper has recorded the replica and opened its gate. On failure, nothing is
+    /// left behind, and the error is the replica's exit result.
     fn open(&self, start: FenceStart) -> OpenFuture;
 
-    /// The replicas that an earlier run of the node has left. One whose keeper is dead is killed, and its end tells
-    /// when that is proved. This also renews all seals. It is called once, before any keeper is started.
+    /// Finds the replicas left by an earlier run of the node, and renews all seals. A replica whose keeper is dead is
+    /// killed, and is reported as ended once that is proven. Called once, before any keeper is started.
     fn find(&self) -> FindFencesFuture;
 
-    /// Keeps the engine from starting the original that a keeper has held for this workload, also after a reboot. It
-    /// fails while the engine has not removed the original's cgroups, and succeeds if no original was held.
+    /// Prevents the engine from starting the original that a keeper held for this workload, even after a reboot. Fails
+    /// until the engine has removed the original's cgroups. Succeeds if no original was held.
     fn seal(&self, workload: &Name) -> OutcomeFuture;
 
-    /// The same for one container of the original. Success proves that the container has ended.
+    /// Like `seal`, for one container of the original. Success proves that the container has exited.
     #[doc(hidden)]
     fn seal_container(&self, workload: &Name, _container: &str) -> OutcomeFuture {
         self.seal(workload)
@@ -56,7 +56,7 @@ pub trait Fence: Send + Sync + fmt::Debug + 'static {
     /// Removes the seal, if there is one, and forgets the original.
     fn unseal(&self, workload: &Name) -> OutcomeFuture;
 
-    /// The workloads whose originals were held and not forgotten since.
+    /// The workloads whose originals were held and have not been unsealed since.
     fn originals(&self) -> Vec<Name>;
 }
 
@@ -64,17 +64,17 @@ pub type OpenFuture = Pin<Box<dyn Future<Output = Result<Arc<dyn FenceHandle>, R
 
 pub type FindFencesFuture = Pin<Box<dyn Future<Output = Result<Vec<FoundFence>, String>> + Send>>;
 
-/// A replica that is to get a keeper.
+/// The parameters for starting a keeper.
 #[derive(Clone, Debug)]
 pub struct FenceStart {
     pub replica: ReplicaId,
     pub deadline: Deadline,
-    /// Whether the kernel is to kill the containers when their keeper dies.
+    /// Whether the kernel should kill the containers when their keeper dies.
     pub is_tied: bool,
     pub subject: FenceSubject,
 }
 
-/// What a keeper holds.
+/// What a keeper supervises.
 #[derive(Clone, Debug)]
 pub enum FenceSubject {
     /// Containers that will be created behind a gate, in one cgroup.
@@ -82,29 +82,31 @@ pub enum FenceSubject {
         cgroup_driver: CgroupDriver,
         /// The limits of all containers together.
         limits: Limits,
-        /// Those that are files go into the gate.
+        /// Secrets that are files are written to the gate directory.
         secrets: Vec<ReplicaSecret>,
     },
-    /// Containers that run already, each in its own cgroup. The keeper holds all of them, or fails and harms none.
+    /// Containers that are already running, each in its own cgroup. The keeper either takes over all of them, or fails
+    /// without affecting any.
     Original(Vec<FirstProcess>),
-    /// The services of a project: both of the above, as far as it has them. No exit of a container ends the replica.
+    /// The services of a project, which may include both gated containers and originals. A container exit does not end
+    /// the replica.
     #[doc(hidden)]
     Project {
         cgroup_driver: CgroupDriver,
         limits: Limits,
         secrets: Vec<ReplicaSecret>,
         originals: Vec<FirstProcess>,
-        /// What the keeper is to tell each later run of the node.
+        /// The state that the keeper passes on to later runs of the node.
         held: HeldProject,
     },
 }
 
-/// What the keeper of a project knows. Fields are only added, each with a default.
+/// The state that a project's keeper holds. Fields may only be added, and each needs a default.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct HeldProject {
-    /// Stands for the limits, the tie and the secrets with which the keeper was started.
+    /// Identifies the limits, the tie and the secrets with which the keeper was started.
     pub terms: String,
     /// The ids of the adopted containers. The keeper also holds the cgroups of those that have stopped.
     pub originals: Vec<String>,
@@ -113,20 +115,20 @@ pub struct HeldProject {
     /// The ids of the containers whose first processes run.
     pub running: Vec<String>,
     pub is_stopping: bool,
-    /// Not empty if the containers outlast the replica. The keepers with the same text have the same gate and cgroup,
-    /// one after another.
+    /// Non-empty if the containers outlast the replica. Successive keepers with the same value use the same gate and
+    /// cgroup.
     pub lasting: String,
     /// Whether the networks belong to the project, and not to the replica.
     pub has_project_networks: bool,
 }
 
-/// The place of a container in a planned stop.
+/// A container's position in the order of a planned stop.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct StopRule {
     pub service: String,
-    /// These services get their stop signals only when it has exited.
+    /// These services get their stop signals only after this container has exited.
     pub needs: BTreeSet<String>,
     /// How long after its stop signal it is killed.
     pub grace: Option<Duration>,
@@ -135,12 +137,12 @@ pub struct StopRule {
 /// The first process of a running container.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FirstProcess {
-    /// The container's full id. The keeper refuses a process whose cgroup does not name it.
+    /// The container's full ID. The keeper rejects a process whose cgroup does not contain this ID.
     pub container: String,
     pub pid: u32,
     /// A name with or without `SIG`, or a number. The default is SIGTERM.
     pub stop_signal: Option<String>,
-    /// Whether the replica goes on when this process exits. The exit of any other ends the replica.
+    /// Whether the replica keeps running when this process exits. The exit of any other process ends the replica.
     pub is_one_off: bool,
 }
 
@@ -157,20 +159,20 @@ pub struct FoundFence {
 
 /// A keeper. It closes the gate before it sends any stop signal.
 pub trait FenceHandle: Send + Sync + fmt::Debug {
-    /// Nothing for an original.
+    /// The gate, or `None` for an original.
     fn gate(&self) -> Option<Gate>;
 
-    /// Has the keeper watch, signal and tie a container that has started behind the gate. Holding it again changes
-    /// nothing. It fails if the process has exited, or is outside the replica's cgroup.
+    /// Tells the keeper to watch, signal and tie a container that started behind the gate. This is idempotent. Fails if
+    /// the process has exited or is outside the replica's cgroup.
     fn hold(&self, process: FirstProcess) -> OutcomeFuture;
 
-    /// The same for a container of a project. Holding it again changes only its rule.
+    /// Like `hold`, for a container of a project. Calling it again changes only the rule.
     #[doc(hidden)]
     fn hold_service(&self, process: FirstProcess, _rule: StopRule) -> OutcomeFuture {
         self.hold(process)
     }
 
-    /// Nothing unless it was started for a [`FenceSubject::Project`].
+    /// Returns `None` unless the keeper was started for a [`FenceSubject::Project`].
     #[doc(hidden)]
     fn project(&self) -> Option<HeldProject> {
         None
@@ -182,14 +184,14 @@ pub trait FenceHandle: Send + Sync + fmt::Debug {
         Box::pin(std::future::pending())
     }
 
-    /// Records that all containers have been started and held. An original is started from the beginning.
+    /// Records that all containers have been started and held. An original always counts as started.
     fn started(&self) -> OutcomeFuture;
 
-    /// Tells the keeper something, without waiting. Whatever it hears, it stops the replica by its deadline. A keeper
-    /// that holds no process yet has nobody to ask, and kills at once.
+    /// Sends the keeper an order without waiting. Regardless of orders, it stops the replica by its deadline. A keeper
+    /// that holds no process yet has nothing to signal, and kills immediately.
     fn order(&self, order: Order);
 
-    /// The keeper's latest answer to [`Order::Shorten`]. A keeper of an earlier release gives none.
+    /// The keeper's latest response to [`Order::Shorten`]. Keepers from earlier releases do not respond.
     #[doc(hidden)]
     fn shortened(&self) -> Option<Shortened> {
         None
@@ -198,24 +200,24 @@ pub trait FenceHandle: Send + Sync + fmt::Debug {
     /// Sends a signal to the first process of this container.
     fn signal(&self, container: String, signal: ProcessSignal) -> OutcomeFuture;
 
-    /// Has the keeper of an original untie it and exit, while the containers run on. The replica then ends without a
-    /// failure. This fails once a stop has begun, and while a clone runs.
+    /// Tells an original's keeper to untie it and exit, leaving the containers running. The replica then ends without a
+    /// failure. Fails once a stop has started, and while a clone is running.
     fn detach(&self) -> OutcomeFuture;
 
-    /// Has the keeper freeze every process, and completes when they are frozen. The keeper thaws them after `at_most`,
-    /// and before any stop.
+    /// Tells the keeper to freeze every process, and completes when they are frozen. The keeper thaws them after
+    /// `at_most`, and before any stop.
     #[doc(hidden)]
     fn freeze(&self, _at_most: Duration) -> OutcomeFuture {
         Box::pin(std::future::ready(Err("the replica cannot be frozen".to_owned())))
     }
 
-    /// Thaws them, and says for how long they were frozen. It fails unless the freeze was unbroken.
+    /// Thaws the processes and returns how long they were frozen. Fails if the freeze was interrupted.
     #[doc(hidden)]
     fn thaw(&self) -> super::data::Pending<Result<Duration, String>> {
         Box::pin(std::future::ready(Err("the replica was not frozen".to_owned())))
     }
 
-    /// What this host cannot promise of the replica, as a sentence; nothing where it is as strict as can be.
+    /// Describes the guarantees that this host cannot give for the replica. `None` if fencing is fully enforced.
     fn gap(&self) -> Option<String>;
 
     /// Fails if connections to this port of the host's 127.0.0.1 reach a program outside the replica's cgroups.
@@ -223,7 +225,7 @@ pub trait FenceHandle: Send + Sync + fmt::Debug {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// What the replica's cgroups have used.
+    /// The resource usage of the replica's cgroups.
     fn usage(&self) -> HostUsage;
 
     /// Completes when the gate is closed and the cgroups are empty.

@@ -1,48 +1,48 @@
-//! The handover port: what a worker that leaves passes on to the next worker of the same node.
+//! The port through which an exiting worker passes connections to the node's next worker.
 //!
-//! A *parcel* is some open connections with the bytes that describe them. Whoever keeps parcels between two workers
-//! does not read them. A connection that no worker takes is reset.
+//! A *parcel* is a set of open connections and the bytes that describe them. Parcels are opaque to whatever holds them
+//! between two workers. A connection that no worker picks up is reset.
 
 use std::{fmt, io};
 
 use postroad_cluster::update::view::Restarts;
 use postroad_transport::network::TcpStream;
 
-/// Connections, with all that the next worker must know to go on with them.
+/// Connections, with the state that the next worker needs to resume them.
 #[derive(Debug, Default)]
 pub struct Parcel {
     /// The next worker may be of an earlier or a later release, so these bytes carry their own version. They may be
     /// several megabytes.
     pub bytes: Vec<u8>,
-    /// In the order in which the next worker gets them. There may be none.
+    /// The connections, in the order in which the next worker receives them. May be empty.
     pub connections: Vec<TcpStream>,
 }
 
 /// Keeps parcels while a node has no worker.
 pub trait Handover: Send + Sync + fmt::Debug + 'static {
-    /// Leaves parcels for the next worker, and returns once they are safe from the end of this one. Nothing may read or
-    /// write their connections afterwards.
+    /// Deposits parcels for the next worker, and returns once they will survive this worker's exit. Nothing may read or
+    /// write their connections afterward.
     ///
     /// # Errors
-    /// Why not all of them were kept. The connections of the others are reset.
+    /// Fails if some parcels were not stored. Their connections are reset.
     fn deposit(&self, kind: &str, parcels: Vec<Parcel>) -> io::Result<()>;
 
-    /// The parcels of a kind that the last worker has left, in their order, and only once. Their connections belong to
-    /// the runtime for flows, whichever runtime calls this.
+    /// Takes the parcels of this kind that the previous worker left, in order. A second call returns nothing. The
+    /// connections are registered with the flow runtime, regardless of which runtime calls this.
     fn take(&self, kind: &str) -> Vec<Parcel>;
 
-    /// Whether a reload has started this worker, and neither the start of the service nor the end of another worker.
+    /// Whether this worker was started by a reload, as opposed to a service start or the exit of another worker.
     fn is_successor(&self) -> bool {
         false
     }
 
-    /// The workers that have lately ended without a handover.
+    /// The workers that recently exited without a handover.
     fn restarts(&self) -> Option<Restarts> {
         None
     }
 }
 
-/// The port of a node that no other worker follows.
+/// The handover port for a node that will have no next worker.
 #[derive(Clone, Copy, Debug)]
 pub struct NoSuccessor;
 
@@ -56,21 +56,21 @@ impl Handover for NoSuccessor {
     }
 }
 
-/// What becomes of connections that are not ready for a handover in time.
+/// What to do with connections that are not ready for a handover in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stragglers {
-    /// The handover does not take place, and every connection goes on.
+    /// Abort the handover and keep every connection.
     Defer,
-    /// They are reset.
+    /// Reset those connections.
     Reset,
 }
 
-/// What a handover does to a node's connections.
+/// The effect of a handover on a node's connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Detached {
-    /// How many the next worker gets.
+    /// The number of connections passed to the next worker.
     pub kept: u64,
-    /// How many end with this worker.
+    /// The number of connections that close with this worker.
     pub reset: u64,
 }
 
@@ -81,12 +81,12 @@ impl std::ops::AddAssign for Detached {
     }
 }
 
-/// Why a handover does not take place now, as a sentence for people.
+/// The human-readable reason why a handover cannot happen now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deferred(pub String);
 
 impl Deferred {
-    /// How the reason begins when the disk is full. The command line chooses its hint by it.
+    /// The prefix of the reason when the disk is full. The CLI matches on it to choose its hint.
     #[doc(hidden)]
     pub const FULL_DISK: &str = "no new worker can start on a full disk";
 }

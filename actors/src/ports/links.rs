@@ -1,4 +1,4 @@
-//! The connections that a node offers to the drivers of replicas: links by name, and streams to other hosts for images.
+//! The connectivity that a node provides to replica drivers: links by name, and streams to other hosts for images.
 
 use std::{collections::BTreeMap, fmt, future::Future, net::IpAddr, pin::Pin, sync::Arc};
 
@@ -18,7 +18,7 @@ pub struct ReplicaLinks {
     /// The port of each link inside a container. Its address follows from its name there, as in
     /// [`postroad_cluster::workload::links::address`].
     pub ports: BTreeMap<Name, u16>,
-    /// The names that some links have inside a container, in place of their own.
+    /// The alternative names that some links have inside a container.
     pub aliases: BTreeMap<Name, String>,
     /// Absent until the node has started.
     pub gateway: Option<Arc<dyn LinkGateway>>,
@@ -44,7 +44,7 @@ impl ReplicaLinks {
     }
 }
 
-/// Takes the connections that the containers of one workload make to its links.
+/// Handles the connections that a workload's containers open to its links.
 pub trait LinkGateway: Send + Sync + fmt::Debug + 'static {
     /// The runtime on which listeners and their connections run.
     fn runtime(&self) -> Handle;
@@ -54,7 +54,7 @@ pub trait LinkGateway: Send + Sync + fmt::Debug + 'static {
         Box::pin(async move { listener.accept().await })
     }
 
-    /// Hands a connection over to a link, or resets it. The listener accepts the next one when this has completed.
+    /// Forwards a connection over a link, or resets it. The listener accepts the next connection when this completes.
     fn carry(&self, link: &Name, tcp: TcpStream) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
     /// Reports why a container cannot reach one of the links, or that all containers can.
@@ -69,9 +69,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
 
 /// The other hosts that this host may ask for the images of one workload.
 pub trait ImagePeers: Send + Sync + fmt::Debug + 'static {
-    /// Those hosts with their names, reachable ones first. Only a host itself knows whether it has an image.
+    /// Those hosts and their names, reachable hosts first. Only a host itself knows whether it has an image.
     fn sources(&self) -> Vec<(NodeId, Name)>;
 
-    /// Opens a stream to the driver on one of those hosts. It fails within a bounded time, with a sentence.
+    /// Opens a stream to the driver on one of those hosts, or fails with a readable error within a bounded time.
     fn open(&self, source: NodeId) -> Pending<Box<dyn PeerStream>>;
 }

@@ -1,5 +1,5 @@
-//! A one-off: a process or a container that runs one command with the settings of a revision. It has a keeper of its
-//! own, as a replica has, and so a deadline.
+//! Types for one-offs. A one-off is a process or container that runs a single command with a revision's settings. Like
+//! a replica, it has its own keeper, and therefore a deadline.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{
     replica::{ReplicaHandle, ReplicaStart},
 };
 
-/// The epochs below this one name one-offs. The epoch of a replica begins with a log index, which is never 0.
+/// Epochs below this value identify one-offs. A replica's epoch starts with a log index, which is never 0.
 pub const EPOCHS_END: Epoch = Epoch::of_voters(1);
 
 #[must_use]
@@ -21,18 +21,18 @@ pub const fn is_one_off(epoch: Epoch) -> bool {
 
 #[derive(Clone, Debug)]
 pub struct OneOffStart {
-    /// What it is made from. Its epoch only names it.
+    /// The one-off's settings. The epoch in them serves only as its name.
     pub own: ReplicaStart,
-    /// What its command finds in `POSTROAD_EPOCH`: the epoch of the replica beside it, if there is one.
+    /// The value of `POSTROAD_EPOCH` for the command: the epoch of the replica that it runs alongside, if any.
     pub epoch: Epoch,
     /// The containers of that replica, if it is a project.
     pub neighbors: Vec<Container>,
     pub request: CommandRequest,
 }
 
-/// A keeper, in whose fence nothing runs yet.
+/// A one-off whose keeper is running, but whose command has not started yet.
 pub struct OneOff {
-    /// It goes on after the command's end, until it is told to stop. What is left on an engine is removed then.
+    /// The keeper outlives the command until it is told to stop. Any leftovers on the engine are then removed.
     pub keeper: Arc<dyn ReplicaHandle>,
     pub start: CommandFuture<StartedCommand>,
 }

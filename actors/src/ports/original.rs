@@ -1,4 +1,4 @@
-//! What a host says about a container or a Compose project that is to become a workload.
+//! Re-exports the types that describe an existing container or Compose project that is to be adopted as a workload.
 
 #[doc(hidden)]
 pub use postroad_api::types::comparison::Origin;

@@ -1,31 +1,31 @@
-//! What replicas have written, as the ports for replicas and engines return it.
+//! The types in which the replica and engine ports return log output.
 
 use std::{future::Future, pin::Pin};
 
 use postroad_core::time::WallTime;
 
-/// Output that is being read; nothing if no replica has run here, and an error if the system says one.
+/// A read of the output. Yields `None` if no replica has run here, or the error that the system reported.
 pub type OutputFuture = Pin<Box<dyn Future<Output = Result<Option<OutputPart>, String>> + Send>>;
 
-/// A part of what replicas have written.
+/// A chunk of replica output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OutputPart {
-    /// Where it ends.
+    /// The position at which the chunk ends.
     pub position: u64,
     pub lines: Vec<String>,
 }
 
-/// As [`OutputFuture`].
+/// Like [`OutputFuture`], with timestamps.
 #[doc(hidden)]
 pub type TimedOutputFuture = Pin<Box<dyn Future<Output = Result<Option<TimedOutput>, String>> + Send>>;
 
-/// Which part is read.
+/// The chunk to read.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutputPlace {
     Newest,
     After(u64),
-    /// The one that a part names as its `earlier`.
+    /// The chunk that another chunk's `earlier` field refers to.
     Before(String),
 }
 
@@ -35,6 +35,6 @@ pub struct TimedOutput {
     pub part: OutputPart,
     /// When each line was written, where that is known.
     pub times: Vec<Option<WallTime>>,
-    /// Names the part before this one, if there is one.
+    /// The cursor for the previous chunk, if there is one.
     pub earlier: Option<String>,
 }

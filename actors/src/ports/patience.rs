@@ -1,4 +1,5 @@
-//! Lengthens a node's timeouts and retries while it runs late. The extra time that its peers get is called *grace*.
+//! Extends a node's timeouts and retry delays while it is overloaded. The extra time that its peers get is called
+//! *grace*.
 
 use std::{
     sync::{
@@ -26,7 +27,7 @@ pub(crate) struct Patience {
     /// flag saves them the lock while there is none.
     may_be_late: AtomicBool,
     retries: Mutex<Retries>,
-    /// When the log may say next that the node is overloaded.
+    /// The earliest time at which overload may be logged again.
     logs_from: Mutex<MonotonicTime>,
 }
 
@@ -36,12 +37,12 @@ impl Patience {
         Arc::new(Self { clock, lateness, may_be_late, retries, logs_from })
     }
 
-    /// Records how late the answer to a ping was.
+    /// Records how late the response to a ping was.
     pub(crate) fn note(&self, late: Duration) {
         self.change(|lateness, now| lateness.note(now, late));
     }
 
-    /// The same for a ping to the node's own relay.
+    /// Like `note`, for a ping to the node's own relay.
     pub(crate) fn note_own(&self, late: Duration) {
         self.change(|lateness, now| lateness.note_own(now, late));
     }
@@ -54,7 +55,7 @@ impl Patience {
         self.change(|lateness, now| lateness.note_wakeup(now, late));
     }
 
-    /// Gives peers all the grace that there is, in a process that has no pings to judge by.
+    /// Gives peers the maximum grace. This is for a process that has no pings to measure.
     pub(crate) fn assume_late(&self) {
         for _ in 0..LATENESS_PINGS {
             self.note(GRACE_MAX);
@@ -89,7 +90,7 @@ impl Patience {
         (self.grace() * TIMEOUT_GRACE_FACTOR).min(GRACE_MAX)
     }
 
-    /// Plans a retry with this backoff, and returns how long it has to wait.
+    /// Schedules a retry with this backoff, and returns the actual delay.
     pub(crate) fn retry_after(&self, backoff: Duration) -> Duration {
         let grace = self.grace();
         lock(&self.retries).plan(self.clock.now(), backoff, grace)
@@ -108,7 +109,7 @@ impl Patience {
                     due = extended;
                     continue;
                 }
-                // The process did not run, so the answer may be waiting in its socket.
+                // The process was not scheduled, so the response may already be waiting in its socket.
                 let overslept = now.duration_since(due);
                 if overslept >= LATENESS_MIN {
                     this.clock.sleep_until(now.saturating_add(overslept.min(CATCH_UP_MAX))).await;
@@ -142,7 +143,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_timeout_grows_by_the_grace_that_holds_when_it_is_due() {
-        // How late the pings are before the wait and in its middle, and how long it lasts.
+        // The ping delay before and during the wait, and the expected duration of the wait.
         for (before, meanwhile, lasts) in [(0, 0, 1_000), (100, 100, 2_600), (0, 100, 2_600), (100, 0, 1_000)] {
             let (patience, start) = (new_patience(), Instant::now());
             note_pings(&patience, ms(before));

@@ -1,4 +1,4 @@
-//! The port through which servers are probed.
+//! The port for health probes of servers.
 
 use std::{fmt, future::Future, pin::Pin, time::Duration};
 
@@ -7,11 +7,12 @@ use postroad_cluster::health::{
     view::{ProbeError, Target},
 };
 
-/// A running probe. It is cancelled, by dropping it, when it takes too long.
+/// A probe in progress. On timeout, it is canceled by being dropped.
 pub type ProbeFuture = Pin<Box<dyn Future<Output = Result<ProbeSuccess, ProbeError>> + Send>>;
 
 /// Probes servers as their clients would.
 pub trait ServerProbes: Send + Sync + fmt::Debug + 'static {
-    /// Connects to the server once, by its protocol, and says how long each step took. All of it may take `within`.
+    /// Connects to the server once using its protocol, and reports how long each step took. `within` is the total
+    /// timeout.
     fn probe(&self, target: Target, within: Duration) -> ProbeFuture;
 }

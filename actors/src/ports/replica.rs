@@ -1,5 +1,5 @@
-//! The port through which replicas of workloads run on this host. Each has a keeper, a process of its own that stops it
-//! by its deadline, whether or not this node still runs.
+//! The port for running workload replicas on this host. Each replica has a keeper, a watchdog process that stops it by
+//! its deadline even if this node is no longer running.
 
 use std::{
     collections::BTreeSet,
@@ -42,13 +42,13 @@ pub use super::{
 
 /// Runs replicas on this host.
 pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
-    /// Whether this host runs workloads. One that does no longer may still have replicas, which are to stop.
+    /// Whether this host runs workloads. A host that no longer does may still have replicas, which must be stopped.
     fn is_host(&self) -> bool;
 
-    /// Has a keeper start a replica. If that fails, the replica has stopped with the reason.
+    /// Starts a replica under a keeper. On failure, the handle reports a stopped replica with the reason.
     fn start(&self, replica: ReplicaStart) -> Arc<dyn ReplicaHandle>;
 
-    /// Why this host could not start a process, as far as that shows without starting it.
+    /// Why this host could not start a process, as far as can be determined without starting it.
     #[doc(hidden)]
     fn find_obstacle(&self, _process: ProgramSpec) -> super::data::Pending<Option<String>> {
         Box::pin(ready(None))
@@ -66,13 +66,13 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
         Box::pin(ready(()))
     }
 
-    /// The replicas and one-offs that an earlier run of the node has left. It is called once, before any is started.
+    /// Finds the replicas and one-offs left by an earlier run of the node. Called once, before any is started.
     fn find(&self) -> FindFuture;
 
-    /// What the replicas of a workload have written on this host after a position, or the newest part of it.
+    /// Reads a workload's output on this host after a position, or the newest part.
     fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture;
 
-    /// A part of that output with its times, whatever the kind of the workload.
+    /// Reads a chunk of that output with timestamps, for any kind of workload.
     #[doc(hidden)]
     fn timed_output(&self, _workload: &Name, _place: OutputPlace) -> TimedOutputFuture {
         Box::pin(ready(Err("this host records no times".to_owned())))
@@ -90,31 +90,32 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// Runs the replicas that consist of containers. The node decides when each of these calls is made, and repeats it.
+/// Runs container replicas. The node decides when to make each call, and retries it.
 pub trait ContainerDriver: ReplicaRunner {
-    /// The engine, for the requests that concern no replica.
+    /// The engine, for requests that do not concern a replica.
     fn engine(&self) -> Arc<dyn Engine>;
 
-    /// Why this host cannot fence containers, with a next step; nothing if it can.
+    /// Why this host cannot fence containers, with a next step. `None` if it can.
     fn obstacle(&self) -> Option<String>;
 
-    /// Makes sure that a replica of a program could start at once. This is cheap when nothing is lacking.
+    /// Ensures that a replica of the program could start immediately. This is cheap if nothing is missing.
     fn prepare(&self, preparation: Preparation) -> EngineFuture<()>;
 
-    /// Carries out the order for an original as far as is possible now, and says what state the original is in. Calls
+    /// Executes the order for an original as far as currently possible, and reports the original's state. Calls
     /// for one workload never overlap.
     ///
     /// | order | what the driver does |
     /// |---|---|
-    /// | take over | It turns the restart policies off. The takeover itself is the next [`ReplicaRunner::start`]. |
-    /// | keep | It seals an original that has stopped, and stops containers that have come in its place. |
-    /// | give back | It lets go of the original, which ends that replica. The node has stopped any clone before. |
+    /// | take over | Disables the restart policies. The takeover itself is the next [`ReplicaRunner::start`]. |
+    /// | keep | Seals a stopped original, and stops any containers that replaced it. |
+    /// | give back | Releases the original, which ends that replica. The node has already stopped any clone. |
     fn tend(&self, workload: &Name, original: OriginalView) -> EngineFuture<OriginalReport>;
 
-    /// Removes what Postroad has made on this host and no longer needs, and the seals of other originals than these.
+    /// Removes the resources that Postroad created on this host and no longer needs, and the seals of all originals
+    /// except these.
     fn clean_up(&self, images: BTreeSet<PinnedImage>, originals: BTreeSet<Name>) -> EngineFuture<()>;
 
-    /// Removes the lasting containers and networks of the projects that have no replica here and are not among these.
+    /// Removes the persistent containers and networks of projects that have no replica here and are not in `kept`.
     #[doc(hidden)]
     fn remove_lasting(&self, _kept: BTreeSet<Name>) -> EngineFuture<()> {
         Box::pin(ready(Ok(())))
@@ -124,7 +125,7 @@ pub trait ContainerDriver: ReplicaRunner {
 /// The replicas that were found.
 pub type FindFuture = Pin<Box<dyn Future<Output = Result<Vec<FoundReplica>, String>> + Send>>;
 
-/// A replica that is to be started.
+/// The parameters for starting a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaStart {
     pub workload: Name,
@@ -133,12 +134,12 @@ pub struct ReplicaStart {
     pub program: ProgramSpec,
     /// How long it may run.
     pub deadline: Deadline,
-    /// The values of the secrets that the program names.
+    /// The values of the secrets that the program refers to.
     pub secrets: Vec<ReplicaSecret>,
     pub setup: ContainerSetup,
 }
 
-/// A replica that runs since an earlier run of the node. A deployment may have two.
+/// A replica that is still running from an earlier run of the node. A deployment may have two.
 #[derive(Clone, Debug)]
 pub struct FoundReplica {
     pub workload: Name,
@@ -149,87 +150,88 @@ pub struct FoundReplica {
 
 /// A replica and its keeper.
 pub trait ReplicaHandle: Send + Sync + fmt::Debug {
-    /// Tells the keeper something, without waiting. Whatever it hears, it stops the replica by its deadline.
+    /// Sends the keeper an order without waiting. Regardless of orders, it stops the replica by its deadline.
     fn order(&self, order: Order);
 
-    /// The keeper's latest answer to [`Order::Shorten`]. A keeper of an earlier release gives none.
+    /// The keeper's latest response to [`Order::Shorten`]. Keepers from earlier releases do not respond.
     #[doc(hidden)]
     fn shortened(&self) -> Option<Shortened> {
         None
     }
 
-    /// What this host cannot promise of the replica, as a sentence; nothing where it is as strict as can be.
+    /// Describes the guarantees that this host cannot give for the replica. `None` if fencing is fully enforced.
     fn gap(&self) -> Option<String>;
 
-    /// What the replica uses, as far as the host counts that.
+    /// The replica's resource usage, as far as the host tracks it.
     fn usage(&self) -> HostUsage;
 
     /// Completes when nothing of the replica is left and nothing can start in its place.
     fn ended(&self) -> EndFuture;
 
-    /// Runs a health check's command inside the replica, with its user, directory and environment. The check passes if
-    /// the command exits with status 0 within the timeout. Nothing that the command has started is left afterwards.
+    /// Runs a health check command inside the replica, with its user, directory and environment. The check passes if
+    /// the command exits with status 0 within the timeout. Any processes that it started are cleaned up.
     ///
-    /// Containers are checked through [`ContainerHandle::exec`], which tells a silent engine from a failed command.
+    /// Containers are checked through [`ContainerHandle::exec`], which distinguishes an unresponsive engine from a
+    /// failed command.
     fn check(&self, _command: Vec<String>, _timeout: Duration) -> OutcomeFuture {
         Box::pin(ready(Err("the replica has no process to run the command in".to_owned())))
     }
 
-    /// Starts an operator's command inside the replica, so that the replica's stop ends it.
+    /// Starts an operator's command inside the replica, so that stopping the replica also stops the command.
     #[doc(hidden)]
     fn start_command(&self, _request: CommandRequest) -> CommandFuture<StartedCommand> {
         Box::pin(ready(Err("the replica has no process to run the command in".to_owned())))
     }
 
-    /// Fails if connections to this port of 127.0.0.1 reach a program that is no part of the replica. It passes while
-    /// nothing listens there.
+    /// Fails if connections to this port on 127.0.0.1 reach a program outside the replica. Passes if nothing listens
+    /// there.
     fn check_port(&self, _port: u16) -> OutcomeFuture {
         Box::pin(ready(Ok(())))
     }
 
-    /// Sends a signal to the replica's program, and not to the processes that the program has started.
+    /// Sends a signal to the replica's main process, but not to its children.
     fn reload(&self, signal: ProcessSignal) -> OutcomeFuture;
 
-    /// Has the keeper freeze every process, and completes when they are frozen. The keeper thaws them after `at_most`,
-    /// and before any stop.
+    /// Tells the keeper to freeze every process, and completes when they are frozen. The keeper thaws them after
+    /// `at_most`, and before any stop.
     #[doc(hidden)]
     fn freeze(&self, _at_most: Duration) -> OutcomeFuture {
         Box::pin(std::future::ready(Err("the replica cannot be frozen".to_owned())))
     }
 
-    /// Thaws them, and says for how long they were frozen. It fails unless the freeze was unbroken.
+    /// Thaws the processes and returns how long they were frozen. Fails if the freeze was interrupted.
     #[doc(hidden)]
     fn thaw(&self) -> super::data::Pending<Result<Duration, String>> {
         Box::pin(std::future::ready(Err("the replica was not frozen".to_owned())))
     }
 
-    /// Its containers; nothing for a process.
+    /// The replica's containers, or `None` for a process.
     fn containers(&self) -> Option<&dyn ContainerHandle> {
         None
     }
 }
 
-/// Whether a request to a replica has succeeded, or else a sentence that says why not. It completes within a bounded
-/// time, also if the replica has stopped. Nothing is requested until the future is polled.
+/// The result of a request to a replica, with a human-readable error. It completes within a bounded time, even if the
+/// replica has stopped. Nothing is requested until the future is polled.
 pub type OutcomeFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
-/// What a host says of a replica together with all that it has started.
+/// The resource usage of a replica and all its child processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostUsage {
     pub memory_bytes: Option<u64>,
-    /// The CPU time that it has used since its start.
+    /// The CPU time used since the replica started.
     pub cpu: Option<Duration>,
 }
 
-/// The end of a replica.
+/// Completes when a replica has stopped.
 pub type EndFuture = Pin<Box<dyn Future<Output = ReplicaEnd> + Send>>;
 
-/// How a replica has stopped.
+/// How a replica stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaEnd {
-    /// What that means for its lease.
+    /// The cause, which determines what happens to its lease.
     pub cause: Cause,
-    /// Why, for people; nothing if it was told to.
+    /// The human-readable failure. `None` if the replica was told to stop.
     pub failure: Option<String>,
     /// Whether it was told to stop, and had to be killed.
     pub kill: Option<StopKill>,

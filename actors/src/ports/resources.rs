@@ -1,5 +1,5 @@
-//! The port by which a relay learns that it is short of CPU, memory or file descriptors, and a node how much room
-//! its host has for replicas.
+//! The port for measuring resources: whether a relay is short of CPU, memory or file descriptors, and how much capacity
+//! a host has for replicas.
 
 use std::fmt;
 
@@ -11,13 +11,13 @@ pub trait ResourceMeter: Send + Sync + fmt::Debug + 'static {
     /// [`postroad_cluster::limits::RESOURCES_INTERVAL`].
     fn measure(&self, now: MonotonicTime) -> Option<Resources>;
 
-    /// What the whole host has, and what all of its programs use, where that is known.
+    /// The host's total capacity and usage, if known.
     #[doc(hidden)]
     fn host(&self) -> Option<Capacity> {
         None
     }
 
-    /// The memory that the process occupies now, where that is known.
+    /// The current resident memory of the process, if known.
     fn resident_bytes(&self) -> Option<u64> {
         None
     }

@@ -1,15 +1,15 @@
-//! Secrets as the ports for replicas, engines and fences take them.
+//! Decrypted secrets, as passed to the replica, engine and fence ports.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A secret in the clear, on its way to a replica.
+/// A plaintext secret for a replica.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaSecret {
     pub place: SecretPlace,
     pub value: Vec<u8>,
-    /// The only service of a project that gets it; nothing if all do.
+    /// The only service in a project that gets the secret. `None` if all services do.
     #[doc(hidden)]
     #[serde(default)]
     pub service: Option<String>,

@@ -1,4 +1,5 @@
-//! The services of a Compose project: what an engine says of them, and what a node asks of a replica that has some.
+//! Per-service management of Compose projects: the engine's API for services, and the node's handle to a project
+//! replica.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,48 +26,50 @@ use serde::{Deserialize, Serialize};
 
 use super::engine::{Container, ContainerPlan, ContainerState, EngineError, EngineFuture, Gate, WakeFuture};
 
-/// The part of an engine that handles a project service by service. Every call may be repeated.
+/// The engine API that manages a project's services individually. Every call is idempotent.
 pub trait ProjectEngine: Send + Sync + fmt::Debug {
-    /// The services of a plan. The engine is not asked.
+    /// Lists the services of a plan, without contacting the engine.
     fn services(&self, plan: &ContainerPlan) -> Result<Vec<Service>, EngineError>;
 
-    /// Provides what the containers that exist already need for a start, such as the files in the gate.
+    /// Provides what existing containers need in order to start, such as the files in the gate.
     fn provide(&self, _plan: Arc<ContainerPlan>, _site: Site) -> EngineFuture<()> {
         Box::pin(ready(Ok(())))
     }
 
-    /// Creates the containers of `part` behind the gate, under names that nothing else has.
+    /// Creates the containers of `part` behind the gate, with unique names.
     fn create(&self, plan: Arc<ContainerPlan>, site: Site, part: Part) -> EngineFuture<()>;
 
-    /// Gives a container its wanted name. A stopped original makes way by taking another name. It is refused if any
-    /// other container has the name.
+    /// Renames a container to its desired name. A stopped original with that name is renamed out of the way. Fails if
+    /// any other container has the name.
     fn rename(&self, plan: Arc<ContainerPlan>, container: Container) -> EngineFuture<()>;
 
-    /// Gives the originals that have made way their names back, as far as those are free.
+    /// Restores the names of originals that were renamed, if those names are free.
     fn restore_names(&self, _workload: Name) -> EngineFuture<()> {
         Box::pin(ready(Ok(())))
     }
 
-    /// Starts a container, also if it has run before. The error is `Missing` if its network or a container whose
+    /// Starts a container, even if it has run before. The error is `Missing` if its network or a container whose
     /// namespace it shares is gone.
     fn start(&self, container: String) -> EngineFuture<()>;
 
     /// Sends a container its stop signal, and kills it after this time.
     fn stop(&self, container: String, grace: Duration) -> EngineFuture<()>;
 
-    /// Why a container has exited. The engine remembers that only for a short while.
+    /// Why a container exited. The engine keeps this information only briefly.
     fn exit_cause(&self, container: Container) -> EngineFuture<ExitCause>;
 
-    /// Removes a container that this node has created. Its data stays.
+    /// Removes a container that this node created, but keeps its data.
     fn remove(&self, container: String) -> EngineFuture<()>;
 
-    /// What was last written for a workload. The notes go with its lasting containers. The engine is not asked.
+    /// Reads the last notes written for a workload, without contacting the engine. The notes are removed along with its
+    /// persistent containers.
     fn read_notes(&self, workload: Name) -> EngineFuture<ProjectNotes>;
 
-    /// A full disk must hold up no restart, so this logs its errors and completes.
+    /// Logs errors instead of returning them, because a full disk must not block a restart.
     fn write_notes(&self, workload: Name, notes: ProjectNotes) -> WakeFuture;
 
-    /// The record that a volume or a directory carries. It is copied, restored and deleted with the data.
+    /// Reads the record of finished services from a volume or directory. It is copied, restored and deleted with the
+    /// data.
     fn read_finished(&self, workload: Name, root: DataRoot) -> EngineFuture<Finished>;
 
     fn write_finished(&self, workload: Name, root: DataRoot, finished: Finished) -> EngineFuture<()>;
@@ -88,12 +91,12 @@ pub struct Site {
     pub has_project_networks: bool,
 }
 
-/// The containers that are to be created.
+/// The containers to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    /// How many each of these services is to have, apart from originals.
+    /// The desired container count for each of these services, excluding originals.
     pub counts: BTreeMap<String, usize>,
-    /// The numbers of the containers that those services lack.
+    /// The numbers of the containers that those services are missing.
     pub numbers: BTreeMap<String, Vec<u32>>,
     /// The id of a container of each other service that has one, for those that share its namespaces.
     pub others: BTreeMap<String, String>,
@@ -103,29 +106,29 @@ pub struct Part {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExitCause {
-    /// Its program has ended or crashed.
+    /// Its program exited or crashed.
     #[default]
     Own,
-    /// Somebody has told the engine to stop or to kill it.
+    /// Someone told the engine to stop or kill it.
     Hand,
     /// The engine or the host has shut down.
     Shutdown,
 }
 
-/// What a host keeps on its disk about the services of a project. Fields are only added, each with a default.
+/// A host's on-disk record of a project's services. Fields may only be added, and each needs a default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProjectNotes {
-    /// The replica that has written them, and the terms of its keeper.
+    /// The replica that wrote the notes, and the terms of its keeper.
     pub epoch: Epoch,
     pub terms: String,
     /// The cgroup parent of its gate, if its containers outlast it.
     pub lasting_gate: String,
-    /// Whether the node has told that replica to stop. The next one then starts the stopped services too.
+    /// Whether the node told that replica to stop. If so, the next replica also starts the stopped services.
     pub was_told_to_stop: bool,
     /// The services that Postroad does not start.
     pub stopped: BTreeMap<String, Stopped>,
-    /// The runs that have not ended by themselves, by the ids of their containers.
+    /// The runs that did not exit on their own, by container ID.
     pub interrupted: BTreeMap<String, String>,
     /// The ids of the originals that the keeper holds, and of those among them that must not start again.
     pub originals: BTreeSet<String>,
@@ -137,38 +140,38 @@ pub struct ProjectNotes {
     pub announced: Announced,
 }
 
-/// A service that has containers of two versions. The sets have the ids of containers.
+/// A service that has containers of two versions during an update. The sets contain container IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Overlap {
     /// The outdated containers that serve until their successors are ready, and stand by during the trial.
     pub former: BTreeSet<String>,
-    /// Those that get no connections any more, and stop when their drain is over.
+    /// The containers that get no new connections, and stop once they are drained.
     pub draining: BTreeSet<String>,
-    /// Whether the containers of the replica's present version get the connections.
+    /// Whether the containers of the replica's current version get the connections.
     pub is_switched: bool,
-    /// When the connections were last led to other containers.
+    /// When connections were last switched to other containers.
     pub since: MonotonicTime,
 }
 
-/// What the version of a replica says about overlaps.
+/// The overlap settings of a replica's version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OverlapRules {
-    /// Whether the cluster's format level allows any.
+    /// Whether the cluster's format level allows overlaps.
     pub is_allowed: bool,
-    /// The services for which the workload's mode asks for one. The main service may have an empty name here.
+    /// The services for which the workload's mode requests an overlap. An empty name may stand for the main service.
     pub available: BTreeSet<String>,
-    /// Whether the old containers of the main service serve, and at the port of this version.
+    /// Whether the main service's old containers are serving, and on the same port as this version.
     pub may_keep_main: bool,
-    /// Whether the workload's check says anything about a port of the main service.
+    /// Whether the workload's health check covers a port of the main service.
     pub has_port: bool,
     /// How long an old container stands by.
     pub trial: Duration,
-    /// How long a container has for its open connections.
+    /// How long a container may take to finish its open connections.
     pub drain: Duration,
 }
 
-/// The place of a container in one network.
+/// A container's attachment to one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoint {
     pub network: String,
@@ -176,15 +179,16 @@ pub struct Endpoint {
     pub aliases: Vec<String>,
 }
 
-/// What the containers of a project have been told of each other.
+/// The name resolution data that a project's containers have received.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Announced {
-    /// Where the names of each service lead, or have led when it last ran.
+    /// The addresses that each service's names resolve to, or resolved to when it last ran.
     pub addresses: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// The ids of the containers to which their names lead, although containers of another version have them too.
+    /// The IDs of the containers that their names resolve to, even though containers of another version have the same
+    /// names.
     pub pinned: BTreeSet<String>,
-    /// The runs that know those names, by the ids of their containers.
+    /// The runs that have received those names, by container ID.
     pub runs: BTreeMap<String, String>,
 }
 
@@ -196,37 +200,37 @@ pub struct Announcement {
     pub reloaded: BTreeSet<String>,
 }
 
-/// A service that stays stopped until somebody starts it, or its settings change.
+/// A service that stays stopped until someone starts it or its settings change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stopped {
     pub settings: String,
-    /// Otherwise a shutdown has stopped it, and its restart policy is `no`.
+    /// If false, a shutdown stopped the service and its restart policy is `no`.
     pub is_by_hand: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Service {
     pub name: String,
-    /// A digest of all that shapes its containers. They are replaced when it changes.
+    /// A digest of everything that defines its containers. They are replaced when it changes.
     pub settings: String,
-    /// The same without what differs between hosts. A service that has finished runs again when this changes.
+    /// Like `settings`, excluding host-specific values. A finished service runs again when this changes.
     pub work: String,
     /// How many containers it has.
     pub scale: usize,
     pub needs: Vec<Need>,
-    /// The services with whose containers its own are replaced.
+    /// Its containers are replaced whenever the containers of these services are.
     pub follows: Vec<String>,
-    /// Nothing if its files name no policy.
+    /// `None` if its Compose files set no policy.
     pub restart: Option<RestartPolicy>,
     pub is_one_off: bool,
-    /// Its own time to stop, if its files name one.
+    /// Its own stop timeout, if its Compose files set one.
     pub grace: Option<Duration>,
-    /// How long after its start its own health check has a verdict at the latest.
+    /// The maximum time after its start until its own health check has a result.
     pub verdict_within: Duration,
-    /// Whether it overlaps in an update, because its own key asks for that.
+    /// Whether its own Compose key requests an overlap during updates.
     pub starts_first: bool,
-    /// Whether it overlaps if the workload's mode asks for that.
+    /// Whether it overlaps if the workload's mode requests that.
     pub may_overlap: bool,
 }
 
@@ -235,12 +239,12 @@ pub enum RestartPolicy {
     No,
     Always,
     UnlessStopped,
-    /// At most so often, if there is a limit.
+    /// With an optional retry limit.
     OnFailure(Option<u32>),
 }
 
 impl RestartPolicy {
-    /// As `docker update --restart` names it.
+    /// Parses the syntax of `docker update --restart`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         match text.split_once(':').unwrap_or((text, "")) {
@@ -269,7 +273,7 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// As Compose names it.
+    /// Parses a Compose condition name.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         match text {
@@ -279,10 +283,10 @@ impl Condition {
         }
     }
 
-    /// Whether a container meets it now.
+    /// Whether the container currently meets the condition.
     ///
     /// # Errors
-    /// What the container has done instead, so that waiting does not help.
+    /// Describes why the container can no longer meet it, so that waiting is pointless.
     pub fn is_met(self, other: &Container) -> Result<bool, String> {
         match (self, &other.state, &other.health) {
             (_, ContainerState::Created | ContainerState::Other(_), _) => Ok(false),
@@ -296,52 +300,52 @@ impl Condition {
     }
 }
 
-/// A replica whose services restart alone, and that takes another version without ending.
+/// A replica whose services restart individually, and that can be updated to another version without stopping.
 pub trait ProjectHandle: Send + Sync {
-    /// Whether it can take this program. It cannot if its keeper would have to be another.
+    /// Whether it can be updated to this program in place. It cannot if the program needs a different keeper.
     fn takes(&self, program: &ProgramSpec) -> bool;
 
-    /// Whether it knows what it runs. One that was found does not.
+    /// Whether it has its plan. A rediscovered replica does not.
     fn has_plan(&self) -> bool;
 
-    /// Tells a replica that was found what it runs.
+    /// Gives a rediscovered replica its plan.
     fn set_plan(&self, plan: ContainerPlan, rules: OverlapRules) -> Result<(), EngineError>;
 
     /// Replaces the services that differ in this plan, and returns whether the main service is among them. Nothing
-    /// stops before each of those is quiet.
+    /// stops until all of those services are drained.
     fn renew(&self, plan: ContainerPlan, rules: OverlapRules, quiet: Quiet) -> Result<bool, EngineError>;
 
     /// Whether a service other than the main one may get a request now.
     fn takes_requests(&self, service: &str) -> bool;
 
-    /// Whether the replica's present version has started a service, and answers for it.
+    /// Whether the replica's current version started this service, and is therefore responsible for its failures.
     fn is_on_trial(&self, service: &str) -> bool;
 
-    /// Whether the main service overlaps, and has a container that gets connections whatever the checks say.
+    /// Whether the main service overlaps, and has a container that gets connections regardless of the checks.
     fn is_bridged(&self) -> bool;
 
-    /// A connection may be reused only while this stays the same. It is nothing while a proxy of the project reloads,
-    /// since the proxy may then close a connection just when a request is sent.
+    /// A connection may be reused only while this value is unchanged. It is `None` while one of the project's proxies
+    /// reloads, because the proxy may then close a connection just as a request is sent.
     fn generation(&self) -> Option<u64>;
 
-    /// The workload's health check has passed.
+    /// Reports that the workload's health check passed.
     fn note_passed(&self);
 
-    /// The workload's health check has failed for good. This restarts the main service, unless the new version of
-    /// another service is to blame.
+    /// Reports that the workload's health check has definitely failed. This restarts the main service, unless the new
+    /// version of another service is at fault.
     fn heal(&self);
 
     fn standing(&self) -> Standing;
 }
 
-/// For each service that has connections, a future that completes when those have ended or have had their time. The
-/// main service has an empty name here.
+/// For each service with connections, a future that completes when they have closed or timed out. The main service has
+/// an empty name here.
 pub type Quiet = BTreeMap<String, WakeFuture>;
 
-/// Each [`Service::work`] that a service has finished, the oldest first.
+/// The [`Service::work`] digests that each service has completed, oldest first.
 pub type Finished = BTreeMap<String, Vec<String>>;
 
-/// The waits of a workload that apply to each of its services, and what else may change while a replica runs.
+/// The workload's delays that apply to each of its services, and other settings that may change while a replica runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timing {
     pub backoff: RestartBackoff,
@@ -354,7 +358,7 @@ pub struct Timing {
     pub has_lease: bool,
 }
 
-/// How far the services of a replica are. The *main* service has the workload's port and health check.
+/// The progress of a replica's services. The *main* service has the workload's port and health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     /// The main service, if it has one.
@@ -365,9 +369,9 @@ pub struct Standing {
     pub is_main_starting: bool,
     /// What an update is still waiting for.
     pub renewal: Option<String>,
-    /// Whether every service that this version has started is well, or has finished.
+    /// Whether every service that this version started is healthy or has finished.
     pub may_prove: bool,
-    /// A service that somebody has stopped. While there is one, no failed check counts.
+    /// A manually stopped service. While there is one, failed checks do not count.
     pub stopped_by_hand: Option<String>,
     pub overlap: Option<OverlapStage>,
     pub services: Vec<ServiceReport>,
@@ -375,11 +379,11 @@ pub struct Standing {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holdup {
-    /// The project's own order has not come to it.
+    /// The project's start order has not reached it yet.
     Waiting(String),
-    /// Only the command before the rollout is still to run.
+    /// Only the pre-rollout command still has to run.
     Command,
-    /// What it waits for has failed.
+    /// A dependency failed.
     Failed(String),
 }
 
@@ -393,13 +397,13 @@ impl Holdup {
     }
 }
 
-/// What has happened to the services since the node has asked last.
+/// The changes to the services since the node last asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct News {
     /// The latest failure that counts against the replica's version.
     pub failure: Option<String>,
     pub has_main_ended: bool,
-    /// Whether the new containers of another service than the main one have got its connections.
+    /// Whether a service other than the main service has switched its connections to new containers.
     pub has_switched: bool,
     /// Whether the containers of an earlier version have all been replaced.
     pub is_renewed: bool,

@@ -1,4 +1,5 @@
-//! A host takes its place in the cluster again with a new key, whether its disk is empty or its node still runs (RP-52).
+//! Re-enrollment: a host rejoins as the same node with a new key, whether its disk is empty or its node is still
+//! running (RP-52).
 
 use std::sync::Arc;
 
@@ -31,22 +32,22 @@ use crate::{
     start::NodeHandle,
 };
 
-/// Whether a node is offline, has failed, or is marked for re-enrolment by a problem (RP-56). One whose certificate has
-/// expired is offline.
+/// Whether a node is offline, has failed, or has a problem that calls for re-enrollment (RP-56). A node with an expired
+/// certificate counts as offline.
 #[must_use]
 pub fn is_needed(name: &Name, is_heard: bool, problems: &[Problem]) -> bool {
     let subjects = [format!("node {name}"), format!("relay {name}")];
-    // An own problem of the control node, such as a session that is down, says little about the other node.
+    // A problem that is local to the control node, such as a lost session, says little about the other node.
     let is_broken = |problem: &Problem| {
         !problem.local && problem.severity >= Severity::Degraded && subjects.contains(&problem.subject)
     };
     !is_heard || problems.iter().any(is_broken)
 }
 
-/// Re-enrols the host of a node that does not run.
+/// Re-enrolls a stopped node.
 ///
 /// # Errors
-/// Those of a join. An identity in the directory is then unchanged.
+/// The same as for a join. An existing identity in the directory is then unchanged.
 pub async fn reenrol(
     ports: &Ports,
     settings: &NodeSettings,
@@ -58,8 +59,8 @@ pub async fn reenrol(
     let mut identity = match NodeIdentity::load(store) {
         Ok(identity) => identity,
         Err(IdentityError::Absent | IdentityError::Malformed(_)) => {
-            // The pause is stored first, so that no crash leaves an identity without it. It is stored again because
-            // it counts from the moment at which the old key stops working.
+            // The pause is stored first, so that a crash cannot leave an identity without it. It is stored again later
+            // because it counts from when the old key stops working.
             identity::pause_leases(store, clock.wall().after(REENROLMENT_LEASE_PAUSE * 4))?;
             let identity = setup::enrol(ports, settings, databases, invitation).await?;
             // A clock that is behind jumps to the cluster's time with the first snapshot, which must not end the pause.
@@ -78,7 +79,7 @@ pub async fn reenrol(
     let keyring = Keyring::load(store.clone(), identity.key(), Arc::clone(&ports.entropy))?;
     identity.replace_key(&key, joined.chain, joined.controls);
     identity.save(store)?;
-    // It is for the old key, and may name control nodes that are gone or revoke the present ones.
+    // The snapshot is for the old key, and may list control nodes that are gone or revoke the current ones.
     snapshot::forget(store)?;
     // A key that is not stored is fetched again.
     let _ = keyring.store_under(key).await;
@@ -86,10 +87,10 @@ pub async fn reenrol(
 }
 
 impl NodeHandle {
-    /// Re-enrols this running node. It keeps its old identity until the cluster has accepted the new one.
+    /// Re-enrolls this running node. It keeps its old identity until the cluster has accepted the new one.
     ///
     /// # Errors
-    /// Those of a join.
+    /// The same as for a join.
     pub async fn reenrol(&self, invitation: Invitation) -> Result<NodeIdentity, SetupError> {
         let node = self.context();
         let identity = node.stored_identity();
@@ -101,7 +102,8 @@ impl NodeHandle {
         let certificate = Certificate { starts: described.starts, expires: described.expires };
         node.update_identity(|stored| stored.replace_key(&key, joined.chain, addresses.clone()))?;
         node.credentials.identity.replace(shown);
-        // The node serves by its snapshot until the next one, but that may revoke the present control nodes (RP-51).
+        // The node keeps using its snapshot until the next one arrives, but that snapshot may revoke the current
+        // control nodes (RP-51).
         node.pin_controls(addresses.clone())?;
         snapshot::forget(&node.store)?;
         if let Some((root, control)) = addresses::node(&node.registry).zip(addresses::control(&node.registry)) {
@@ -117,7 +119,7 @@ impl NodeHandle {
     }
 }
 
-/// Gets a certificate for a new key, and changes nothing of the present identity.
+/// Gets a certificate for a new key, without changing the current identity.
 async fn enrol_again(
     claimant: &Claimant<'_>,
     store: &NodeStore,
@@ -158,7 +160,7 @@ async fn enrol_again(
         error => SetupError::Socket(std::io::Error::other(error.to_string())),
     })?;
     if joined.node != identity.node {
-        // The old node was removed, and the token made a new one, which must not inherit the old one's promises.
+        // The old node was removed and the token created a new node, which must not inherit the old node's promises.
         return Err(SetupError::AlreadyJoined { cluster: identity.cluster.clone(), name: identity.name.clone() });
     }
     Ok((key, joined))

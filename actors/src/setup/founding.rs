@@ -1,4 +1,5 @@
-//! The first node creates a cluster, with an authority of its own or with one that stays on another machine.
+//! Creates a cluster on its first node, either with a new authority (the root CA) or with an authority that stays on
+//! another machine.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,10 +24,10 @@ use crate::{
     ports::{FlooredClock, NodeSettings, Ports},
 };
 
-/// Marks a directory whose log is that of an unfinished founding, and so of no use to anybody.
+/// Marks a directory whose log comes from an unfinished cluster creation, and can therefore be discarded.
 const FOUNDING: &[u8] = b"founding";
 
-/// The result of creating a cluster: the authority belongs in a safe place and on no node.
+/// The result of creating a cluster. The authority should be stored in a safe place, not on a node.
 pub struct Initialized {
     /// The new node.
     pub node: NodeId,
@@ -38,7 +39,7 @@ pub struct Initialized {
 pub struct FirstKeys(IssuingKeys);
 
 impl FirstKeys {
-    /// The number of a cluster's first node.
+    /// The ID of a cluster's first node.
     pub const NODE: NodeId = NodeId(1);
 
     /// # Errors
@@ -48,14 +49,14 @@ impl FirstKeys {
         Ok(Self(IssuingKeys::generate(&*ports.entropy)))
     }
 
-    /// What the authority certifies.
+    /// The public keys for the authority to certify.
     #[must_use]
     pub const fn public(&self) -> ControlKeys {
         self.0.public(Self::NODE)
     }
 }
 
-/// What an authority gives to the first node.
+/// The certificates that an authority issues to the first node.
 pub struct Certified {
     pub cluster: Name,
     /// The authority's certificate, DER.
@@ -83,10 +84,11 @@ pub async fn init(
     Ok(Initialized { node: FirstKeys::NODE, authority })
 }
 
-/// The same with an authority that has certified `keys` elsewhere.
+/// Like [`init`], with an authority that has certified `keys` elsewhere.
 ///
 /// # Errors
-/// Also if the certificates are for other keys, or are not valid by this host's clock.
+/// The same as for [`init`]. Also fails if the certificates are for other keys, or are not valid according to this
+/// host's clock.
 pub async fn found(
     ports: &Ports,
     settings: &NodeSettings,
@@ -113,7 +115,7 @@ pub async fn found(
     let address = settings.advertised.clone().unwrap_or_default();
     let level = settings.release.level;
     let action = Action::ClusterInit { cluster: cluster.clone(), authority: authority.clone(), first, issuer, level };
-    // Applied to an empty state first: a refusal comes before anything is written.
+    // Apply the command to an empty state first, so that it is rejected before anything is written.
     let command = Command { at: wall, proposer: node, expected: None, action };
     if let Outcome::Refused(refusal) = ClusterState::default().apply(1, command.clone()) {
         return Err(SetupError::Refused(refusal));
@@ -130,7 +132,7 @@ pub async fn found(
         databases.node.write(vec![mark(Some(Vec::new()))])?;
     }
     begin_group(ports, settings, databases, &address, command).await?;
-    // Last: without it the directory belongs to no node.
+    // The identity is written last, because the directory belongs to no node until then.
     Ok(databases.node.write(vec![identity.put(), mark(None)])?)
 }
 

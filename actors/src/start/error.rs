@@ -1,4 +1,4 @@
-//! Why a node did not start, with a code and a message for each cause.
+//! The error type for node startup, with a code and a message for each cause.
 
 use std::fmt;
 
@@ -16,11 +16,11 @@ pub enum StartError {
     Consensus(ConsensusError),
     /// A socket could not be opened.
     Socket {
-        /// Which, by its purpose and address.
+        /// The socket's purpose and address.
         what: String,
         reason: String,
     },
-    /// The replicas of workloads on this host were not found out.
+    /// The replicas running on this host could not be discovered.
     Replicas(String),
     /// The tree did not start.
     Tree(String),

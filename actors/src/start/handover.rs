@@ -1,4 +1,4 @@
-//! The steps in which a node hands its connections to its next worker. `docs/design/handover.md` has their order.
+//! The steps by which a node hands its connections to its next worker. `docs/design/handover.md` describes their order.
 
 use std::{io, time::Duration};
 
@@ -15,30 +15,31 @@ use crate::{
     },
 };
 
-/// How long the drivers of connections get to send their closes. Every flow waits meanwhile, and a peer that misses a close
-/// is reset by the next worker.
+/// How long connection drivers get to send their close frames. Every flow is stalled meanwhile, and the next worker
+/// resets any peer that missed a close.
 const CLOSES_SENT: Duration = Duration::from_millis(3);
 
 impl NodeHandle {
-    /// The role in which this worker runs. Another role takes another worker.
+    /// The role in which this worker runs. A role change requires a new worker.
     #[doc(hidden)]
     pub const fn role(&self) -> Role {
         self.role
     }
 
-    /// Does what takes long while connections still run. [`NodeHandle::resume`] undoes it.
+    /// Does the slow preparation while connections are still served. [`NodeHandle::resume`] undoes it.
     pub async fn prepare_handover(&self) {
         self.context().save_time();
         self.components.prepare_handover().await;
     }
 
-    /// Stops accepting connections, and brings the open ones to a point from which another worker can go on. Either
-    /// [`NodeHandle::hand_over`] or [`NodeHandle::resume`] must follow at once, because applications wait meanwhile.
+    /// Stops accepting connections, and brings the open ones into a state from which another worker can resume them.
+    /// Either [`NodeHandle::hand_over`] or [`NodeHandle::resume`] must follow immediately, because applications are
+    /// stalled meanwhile.
     ///
     /// # Errors
-    /// Why the handover is deferred. The node has resumed then.
+    /// Returns why the handover is deferred. The node has already resumed in that case.
     pub async fn detach(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
-        // The next worker must write in order to start. `prepare_handover` has just tried the disk.
+        // The next worker needs a writable disk to start. `prepare_handover` has just tested it.
         if let Some(failure) = self.context().store.failure().filter(StoreError::is_full) {
             self.resume();
             return Err(Deferred(format!("{}: {failure}", Deferred::FULL_DISK)));
@@ -51,16 +52,16 @@ impl NodeHandle {
         detached
     }
 
-    /// Goes on after all, with every connection.
+    /// Aborts the handover and resumes every connection.
     pub fn resume(&self) {
         self.components.resume();
         self.context().handover.intake.open();
     }
 
-    /// Deposits what was detached, and stops the node without the waits of [`NodeHandle::stop`].
+    /// Deposits the detached connections, and stops the node without the delays of [`NodeHandle::stop`].
     ///
     /// # Errors
-    /// Why some connections were not kept. They are reset, and the node has stopped all the same.
+    /// Fails if some connections were not kept. They are reset, and the node still stops.
     pub async fn hand_over(&self) -> io::Result<()> {
         let deposited = self.components.deposit().await;
         let root = self.root.lock().await.take();

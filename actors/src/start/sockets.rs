@@ -1,4 +1,4 @@
-//! The sockets of a node, and the QUIC endpoints on them.
+//! Opens a node's sockets and the QUIC endpoints on them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     ports::{FlooredClock, NodeSettings, Ports},
 };
 
-/// What the node's sockets are opened with.
+/// The inputs for opening the node's sockets.
 pub(super) struct Sockets<'a> {
     pub(super) ports: &'a Ports,
     pub(super) settings: &'a NodeSettings,
@@ -53,7 +53,7 @@ impl Sockets<'_> {
         Ok((socket, events, endpoint))
     }
 
-    /// Where relays and control nodes listen, with the relay's packet switch.
+    /// Opens the listening endpoint of a relay or control node, and the relay's packet switch.
     pub(super) fn listening(&self) -> Result<Listening, StartError> {
         if !self.identity.roles.contains(&Role::Relay) {
             return Ok(None);

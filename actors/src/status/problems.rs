@@ -1,4 +1,4 @@
-//! Problems of the node itself: its certificate, the lease of its policy, and its actors.
+//! Detects problems of the node itself: its certificate, its policy lease, and its actors.
 
 use std::time::Duration;
 
@@ -58,8 +58,8 @@ pub(super) fn renewals(collector: &mut ProblemCollector<'_>, renewals: &Renewals
     }
 }
 
-/// What this node knows itself of snapshots that it cannot apply or store. A control node names the same problems under the same
-/// subject, and then only one of the two is shown.
+/// Reports snapshots that this node cannot apply or store. A control node reports the same problems under the same
+/// subject, in which case only one of the two is shown.
 pub(super) fn snapshot(collector: &mut ProblemCollector<'_>, node: &NodeContext) {
     let subject = format!("node {}", node.name);
     if let Some(failure) = node.store.failure() {
@@ -75,7 +75,7 @@ pub(super) fn snapshot(collector: &mut ProblemCollector<'_>, node: &NodeContext)
     }
 }
 
-/// A node whose clock was wrong, or is.
+/// Reports a clock that is or was wrong.
 pub(super) fn clock(collector: &mut ProblemCollector<'_>, ahead: Duration) {
     if ahead <= CLOCK_AHEAD_MAX {
         return;
@@ -109,7 +109,7 @@ pub(super) fn actors(collector: &mut ProblemCollector<'_>, actors: &Actors) {
         collector.add_own(at_once(Severity::Degraded, "ACTOR_DOWN"), format!("actor {}", actor.path), message, hint);
     }
     for actor in &actors.warnings {
-        // A burst is no problem; what stuck or restarts has waited long enough.
+        // A short burst is not a problem. The conditions for stuck and restarting actors already include a delay.
         let kind = match actor.lint.as_str() {
             "growing" => lasting(Severity::AtRisk, "MAILBOX_GROWS"),
             "stuck" => at_once(Severity::AtRisk, "ACTOR_STUCK"),

@@ -1,4 +1,4 @@
-//! How the state applies the commands that add, change and remove links, and when it refuses them.
+//! Validates and applies the commands that add, change and remove links.
 
 use core::net::SocketAddr;
 
@@ -19,11 +19,11 @@ use crate::{
     },
 };
 
-/// The most links that a refusal names. It gives a command for each.
+/// The maximum number of links that an error lists. The error includes a command for each.
 const LINKS_SHOWN: usize = 5;
 
-/// Towards the limit of consumers, HTTP addresses count once for every this many bytes. That much text takes no more
-/// room in the state than the longest `ip:port`.
+/// Toward the consumer limit, HTTP addresses count once per this many bytes. That much text takes no more space in the
+/// state than the longest `ip:port`.
 const CONSUMER_BYTES: usize = 40;
 
 impl LinkSpec {
@@ -47,7 +47,7 @@ impl LinkSpec {
         count
     }
 
-    /// Whether both links lead to the same address behind the same node.
+    /// Whether both links have the same target node and address.
     fn has_same_target(&self, other: &Self) -> bool {
         self.target == other.target && self.target_address == other.target_address
     }
@@ -56,7 +56,7 @@ impl LinkSpec {
 impl ClusterState {
     pub(super) fn link_add(&mut self, now: WallTime, name: Name, spec: LinkSpec) -> Result<Change, Refusal> {
         if let Some((link, known)) = self.link_by_name(&name) {
-            // A retry after a lost answer gets the same answer.
+            // A retry after a lost response gets the same response.
             if known.spec == spec {
                 return Ok(Change::None(Some(Outcome::LinkAdded { link, generation: known.generation })));
             }
@@ -90,7 +90,7 @@ impl ClusterState {
         Ok(Change::Made { what: Some(what), outcome: Some(Outcome::LinkAdded { link, generation }) })
     }
 
-    /// Refuses a `spec` that exceeds a limit. `link` is the link that is to get it, or `None` for a new link.
+    /// Rejects a `spec` that exceeds a limit. `link` is the link being changed, or `None` for a new link.
     fn check_room(&self, link: Option<LinkId>, spec: &LinkSpec) -> Result<(), Refusal> {
         let remove_hint = "Remove what is not needed: postroad link list, postroad link remove";
         if link.is_none() && self.links.len() >= LINKS_MAX {
@@ -139,8 +139,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Refuses a consumer that cannot listen at `listen`. Its present listener for `link` is no conflict, because the
-    /// new one replaces it.
+    /// Rejects a consumer that cannot listen on `listen`. Its current listener for `link` is not a conflict, because
+    /// the new listener replaces it.
     fn check_consumer(&self, link: Option<LinkId>, consumer: NodeId, listen: &str) -> Result<(), Refusal> {
         self.node_with(consumer, Role::Node)?;
         if let Some(addresses) = HttpAddresses::new(listen) {
@@ -158,7 +158,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Refuses an address at which a node accepts connections already, except for the link `excluded`.
+    /// Rejects an address that the node already listens on, ignoring the link `excluded`.
     pub(super) fn check_address_free(
         &self,
         excluded: Option<LinkId>,
@@ -174,8 +174,8 @@ impl ClusterState {
         listener_free(&self.name_or_number(node), address, taken.into_iter())
     }
 
-    /// Where a node listens for links other than `excluded`. Each entry has what a refusal prints: the word "link", the
-    /// link's name and the address.
+    /// Lists a node's listeners for links other than `excluded`. Each entry has the parts of an error message: the word
+    /// "link", the link's name and the address.
     fn link_listeners(&self, node: NodeId, excluded: Option<LinkId>) -> Vec<(&'static str, &Name, &String)> {
         let mut listeners = Vec::new();
         for record in self.links_except(excluded) {
@@ -193,11 +193,11 @@ impl ClusterState {
         }
     }
 
-    /// Changes a link. It gets a new generation only if its target changes, so the flows of the remaining consumers go
-    /// on.
+    /// Changes a link. It gets a new generation only if its target changes, so the flows of the remaining consumers
+    /// continue.
     ///
-    /// Removing a consumer needs no revocation. The consumer leaves the target's snapshot and every relay's policy, so
-    /// all of them refuse it.
+    /// Removing a consumer needs no revocation. The consumer disappears from the target's snapshot and every relay's
+    /// policy, so all of them reject it.
     pub(super) fn link_set(
         &mut self,
         now: WallTime,
@@ -250,7 +250,7 @@ impl ClusterState {
         Ok(Change::made(what))
     }
 
-    /// The phrases in which the audit describes a change of a link.
+    /// Describes a link change as phrases for the audit log.
     fn describe_differences(&self, before: &LinkSpec, after: &LinkSpec) -> Vec<String> {
         let mut added = Vec::new();
         for (node, listen) in &after.consumers {
@@ -281,7 +281,8 @@ impl ClusterState {
         phrases
     }
 
-    /// Refuses to remove a node that is an end of some links. The hint has the command that takes it out of each.
+    /// Rejects the removal of a node that is an endpoint of any link. The hint lists the command that removes it from
+    /// each link.
     pub(super) fn check_links_without(&self, node: NodeId, name: &Name) -> Result<(), Refusal> {
         let mut links = Vec::new();
         for record in self.links.values() {

@@ -1,4 +1,4 @@
-//! Nodes: enrolled, described, certified, verified, drained and removed.
+//! Applies the commands that create, update, certify, verify, drain and remove nodes.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::{
     relays::drain::Drain,
 };
 
-/// What to do before the only control node can go or hand over.
+/// The hint for an attempt to remove or replace the only control node.
 pub const PROMOTE_ANOTHER: &str = "Promote another first, on its host: postroad control promote NAME --authority FILE; \
                                    to add one: postroad node add root@HOST";
 
@@ -45,7 +45,7 @@ impl NodeRecord {
         }
     }
 
-    /// A relay counts again only once a node has reached it (RP-7).
+    /// Marks a relay as not ready until a node has reached it again (RP-7).
     pub(super) fn make_pending(&mut self) {
         self.ready = false;
         NOT_REACHED_YET.clone_into(&mut self.ready_reason);
@@ -76,7 +76,7 @@ impl ClusterState {
         Ok(Change::made(what))
     }
 
-    /// Adds a node under a number that has never had the right to sign.
+    /// Adds a node under an ID that has never had the right to sign.
     pub(super) fn insert_unpromoted(&mut self, node: NodeId, record: NodeRecord) {
         let awaits_promotion = self.level >= Level(3) && record.roles.contains(&Role::Control);
         self.nodes.insert(node, NodeRecord { awaits_promotion, ..record });
@@ -125,8 +125,8 @@ impl ClusterState {
         ))
     }
 
-    /// Checks a node's address: well-formed, given where its roles need it, and unique; and that its host has no
-    /// second relay (RP-8).
+    /// Checks that a node's address is well-formed, unique, and present if its roles require one. Also checks that its
+    /// host has no second relay (RP-8).
     pub(super) fn check_place(
         &self,
         node: Option<NodeId>,
@@ -201,7 +201,7 @@ impl ClusterState {
 
     pub(super) fn node_remove(&mut self, node: NodeId) -> Result<Change, Refusal> {
         let name = self.node(node)?.name.clone();
-        // This comes first, so that nobody takes links and workloads off a node that cannot be removed anyway.
+        // This check comes first, so that nobody moves links and workloads off a node that cannot be removed anyway.
         self.check_not_last(node)?;
         self.check_links_without(node, &name)?;
         self.check_capabilities_without(node, &name)?;
@@ -220,12 +220,13 @@ impl ClusterState {
         }
     }
 
-    /// Whether the audit still has the removal of a node of this name. Nothing else keeps the names of removed nodes.
+    /// Whether the audit log still records the removal of a node with this name. Nothing else keeps the names of
+    /// removed nodes.
     pub fn has_lately_removed(&self, name: &str) -> bool {
         self.audit.iter().any(|entry| RemovalLine::removed_name(&entry.what) == Some(name))
     }
 
-    /// Refuses to remove the last right to sign: nobody could change, renew or issue anything afterwards.
+    /// Rejects the removal of the last signing control node, after which nothing could be changed, renewed or issued.
     pub(super) fn check_not_last(&self, node: NodeId) -> Result<(), Refusal> {
         if self.issuers.contains_key(&node) && self.issuers.len() == 1 {
             return Err(Refusal::new(
@@ -312,8 +313,8 @@ impl ClusterState {
         Ok(Change::made(format!("relay {name} disconnects what its drain has left")))
     }
 
-    /// Records once for each drain what its end cuts, as circuits and flows if that was reported (RP-40): after a
-    /// change of leader several may propose it.
+    /// Records the end of a drain, with the number of dropped circuits and flows if they were reported (RP-40). This is
+    /// idempotent, because successive leaders may each propose it.
     pub(super) fn drain_ended(
         &mut self,
         now: WallTime,
@@ -341,8 +342,8 @@ impl ClusterState {
     }
 }
 
-/// Whether two nodes are on one host. The configured hosts decide where both are given, since several hosts can share
-/// one address; else the address does.
+/// Whether two nodes are on the same host. If both have a configured host, that decides, because several hosts can
+/// share one address. Otherwise the addresses are compared.
 fn same_host(one: (&str, &FailureDomain), other: (&str, &FailureDomain)) -> bool {
     match (&one.1.host, &other.1.host) {
         (Some(one), Some(other)) => one == other,

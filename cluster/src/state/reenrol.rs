@@ -1,7 +1,7 @@
-//! Re-enrolment: a node gets a new key, and keeps its name, links and workloads (RP-52).
+//! Re-enrollment: a node gets a new key, and keeps its name, links and workloads (RP-52).
 //!
-//! It keeps its number too, unless it is a promoted control node. The certificate of that one counts without the recorded
-//! key, and its votes in Raft are bound to its disk. So its number is revoked, and a new number succeeds it.
+//! It also keeps its ID, unless it is a promoted control node. Such a node's certificate is valid regardless of the
+//! recorded key, and its Raft votes are tied to its disk. Its ID is therefore revoked and replaced with a new ID.
 
 use super::{Change, ClusterState, PROMOTE_ANOTHER, TokenHolder, TokenRecord, TokenUse};
 use crate::{
@@ -13,12 +13,12 @@ use crate::{
 };
 use postroad_core::{level::Level, time::WallTime};
 
-/// The first bytes of the placeholder key of a record that waits for a host. Nobody can sign for a key that is made of
-/// words.
+/// The prefix of the placeholder key in a record that waits for a host. Nobody has the private key for a public key
+/// made of text.
 const NO_HOST: &[u8; 24] = b"it waits for a new host:";
 
 impl ClusterState {
-    /// Refuses a control node that cannot be re-enrolled.
+    /// Rejects a control node that cannot be re-enrolled.
     ///
     /// # Errors
     /// `NODE_UNKNOWN` or `REENROLL_CONTROL`.
@@ -44,7 +44,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether the node is the record of a lost node, which no host has taken yet.
+    /// Whether the node is a placeholder for a lost node that no new host has taken over yet.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_host(&self, node: NodeId) -> bool {
@@ -52,8 +52,8 @@ impl ClusterState {
         self.nodes.get(&node).is_some_and(|record| is_left_by_restore || record.public.starts_with(NO_HOST))
     }
 
-    /// Revokes a lost control node, and keeps what depends on it for the host that is re-enrolled in its place. This is no
-    /// entry of the log: it is for a control node that goes on alone, and stores its state whole.
+    /// Revokes a lost control node, and keeps what depends on it for the host that is re-enrolled in its place. This is
+    /// not a log entry. It is used by a control node that continues alone and stores its complete state.
     #[doc(hidden)]
     pub fn leave_behind(&mut self, by: NodeId, index: u64, at: WallTime, lost: NodeId) {
         let Ok(name) = self.check_not_last(lost).and_then(|()| Ok(self.node(lost)?.name.clone())) else { return };
@@ -64,7 +64,7 @@ impl ClusterState {
         self.add_to_audit(by, false, format!("{name} ({lost}) is revoked, and waits for a host as {successor}"));
     }
 
-    /// Revokes a node, and returns the number under which its record waits for a host.
+    /// Revokes a node, and returns the ID of the placeholder that waits for a new host.
     pub(super) fn vacate(&mut self, entry: Entry, lost: NodeId) -> NodeId {
         let mut public = PublicKeyBytes::default();
         let (words, number) = public.split_at_mut(NO_HOST.len());
@@ -73,7 +73,7 @@ impl ClusterState {
         self.succeed(entry, lost, public)
     }
 
-    /// The number that the lost host of a waiting record had.
+    /// The ID of the lost node that a placeholder replaces.
     pub(super) fn predecessor(&self, node: NodeId) -> Option<NodeId> {
         if let Some(number) = self.nodes.get(&node)?.public.strip_prefix(NO_HOST) {
             return Some(NodeId(u64::from_le_bytes(number.try_into().ok()?)));
@@ -82,7 +82,7 @@ impl ClusterState {
         successors.iter().find(|(_, successor)| **successor == node).map(|(lost, _)| *lost)
     }
 
-    /// Revokes a node, and gives its record and all that names it to a new number, which is not promoted.
+    /// Revokes a node, and transfers its record and all references to a new, unpromoted ID.
     fn succeed(&mut self, entry: Entry, old: NodeId, public: PublicKeyBytes) -> NodeId {
         let new = NodeId(self.last_node.0 + 1);
         let Some(mut record) = self.nodes.remove(&old) else { return old };
@@ -91,7 +91,7 @@ impl ClusterState {
             self.workloads.drained.insert(new);
         }
         self.replace_node(old, new, &record.name);
-        // No specification names it any more, so this only takes it out of the leases.
+        // No spec refers to the old ID anymore, so this only removes it from the leases.
         removal::take_off(&mut self.workloads, entry, old);
         self.issuers.remove(&old);
         self.revoke_node(old);
@@ -122,7 +122,7 @@ impl ClusterState {
         Ok(change)
     }
 
-    /// Uses a token that is known to be open.
+    /// Redeems a re-enrollment token that is known to be valid.
     pub(super) fn reenrol(
         &mut self,
         entry: Entry,

@@ -1,4 +1,4 @@
-//! A relay that is out of touch with the control nodes or with most nodes, and the rules for removing one.
+//! Tracks relays that are cut off from the control nodes or from most nodes, and checks whether a relay can be removed.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +45,8 @@ impl ClusterState {
         Ok(Change::Found { what })
     }
 
-    /// Records once that a relay has run on its last policy (RP-29). It repeats a proposal whose answer was lost.
+    /// Records that a relay ran on a stale policy (RP-29). This is idempotent, because the relay repeats its proposal
+    /// if the response is lost.
     pub(super) fn stale_policy(&self, relay: NodeId, from: WallTime, to: WallTime) -> Result<Change, Refusal> {
         let name = &self.node_with(relay, Role::Relay)?.name;
         let minutes = to.since(from).as_secs() / 60;
@@ -67,8 +68,8 @@ impl ClusterState {
         )))
     }
 
-    /// The actions that record when the policy of each offline relay ends, so that later leaders know it. `heard` has
-    /// the time of each node's last report to this leader, and `since` is when this leader began to lead.
+    /// Returns the actions that record when each offline relay's policy expires, so that later leaders know. `heard`
+    /// has the time of each node's last report to this leader, and `since` is when this node became the leader.
     #[must_use]
     pub fn offline_changes(&self, heard: &BTreeMap<NodeId, WallTime>, since: WallTime, now: WallTime) -> Vec<Action> {
         let change = |(relay, record): (&NodeId, &NodeRecord)| {
@@ -87,8 +88,9 @@ impl ClusterState {
         self.nodes.iter().filter(|(_, record)| record.is_remote_relay()).filter_map(change).collect()
     }
 
-    /// When a remote relay that is offline can admit nothing any more (RP-48). `heard` is its last report to the present
-    /// leader. A lease has an hour at least, so the relay has been unseen for far more than 90 s by then.
+    /// The time after which an offline remote relay can no longer admit connections (RP-48). `heard` is its last report
+    /// to the current leader. A lease lasts at least an hour, so by then the relay has been gone for far more than 90
+    /// s.
     #[must_use]
     pub fn removable_after(&self, relay: NodeId, heard: Option<WallTime>, now: WallTime) -> Option<WallTime> {
         let record = self.nodes.get(&relay).filter(|record| record.is_remote_relay())?;
@@ -96,10 +98,10 @@ impl ClusterState {
         Some(known.unwrap_or_else(|| now.after(self.policy_lease())))
     }
 
-    /// Whether `relay remove` may take a relay (RP-48, RP-49). `reports` are those of the nodes that are present.
+    /// Checks whether `relay remove` may remove a relay (RP-48, RP-49). `reports` come from the nodes that are online.
     ///
     /// # Errors
-    /// Why not, and what to do first.
+    /// The reason, and what to do first.
     pub fn check_relay_removal(
         &self,
         relay: NodeId,
@@ -135,7 +137,7 @@ impl ClusterState {
         self.check_orphans(relay, reports)
     }
 
-    /// Refuses if some consumer and its target would have no ready relay in common.
+    /// Rejects the removal if a consumer and its target would be left without a common ready relay.
     ///
     /// # Errors
     /// `RELAY_LAST_PATH`.
@@ -144,7 +146,7 @@ impl ClusterState {
         let others =
             self.nodes.iter().filter(|(other, record)| **other != relay && record.ready && record.drain.is_none());
         let others: Vec<NodeId> = others.map(|(other, _)| *other).collect();
-        // A node that does not report counts as reaching the relays that do.
+        // A node that does not report is assumed to reach every relay that does.
         let reaches = |node: NodeId, other: NodeId| match reports.get(&node) {
             Some(report) => report.relays.get(&other).is_some_and(Result::is_ok),
             None => reports.contains_key(&other),
@@ -173,7 +175,8 @@ impl ClusterState {
     }
 }
 
-/// A time as in RFC 3339. The audit's text is part of the agreed state, so no library's version may decide it.
+/// Formats a time as RFC 3339. The audit text is part of the replicated state, so it must not depend on a library
+/// version.
 fn utc(time: WallTime) -> String {
     let days = time.0 / 86_400_000;
     let seconds = time.0 / 1_000 % 86_400;

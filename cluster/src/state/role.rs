@@ -1,4 +1,4 @@
-//! A node changes its role in place. Its number, name and key stay, and so does all that refers to them.
+//! Changes a node's role in place. The node keeps its ID, name and key, so all references to it stay valid.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,11 @@ use crate::{
 };
 
 impl ClusterState {
-    /// The roles that a node gets, if nothing but its present votes on leases stands in the way.
+    /// Validates a role change and returns the resulting roles. It does not check whether the node still votes on
+    /// leases.
     ///
     /// # Errors
-    /// Why it cannot have the role.
+    /// The reason why the node cannot have the role.
     #[doc(hidden)]
     pub fn check_new_role(
         &self,
@@ -106,7 +107,7 @@ impl ClusterState {
         } else if !record.roles.contains(&Role::Relay) || record.advertised != advertised {
             record.make_pending();
         }
-        // Nothing records whether it has had the right to sign before.
+        // Nothing records whether the node previously had the right to sign.
         record.awaits_promotion &= role == Role::Control;
         record.policy_ends = record.policy_ends.filter(|_| role == Role::Relay);
         record.was_demoted |= is_demoted;

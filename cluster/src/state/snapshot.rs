@@ -25,7 +25,7 @@ use crate::{
     workload::{self, Workload, ingress::RoutesView, links::ReplicaLink},
 };
 
-/// Signs the parts of a snapshot that its recipient shows to other nodes.
+/// Signs the parts of a snapshot that its recipient presents to other nodes.
 pub trait SnapshotSigner {
     /// Signs a grant.
     fn grant(&mut self, grant: &Grant) -> SignedGrant;
@@ -33,7 +33,7 @@ pub trait SnapshotSigner {
     fn revocations(&mut self, list: &RevocationList) -> SignedRevocations;
 }
 
-/// The links of each node in one state. With it, building a snapshot visits only that node's links.
+/// An index of links by node for one state, so that building a snapshot visits only that node's links.
 #[derive(Clone, Debug, Default)]
 pub struct LinkIndex {
     of_node: BTreeMap<NodeId, Vec<LinkId>>,
@@ -43,9 +43,10 @@ pub struct LinkIndex {
 }
 
 impl ClusterState {
-    /// The whole snapshot of `recipient`, or `None` if that is not a node. `sign` signs its grants and the revocations.
+    /// Builds the complete snapshot for `recipient`, or returns `None` if it is not a node. `sign` signs its grants and
+    /// the revocations.
     ///
-    /// The content depends only on the state and the signer, and not on the version. So a renewal of the leases needs
+    /// The content depends only on the state and the signer, not on the version. Renewing the leases therefore needs
     /// only a new header over the same content, until the grants themselves are renewed.
     pub fn snapshot_for(&self, recipient: NodeId, sign: &mut dyn SnapshotSigner) -> Option<NodeSnapshot> {
         let index = self.link_index();
@@ -140,7 +141,7 @@ impl ClusterState {
         Some(RevocationList { cluster: self.cluster.clone()?, revocations: self.revocations.clone() })
     }
 
-    /// The header over a content of this hash, for `recipient`; `None` before the cluster is created.
+    /// Builds the header for `recipient` and this content hash. Returns `None` before the cluster is created.
     #[must_use]
     pub fn header_for(&self, recipient: NodeId, content_hash: [u8; 32]) -> Option<SnapshotHeader> {
         Some(SnapshotHeader {
@@ -176,14 +177,14 @@ impl ClusterState {
         RelayPolicy { nodes, routes, drain }
     }
 
-    /// The links that people have added, and then those of workloads. A consumer with an empty address does not listen.
+    /// The user-defined links, followed by the links of workloads. A consumer with an empty address does not listen.
     pub(super) fn all_links(&self) -> impl Iterator<Item = (LinkId, Cow<'_, LinkRecord>)> {
         let linked_hosts = workload::links::linked_hosts(&self.workloads);
         let mut of_workloads = workload::links::to_replicas(&self.workloads, &linked_hosts);
         of_workloads.append(&mut workload::links::to_images(&self.workloads));
         of_workloads.append(&mut workload::links::to_data(&self.workloads));
 
-        // A workload may still name a node that was removed. Such a node must neither get nor make connections.
+        // A workload may still refer to a removed node, which must neither accept nor open connections.
         of_workloads.retain(|link| self.nodes.contains_key(&link.target));
         for link in &mut of_workloads {
             link.consumers.retain(|consumer| self.nodes.contains_key(consumer));
@@ -197,8 +198,8 @@ impl ClusterState {
         added.chain(derived)
     }
 
-    /// An added link, whose consumers are the nodes that need a circuit to its target. `container_hosts` are the nodes
-    /// whose containers may use the link.
+    /// Returns a user-defined link with its consumers set to the nodes that need a circuit to its target.
+    /// `container_hosts` are the nodes whose containers may use the link.
     fn with_actual_consumers<'a>(
         &self,
         stored: &'a LinkRecord,
@@ -233,7 +234,7 @@ impl ClusterState {
         controls
     }
 
-    /// Every relay that may be dialled, pending and draining ones too.
+    /// Every relay that may be dialed, including pending and draining relays.
     #[must_use]
     pub fn relays(&self) -> BTreeMap<NodeId, RelayView> {
         let mut relays = BTreeMap::new();
@@ -257,7 +258,7 @@ impl ClusterState {
         relays
     }
 
-    /// What `recipient` knows of a link, with its signed grants. Only the target's node learns the target's address.
+    /// Builds the recipient's view of a link, with its signed grants. Only the target node learns the target address.
     fn link_view(
         &self,
         recipient: NodeId,
@@ -275,8 +276,8 @@ impl ClusterState {
         if is_consumer && let Some(grant) = self.grant(recipient, link, record, Right::Open) {
             grants.push(sign(&grant));
         }
-        // The address comes from the stored link: `record` lacks an ingress on the target's node, and has the hosts of
-        // containers, which do not listen.
+        // The address comes from the stored link, because `record` omits an ingress on the target node and includes
+        // container hosts, which do not listen.
         let listen = self.links.get(&link).and_then(|stored| stored.spec.consumers.get(&recipient));
         LinkView {
             name: record.name.clone(),
@@ -315,7 +316,7 @@ impl From<ReplicaLink<'_>> for LinkRecord {
     }
 }
 
-/// The HTTP routes of those links for which the node has URLs, by the link's name.
+/// The HTTP routes of the links for which the node has URLs, by link name.
 fn http_routes(links: &BTreeMap<LinkId, LinkView>) -> BTreeMap<Name, RoutesView> {
     let mut routes = BTreeMap::new();
     for (link, view) in links {
@@ -328,7 +329,7 @@ fn http_routes(links: &BTreeMap<LinkId, LinkView>) -> BTreeMap<Name, RoutesView>
     routes
 }
 
-/// A consumer's link with itself, for the case that no other node uses that link.
+/// A consumer's link to itself, for the case where no other node uses that link.
 fn own_link(link: &ReplicaLink<'_>) -> LinkView {
     LinkView {
         name: link.workload.clone(),
@@ -343,7 +344,7 @@ fn own_link(link: &ReplicaLink<'_>) -> LinkView {
 }
 
 impl NodeRecord {
-    /// What others know of the node.
+    /// The public information about the node.
     #[must_use]
     pub fn view(&self) -> NodeView {
         NodeView {

@@ -1,5 +1,5 @@
-//! An operator's word that hosts are off. Their numbers are revoked, their records wait for new hosts, and no workload
-//! waits any longer for a replica that they may have run.
+//! Applies an operator's declaration that hosts are powered off. Their node IDs are revoked, their records wait for new
+//! hosts, and workloads stop waiting for any replicas that they ran.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -19,7 +19,8 @@ use crate::{
 const REMOVED_MAY_HOLD: Duration = Duration::from_mins(1);
 
 impl ClusterState {
-    /// A node may be a member, a record that waits for a host already, or a control node that a restore has revoked.
+    /// Each node may be a member, a placeholder that already waits for a host, or a control node that a restore
+    /// revoked.
     pub(super) fn nodes_off(&mut self, entry: Entry, nodes: &BTreeSet<NodeId>) -> Result<Change, Refusal> {
         self.require_level(Level(4))?;
         if self.issuers.keys().all(|issuer| nodes.contains(issuer)) {

@@ -1,4 +1,4 @@
-//! What `apply` must hold: every refusal by its code, and that refusals change nothing.
+//! Tests of `apply`: each error code, and that a rejected command changes nothing.
 
 use postroad_core::{codec, level::Level, limits::MESSAGE_BYTES_MAX};
 use proptest::prelude::*;
@@ -87,7 +87,7 @@ fn link(text: &str, spec: LinkSpec) -> Action {
     Action::LinkAdd { name: name(text), link: spec }
 }
 
-/// A state with the entries that it was given, one after another.
+/// A state to which the tests apply entries in sequence.
 struct Fleet {
     state: ClusterState,
     index: u64,
@@ -214,7 +214,7 @@ fn a_token_admits_exactly_one() {
     let joined = fleet.done(enrol(9, enrolment("web-2", 9, None)));
     assert_eq!(joined, Outcome::Enrolled { node: NodeId(6), roles: BTreeSet::from([Role::Node]) });
     let before = fleet.state.clone();
-    // The same token, key and name: the same answer, and no change.
+    // Repeating the same token, key and name returns the same response and changes nothing.
     assert_eq!(fleet.done(enrol(9, enrolment("web-2", 9, None))), joined);
     assert_eq!(fleet.state, before);
     assert_eq!(fleet.code(enrol(9, enrolment("web-3", 9, None))), code::TOKEN_USED);
@@ -225,7 +225,7 @@ fn a_token_admits_exactly_one() {
     assert_eq!(refusal.message, "this token was used 3 min ago by host web-2");
     assert_eq!(refusal.hint, "Create a new token: postroad token create --role node");
     assert_eq!(fleet.code(Action::TokenRevoke { token: TokenId(9) }), code::TOKEN_USED);
-    // A removed node does not come back by its old token.
+    // A removed node cannot rejoin with its old token.
     fleet.done(Action::NodeRemove { node: NodeId(6) });
     assert_eq!(fleet.code(enrol(9, enrolment("web-2", 9, None))), code::TOKEN_USED);
 }
@@ -313,7 +313,7 @@ fn newcomers_bring_a_name_a_key_and_an_address_of_their_own() {
     assert_eq!(code("fra-2", 9, None), code::ADDRESS_MISSING);
     assert_eq!(code("fra-2", 9, Some("192.0.2.9")), code::ADDRESS_INVALID);
     assert_eq!(code("fra-2", 9, Some("192.0.2.2:9443")), code::ADDRESS_TAKEN);
-    // The first one's name and the ways out.
+    // The error names the first relay and the possible fixes.
     assert_eq!(code("fra-2", 9, Some("192.0.2.2:9444")), code::RELAY_EXISTS);
     let refused = fleet.apply(FIRST, enrol(9, enrolment("fra-2", 9, Some("192.0.2.2:9444"))));
     let refusal = refused.refusal().unwrap();
@@ -387,7 +387,7 @@ fn a_new_address_is_pending_again() {
     assert_eq!(fleet.code(Action::RelayDrain { relay: NodeId(4), draining: true }), code::ROLE_MISSING);
 }
 
-// Each drain's end is settled once, with a line unless it is known that nothing was cut.
+// The end of each drain is recorded once, with an audit line unless it is known that nothing was dropped.
 #[test]
 fn the_end_of_a_drain_is_settled_once() {
     let mut fleet = Fleet::new();
@@ -460,7 +460,7 @@ fn a_node_with_links_stays() {
     fleet.done(Action::NodeRemove { node: NodeId(3) });
     assert!(fleet.state.revoked_nodes.contains(&NodeId(3)));
     assert_eq!(fleet.code(Action::NodeRemove { node: NodeId(3) }), code::NODE_UNKNOWN);
-    // Numbers are never given again.
+    // IDs are never reused.
     fleet.done(create(9, &[Role::Node]));
     let joined = fleet.done(enrol(9, enrolment("web-1", 3, None)));
     assert!(matches!(joined, Outcome::Enrolled { node: NodeId(6), .. }));
@@ -477,7 +477,7 @@ fn balancer_add(text: &str, spec: BalancerSpec) -> Action {
     Action::BalancerAdd { name: name(text), spec }
 }
 
-// What the cluster agrees on of a database balancer, each refusal by its code.
+// The replicated state of a database balancer, and each error code.
 #[test]
 fn balancers_route_to_databases_and_run_on_existing_nodes() {
     let mut fleet = Fleet::new();
@@ -577,7 +577,7 @@ fn a_retargeted_link_has_a_new_generation() {
     assert_eq!(fleet.code(other), code::LINK_UNKNOWN);
 }
 
-// 1 to 8; a new spread leaves route and grants as they are.
+// The spread ranges from 1 to 8. Changing it does not affect the route or the grants.
 #[test]
 fn a_link_has_a_spread_within_its_bounds() {
     let mut fleet = Fleet::new();
@@ -605,8 +605,8 @@ fn a_link_has_a_spread_within_its_bounds() {
     }
 }
 
-// A retargeted link revokes its older routes, a deleted one all; nodes get them signed, and they are forgotten
-// when no grant can be left.
+// Retargeting a link revokes its older routes, and deleting it revokes all routes. Nodes receive signed revocations,
+// which are pruned once no valid grant can remain.
 #[test]
 fn revocations_are_cumulative() {
     let mut fleet = Fleet::new();
@@ -697,7 +697,7 @@ fn settings_stay_in_bounds_and_defaults_are_not_kept() {
     assert_eq!(fleet.state.grants_issued, WallTime(START));
     fleet.done(set(Setting::FlowWaitSeconds(60)));
     assert!(fleet.state.settings.is_empty());
-    // A shorter lifetime ends no grant that was given for a longer one.
+    // A shorter lifetime does not expire grants that were issued with a longer one.
     fleet.done(set(Setting::PolicyLeaseHours(1)));
     assert_eq!(fleet.state.grants_issued, WallTime(START + HOUR));
 }
@@ -766,7 +766,7 @@ fn nodes_cannot_push_out_the_audit_of_others_whatever_they_change() {
     }
     assert_eq!(fleet.state.audit[..others.len()], others);
     assert_eq!(fleet.state.audit.len(), others.len() + AUDIT_LINES_OF_A_NODE_MAX);
-    // Many of them together keep half of it.
+    // Together, many such nodes can fill only half of the audit log.
     for node in 10..50_u8 {
         fleet.done(create(u64::from(node), &[Role::Node]));
         fleet.done(enrol(u64::from(node), enrolment(&format!("web-{node}"), node, None)));
@@ -780,7 +780,7 @@ fn nodes_cannot_push_out_the_audit_of_others_whatever_they_change() {
     assert_eq!(fleet.state.audit[..others.len()], others);
 }
 
-/// Keeps what it is to sign.
+/// Records the grants instead of signing them.
 struct Unsigned<'a>(&'a mut Vec<Grant>);
 
 impl SnapshotSigner for Unsigned<'_> {
@@ -874,7 +874,7 @@ fn renewing_a_lease_leaves_the_content_alone() {
     assert_ne!(bytes(&fleet.state), before);
 }
 
-// The whole state travels and is kept as one message, whatever people fill it with.
+// The whole state is sent and stored as one message, regardless of what users put in it.
 #[test]
 fn the_largest_state_fits_one_message() {
     use crate::balancer::limits::{BALANCER_DATABASES_MAX, BALANCER_RUNNERS_MAX, BALANCERS_MAX};
@@ -1038,8 +1038,8 @@ fn any_action() -> impl Strategy<Value = Action> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-    // A refused command leaves the state equal byte for byte; an accepted one leaves it consistent, no older and
-    // decodable; and the same commands give the same state.
+    // A rejected command leaves the state byte for byte identical. An accepted command leaves it consistent, decodable
+    // and no older. The same commands produce the same state.
     #[test]
     fn refused_commands_change_nothing_and_others_keep_the_state_sound(
         commands in prop::collection::vec((any_action(), any_node(), 0_u64..3, 0_u64..1_000), 1..60),
@@ -1047,7 +1047,7 @@ proptest! {
         let mut fleet = Fleet::new();
         let mut twin = fleet.state.clone();
         for (action, by, step, minutes) in commands {
-            // Mostly by the control node, so that most are not refused for that.
+            // Most commands come from the control node, so that they pass the permission check.
             let by = if by.0 < 6 { FIRST } else { by };
             fleet.index += step;
             let command = Command { at: WallTime(START + minutes * 60_000), proposer: by, expected: None, action };
@@ -1085,7 +1085,7 @@ fn workload_add(text: &str, spec: Box<WorkloadSpec>) -> Action {
 }
 
 impl Fleet {
-    /// The same with a third relay, which workloads need.
+    /// Like `new`, plus the third relay that workloads require.
     fn with_workloads() -> Self {
         let mut fleet = Self::new();
         fleet.done(create(6, &[Role::Relay]));
@@ -1094,7 +1094,7 @@ impl Fleet {
     }
 }
 
-// Control nodes of release 0.1.0 apply the same log, so more than their limits waits for level 2.
+// Control nodes of release 0.1.0 apply the same log, so exceeding their limits requires level 2.
 #[test]
 fn workloads_have_limits_by_level() {
     let sized = |replicas: u32, variables: usize, bytes: usize| {
@@ -1126,7 +1126,7 @@ fn workloads_have_limits_by_level() {
     assert_eq!(fleet.code(workload_add("fourth", sized(500, 0, 0))), code::TOO_MANY);
 }
 
-// Whoever connects to one would reach the other.
+// Otherwise, a client of one would reach the other.
 #[test]
 fn workloads_and_links_share_no_port() {
     let mut fleet = Fleet::with_workloads();
@@ -1166,7 +1166,7 @@ fn http_routes_are_typed_and_travel_in_a_link_at_level_1() {
     assert!(codec::fits(Level::FIRST, &old));
 }
 
-// A consumer that is taken away loses its connections; one that is added costs the others nothing.
+// A removed consumer loses its connections. Adding a consumer does not affect the others.
 #[test]
 fn the_links_of_a_workload_follow_its_consumers() {
     let mut fleet = Fleet::with_workloads();

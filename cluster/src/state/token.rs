@@ -1,4 +1,4 @@
-//! One-time tokens: created, revoked, used and forgotten.
+//! Creates, revokes, redeems and prunes one-time join tokens.
 
 use core::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
 const MAKE_ANOTHER: &str = "Create a new token: postroad token create --role node";
 
 impl TokenHolder {
-    /// Who has used the token, and when.
+    /// Who used the token, and when.
     #[must_use]
     pub const fn used(&self) -> Option<&TokenUse> {
         match self {
@@ -27,7 +27,7 @@ impl TokenHolder {
 }
 
 impl TokenRecord {
-    /// How to create a similar one. The first role implies the others.
+    /// The hint for creating a similar token. The first role implies the others.
     fn make_another(&self) -> String {
         format!("Create a new token: {}", self.create_again())
     }
@@ -37,7 +37,7 @@ impl TokenRecord {
         format!("postroad token create --role {role}")
     }
 
-    /// Whether somebody could still join with it.
+    /// Whether the token can still be used.
     #[must_use]
     pub fn is_open(&self, now: WallTime) -> bool {
         self.holder.used().is_none() && self.revoked.is_none() && now < self.expires
@@ -68,7 +68,7 @@ impl ClusterState {
             ));
         }
         let whose = match &record.holder {
-            // It would be refused when it is used, perhaps by somebody who cannot make another.
+            // Fail now. Otherwise the join would fail later, possibly for someone who cannot create another token.
             TokenHolder::Named(name) => {
                 self.check_name(name)?;
                 format!("{name} with ")
@@ -82,8 +82,7 @@ impl ClusterState {
         Ok(Change::made(what))
     }
 
-    /// Makes room for one more token: of those that can no longer be used, the ones that ended first are removed
-    /// first.
+    /// Makes space for one more token by removing unusable tokens, earliest expiry first.
     fn forget_tokens(&mut self, now: WallTime) {
         while self.tokens.len() >= TOKENS_REMEMBERED_MAX {
             let closed = self.tokens.iter().filter(|(_, record)| !record.is_open(now));
@@ -111,7 +110,7 @@ impl ClusterState {
         Ok(Change::made(format!("{token} revoked")))
     }
 
-    // Exactly one joiner gets a token, and the same one gets the same answer again.
+    // A token admits exactly one joiner. A retry by that joiner gets the same response.
     pub(super) fn enrol(&mut self, entry: Entry, token: TokenId, enrolment: Enrolment) -> Result<Change, Refusal> {
         let now = entry.at;
         let record = self.token(token, MAKE_ANOTHER)?;
@@ -163,7 +162,7 @@ impl ClusterState {
         Ok(Change::Made { what: Some(what), outcome: Some(Outcome::Enrolled { node, roles }) })
     }
 
-    /// What to do about a token that has ended unused.
+    /// The hint for a token that expired or was revoked before it was used.
     fn instead_of(&self, now: WallTime, ended: &TokenRecord) -> String {
         let TokenHolder::Again { node, .. } = ended.holder else { return ended.make_another() };
         let Some(NodeRecord { name, .. }) = self.nodes.get(&node) else { return ended.make_another() };

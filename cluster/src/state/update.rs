@@ -1,4 +1,5 @@
-//! An update's drains begin and end in the same entry as its phases, so that no leader can leave one behind.
+//! Starts and ends an update's relay drains in the same log entry as its phases, so that no leader can leave a drain
+//! behind.
 
 use super::{Change, ClusterState};
 use crate::{
@@ -14,7 +15,7 @@ impl ClusterState {
         let before = self.updates.drains();
         let change = self.apply_capability(entry, action.into())?;
         let after = self.updates.drains();
-        // An operator's own drain has another version, and outlasts the update.
+        // A drain started by an operator has a different version, and outlasts the update.
         for (relay, began) in before.iter().filter(|(relay, _)| !after.contains_key(relay)) {
             if let Some(record) = self.nodes.get_mut(relay) {
                 record.drain.take_if(|drain| drain.version == *began);

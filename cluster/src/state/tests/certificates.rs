@@ -1,4 +1,4 @@
-//! Certificates in the agreed state: who gets them, who orders them, and when.
+//! Tests of certificates in the replicated state: which nodes get them, which node orders them, and when.
 
 use super::*;
 use crate::{
@@ -292,7 +292,7 @@ fn an_order_waits_for_each_node_that_the_authority_may_ask() {
     }
 }
 
-// An authority that remembers a proof sets no challenge, and still counts the certificate.
+// A CA that has cached an earlier validation issues no challenge, but still counts the certificate.
 #[test]
 fn a_leader_that_keeps_crashing_backs_off_once_the_authority_has_accepted_its_order() {
     let mut fleet = Fleet::with_acme();

@@ -1,4 +1,4 @@
-//! Whom an entry concerns.
+//! Tests of which nodes' snapshots each log entry affects.
 
 use super::*;
 use crate::state::changes::Changes;
@@ -9,7 +9,7 @@ fn an_entry_names_every_node_whose_snapshot_it_changes() {
     let mut fleet = Fleet::new();
     let mut changes = Changes::unknown_until(fleet.state.version);
     let note = Action::AuditNote { who: name("ann"), what: "a restart".to_owned(), reason: "it hung".to_owned() };
-    // Hours since the start, the action, whom it concerns, and whether it renews the leases.
+    // Hours since the start, the action, the affected nodes, and whether it renews the leases.
     let entries: [(u64, Action, &[u64], bool); 11] = [
         (0, create(9, &[Role::Node]), &[], false),
         (0, Action::TokenRevoke { token: TokenId(9) }, &[], false),

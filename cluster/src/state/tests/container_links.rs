@@ -1,4 +1,4 @@
-//! The links of containers: who becomes a consumer, what is refused, and who may ask for images.
+//! Tests of container links: which nodes become consumers, what is rejected, and which nodes may request images.
 
 use super::*;
 use crate::{
@@ -34,7 +34,7 @@ fn remove(text: &str) -> Action {
 }
 
 impl Fleet {
-    /// The same with the link `db` from node 1 to node 4, and the process `api` on node 6 or 1.
+    /// A fleet with the link `db` from node 1 to node 4, and the process `api` on node 6 or 1.
     fn with_targets() -> Self {
         let mut fleet = Self::with_workloads();
         fleet.done(link("db", spec(&[(1, "127.0.0.1:15432")], 4)));

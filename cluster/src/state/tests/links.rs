@@ -1,4 +1,4 @@
-//! How links change in place, and their limits.
+//! Tests of in-place link changes and link limits.
 
 use super::*;
 use crate::limits::{CONSUMERS_PER_LINK_MAX, LINK_CONSUMERS_MAX, LINKS_MAX};

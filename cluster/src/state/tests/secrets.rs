@@ -1,4 +1,4 @@
-//! Secrets in the agreed state: who sees them, which versions are kept, and what is refused.
+//! Tests of secrets in the replicated state: which nodes see them, which versions are kept, and what is rejected.
 
 use super::*;
 use crate::{
@@ -24,7 +24,7 @@ fn of_secrets(action: SecretAction) -> Action {
     of_workloads(WorkloadAction::Secret(action))
 }
 
-/// Sets a value of so many bytes under the key of this number.
+/// Sets a value of `bytes` bytes, encrypted with the key ID `key`.
 fn set(secret: &str, key: u64, bytes: usize, is_text: bool) -> Action {
     let sealed = Sealed { key: SecretKeyId(key), ciphertext: Ciphertext(vec![7; bytes + OVERHEAD_BYTES]) };
     of_secrets(SecretAction::Set { name: name(secret), sealed, is_text })
@@ -46,7 +46,7 @@ fn user(port: u16, targets: &[SecretTarget]) -> Box<WorkloadSpec> {
 }
 
 impl Fleet {
-    /// The same with the workload `api`, which has proven its revision with the value under key 1.
+    /// A fleet with the workload `api`, whose revision was proven with the value under key 1.
     fn with_secret() -> Self {
         let mut fleet = Self::with_workloads();
         fleet.done(set("db", 1, 8, true));

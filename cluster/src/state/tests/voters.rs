@@ -1,4 +1,4 @@
-//! Which relays get the votes of a new lease.
+//! Tests of which relays become the voters of a new lease.
 
 use super::*;
 
