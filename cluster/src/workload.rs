@@ -1,35 +1,35 @@
-//! Workloads: programs that the cluster keeps running, each as one replica and never as two, or as several on different
-//! nodes.
+//! Workloads: programs that the cluster keeps running, either as a single replica that never runs twice, or as several
+//! replicas on different nodes.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | workloads as the cluster has agreed on them | [`record`] |
-//! | what an operator specifies, and the mode and kind that follow from it | `spec/`: [`policy`], [`settings`] |
-//! | replicas that consist of containers, their images, and adopted originals | [`container`], [`preparer`] |
-//! | the values that replicas get as files or variables | [`secret`] |
-//! | how workloads change | [`change`], `rules` |
-//! | what the loss of a node changes | `removal` |
-//! | what replicas have run, and how one revision replaces another | [`revision`], [`rollout`] |
-//! | the command that runs before a rollout | `before_rollout` |
-//! | what a node sees and reports | [`view`] |
-//! | which node owns the data, and which gets copies | `data`, `ownership` |
-//! | backups, restores of the data, and a host's part in both | `backup`, `restore`, `archivist` |
-//! | the memory and CPU of hosts and replicas | `capacity` |
-//! | at most one node runs the only replica, whatever fails | [`lease`] |
-//! | what nodes and relays tell each other about leases | [`wire`] |
-//! | a node runs one of several replicas | [`placement`] |
-//! | a spare replaces a lost one while no leader could | `spare` |
-//! | how a replica is checked | `health/`: [`check_plan`], [`http_probe`] |
-//! | whether it is healthy, and what its node reports | `health/`: [`checker`], [`report`] |
-//! | when a failed replica restarts | `health/`: [`restart`] |
-//! | where a node accepts connections and HTTP requests for a workload | `routing/`: [`ingress`] |
-//! | when the ingress opens its ports and reads its certificates | `routing/listeners.rs` |
-//! | which address and service get a request, and whether it is online | `routing/`: `route.rs`, `backend.rs`, `online.rs` |
-//! | how those reach a replica, and what its containers reach | `routing/`: [`links`], [`choice`] |
-//! | when a failed request is sent again, and where requests begin | `routing/`: [`request`], [`request_starts`] |
-//! | whether a replica on trial answers worse than the proven ones | `routing/answers.rs` |
-//! | who may run a replica and who votes on it, as nodes come and go | [`planner`], `voters` |
-//! | every bound of workloads and its reason | [`limits`] |
+//! | Replicated workload state | [`record`] |
+//! | The operator's spec, and the mode and kind derived from it | `spec/`: [`policy`], [`settings`] |
+//! | Container replicas, their images, and adopted originals | [`container`], [`preparer`] |
+//! | Secrets, which replicas receive as files or variables | [`secret`] |
+//! | Changes to workloads | [`change`], `rules` |
+//! | The effects of removing a node | `removal` |
+//! | Revision history and rollouts | [`revision`], [`rollout`] |
+//! | The command that runs before a rollout | `before_rollout` |
+//! | Node views and reports | [`view`] |
+//! | Data ownership and replication | `data`, `ownership` |
+//! | Backups, restores, and the per-host agent for both | `backup`, `restore`, `archivist` |
+//! | Memory and CPU accounting | `capacity` |
+//! | Leases, which guarantee at most one replica under any failure | [`lease`] |
+//! | Lease messages between nodes and relays | [`wire`] |
+//! | Running one of several replicas on a node | [`placement`] |
+//! | Spares, which replace lost replicas while there is no leader | `spare` |
+//! | Health check configuration | `health/`: [`check_plan`], [`http_probe`] |
+//! | Health state and reports | `health/`: [`checker`], [`report`] |
+//! | Restart backoff | `health/`: [`restart`] |
+//! | The addresses at which a node accepts connections and HTTP requests | `routing/`: [`ingress`] |
+//! | Opening ingress ports and loading certificates | `routing/listeners.rs` |
+//! | Routing to an address and service, and online status | `routing/`: `route.rs`, `backend.rs`, `online.rs` |
+//! | Links to replicas and from their containers, and replica selection | `routing/`: [`links`], [`choice`] |
+//! | Request retries and request boundaries | `routing/`: [`request`], [`request_starts`] |
+//! | Comparing the error rate of a replica on trial with proven replicas | `routing/answers.rs` |
+//! | Choosing hosts and voters as nodes join and leave | [`planner`], `voters` |
+//! | All workload limits, with their rationale | [`limits`] |
 
 use std::collections::BTreeMap;
 
@@ -98,62 +98,62 @@ pub use self::{
     spec::{policy, settings},
 };
 
-/// Workloads as a capability of the cluster.
+/// The workloads capability of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload;
 
-/// What changes the workloads.
+/// An action that changes the workload records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum WorkloadAction {
-    /// Adds a workload, which starts, or changes one as a whole. Its replicas restart if another program is to run.
+    /// Adds and starts a workload, or replaces its entire spec. Replicas restart if the program changes.
     Put {
         name: Name,
         spec: Box<WorkloadSpec>,
-        /// The version of the workload that the proposer has read and changed; `None` for a new workload.
+        /// The version of the workload that the proposer read and modified, or `None` for a new workload.
         changed: Option<Version>,
     },
-    /// Removes a workload of which nothing runs.
+    /// Removes a workload that has nothing running.
     Remove {
         name: Name,
-        /// Whether the proposer vouches for that, although nobody can prove it.
+        /// Whether the proposer asserts that nothing is running, even though this cannot be proven.
         is_vouched: bool,
     },
     /// Starts, stops, moves or restarts a workload.
     Order {
         name: Name,
-        /// What is wanted.
+        /// The requested operation.
         order: ReplicaOrder,
     },
-    /// What the leader has found that these workloads need.
+    /// Applies the changes that the leader has planned for these workloads.
     Plan {
-        /// For each of them the next step.
+        /// The next step for each workload.
         steps: BTreeMap<Name, Step>,
     },
-    /// Drains a node, so that all replicas leave it and no new ones come, or ends its drain.
+    /// Starts or ends a node drain. A drain moves all replicas off the node and prevents new placements on it.
     Drain {
         node: NodeId,
-        /// Whether it is to be empty.
+        /// True to start the drain, or false to end it.
         is_drained: bool,
     },
-    /// Returns a workload to one of its proven revisions.
+    /// Rolls a workload back to one of its proven revisions.
     Rollback { name: Name, revision: u32 },
-    /// Changes a secret, and with it the workloads that use it.
+    /// Changes a secret, and updates the workloads that use it.
     Secret(secret::SecretAction),
-    /// As `Put`, for a workload whose containers get a new definition.
+    /// Like `Put`, but also stores a new definition for the workload's containers.
     Define {
         name: Name,
         spec: Box<WorkloadSpec>,
         changed: Option<Version>,
         definition: secret::Sealed,
-        /// What a new workload adopts as its first replica.
+        /// The existing container or project that a new workload adopts as its first replica.
         original: Option<Box<Original>>,
     },
-    /// Gives an adopted workload's original back to its owner, and then removes the workload (AV-65).
+    /// Returns an adopted workload's original to the operator, and then removes the workload (AV-65).
     GiveBack { name: Name },
-    /// Writes into the audit that a command is run inside a replica.
+    /// Records in the audit log that a command is being run inside a replica.
     Exec { name: Name, node: NodeId, command: String },
-    /// Changes who owns or keeps a workload's data.
+    /// Changes which nodes own or store a workload's data.
     #[doc(hidden)]
     Data { name: Name, order: data::DataOrder },
     #[doc(hidden)]

@@ -1,7 +1,9 @@
-//! The command that runs once with a new revision before any replica gets it, such as a migration.
+//! The `--before-rollout` command, such as a migration, which runs once with a new revision before any replica is
+//! updated.
 //!
-//! The log names one process of one node for each run, and forgets the run only when that node has reported its end or
-//! is lost. So no later leader, and no later process of that node, runs the command again.
+//! The log assigns each run to one process on one node. The assignment remains until that node reports that the run has
+//! ended, or until the node is lost. This prevents a later leader, or a later process on that node, from running the
+//! command again.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +13,21 @@ use serde::{Deserialize, Serialize};
 use super::{health::report::ReplicaFailure, spec::ProgramSpec};
 use crate::id::{Name, NodeId, Version};
 
-/// How far the command of the latest rollout has come.
+/// The progress of the latest rollout's command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandState {
-    /// Whether it has yet to succeed. Read it through `WorkloadRecord::is_command_due`.
+    /// Whether the command has yet to succeed. Read this through `WorkloadRecord::is_command_due`.
     pub is_due: bool,
     pub run: Option<CommandRun>,
 }
 
-/// A run whose end the log does not know yet.
+/// A run whose outcome is not in the log yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandRun {
-    /// The log entry that began it.
+    /// The log entry that started the run.
     pub id: Version,
     pub node: NodeId,
-    /// When the node's process started. A later process cannot know whether the command has run.
+    /// The start time of the node's process. A later process cannot know whether the command has run.
     pub started: WallTime,
     /// Whether the run belongs to an earlier rollout, command or start of the workload.
     pub is_cancelled: bool,
@@ -36,7 +38,7 @@ pub struct CommandRun {
 pub struct CommandView {
     pub id: Version,
     pub started: WallTime,
-    /// `None` if the command is to stop, or must not begin.
+    /// `None` if the command must stop, or must not start.
     pub order: Option<CommandOrder>,
 }
 
@@ -46,7 +48,7 @@ pub struct CommandOrder {
     /// The new revision.
     pub program: ProgramSpec,
     pub links: BTreeMap<Name, u16>,
-    /// Whether it needs the node's replica: for its lease, or for the other services of its project.
+    /// Whether the command needs the node's replica, either for its lease or for the other services of its project.
     pub needs_replica: bool,
 }
 
@@ -61,12 +63,12 @@ pub struct CommandReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandOutcome {
     Succeeded,
-    /// It has failed, or nobody knows whether it has.
+    /// The command failed, or its outcome is unknown.
     Failed(Box<ReplicaFailure>),
 }
 
 impl CommandOutcome {
-    /// A failure without output. `what` continues a sentence about the command.
+    /// Creates a failure without output. `what` completes a sentence whose subject is the command.
     #[must_use]
     pub fn failed(at: WallTime, what: &str) -> Self {
         Self::with_output(at, what, Vec::new())

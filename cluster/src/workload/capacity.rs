@@ -1,14 +1,14 @@
-//! The memory and CPU that hosts have, and that replicas use.
+//! Accounting for the memory and CPU capacity of hosts, and for the resource usage of replicas.
 
 use serde::{Deserialize, Serialize};
 
-/// No host has more of anything. Limits and reports are cut to this, so that their sums stay exact.
+/// An upper bound that no real host reaches. Limits and reports are capped at this value so that their sums stay exact.
 const AMOUNT_MAX: u64 = 1 << 50;
 
-/// A host rounds its use down to one of this many steps, so that the report of an idle host seldom changes.
+/// A host rounds its usage down to one of this many steps, so that an idle host's report rarely changes.
 const STEPS: u64 = 64;
 
-/// Memory and CPU.
+/// An amount of memory and CPU.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amount {
@@ -18,12 +18,12 @@ pub struct Amount {
 }
 
 impl Amount {
-    /// What is unknown counts as nothing.
+    /// Creates an amount, treating unknown values as zero.
     pub(super) fn of(memory_bytes: Option<u64>, cpu_percent: Option<u32>) -> Self {
         Self { memory_bytes: memory_bytes.unwrap_or(0).min(AMOUNT_MAX), cpu_percent: cpu_percent.unwrap_or(0).into() }
     }
 
-    /// Combines the memory of both, and the CPU of both.
+    /// Applies `combine` to the two memory values and to the two CPU values.
     pub(super) fn with(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             memory_bytes: combine(self.memory_bytes, other.memory_bytes),
@@ -42,7 +42,7 @@ impl Amount {
     }
 }
 
-/// What a host has, and how much of that is taken.
+/// A host's total resources, and how much of them is in use.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
@@ -51,7 +51,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// The capacity with `taken` rounded down, which is how a node reports it.
+    /// Returns the capacity with `taken` rounded down, which is how a node reports it.
     #[must_use]
     pub fn rounded(self) -> Self {
         let round = |taken: u64, total: u64| taken - taken % (total / STEPS).max(1);
@@ -63,20 +63,20 @@ impl Capacity {
         self.total.minus(self.taken)
     }
 
-    /// Whether a replica has room. Its memory must be free, but its CPU need only fit the host's total, since a busy
-    /// CPU merely slows it down.
+    /// Whether a replica fits on this host. The memory must be free, but the CPU only has to fit within the host's
+    /// total, because CPU contention merely slows a replica down.
     #[must_use]
     pub fn holds(self, need: Amount) -> bool {
         need.memory_bytes <= self.free().memory_bytes && need.cpu_percent <= self.total.cpu_percent
     }
 
-    /// The same host with more of it taken.
+    /// Returns the capacity that results from taking `more` in addition.
     #[must_use]
     pub fn after(self, more: Amount) -> Self {
         Self { taken: self.taken.plus(more), ..self }
     }
 
-    /// The mean of the shares of its memory and of its CPU that are taken.
+    /// The average of the memory and CPU utilization, in percent.
     pub(super) fn percent_taken(self) -> u64 {
         let shares = self.taken.with(self.total, |taken, total| taken.saturating_mul(100) / total.max(1));
         shares.memory_bytes.midpoint(shares.cpu_percent)
@@ -86,12 +86,12 @@ impl Capacity {
 /// The resource usage of a replica, including its child processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaUsage {
-    /// Its memory, where the host counts that.
+    /// Memory usage, if the host accounts for it.
     pub memory_bytes: Option<u64>,
-    /// Its CPU time since its start, in milliseconds.
+    /// CPU time since the replica started, in milliseconds.
     pub cpu_ms: Option<u64>,
-    /// Its recent CPU use, in hundredths of one core.
+    /// Recent CPU usage, in hundredths of one core.
     pub cpu_percent: Option<u32>,
-    /// How many replicas the node has started since it began.
+    /// The number of replicas that the node has started since its own start.
     pub starts: u32,
 }

@@ -1,4 +1,4 @@
-//! What people and the leader change of a workload's replicas.
+//! The changes that operators request and that the leader plans for a workload's replicas.
 
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -15,20 +15,20 @@ use super::{
 pub use crate::deprecated::in_workload_change::*;
 use crate::id::{NodeId, Version};
 
-/// What a person wants of a workload's replica.
+/// An operator's request concerning a workload's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaOrder {
-    /// It runs, first where it ran last.
+    /// Start the replica, preferably on the node where it last ran.
     Start,
-    /// It does not run, anywhere.
+    /// Stop the replica on every node.
     Stop,
-    /// It runs on this node from now on.
+    /// Move the replica to this node.
     MoveTo(NodeId),
-    /// It stops, and restarts on the same node.
+    /// Restart the replica on the same node.
     Restart,
-    /// Whatever has failed is tried again without the usual wait.
+    /// Retry whatever has failed, skipping the usual backoff.
     Retry,
-    /// Each running replica gets its reload signal.
+    /// Send the reload signal to each running replica.
     Reload,
 }
 
@@ -39,112 +39,112 @@ pub struct Step {
     pub change: Change,
 }
 
-/// What the cluster changes by itself.
+/// A change that the cluster makes automatically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// These nodes may run it.
+    /// Sets the nodes that may run the replica.
     Candidates(Vec<NodeId>),
-    /// A relay votes on it.
+    /// Adds a relay to the lease's voters.
     VoterAdded(VoterId),
-    /// A relay votes on it no longer.
+    /// Removes a relay from the lease's voters.
     VoterRemoved(VoterId),
-    /// Any candidate may start the workload, and not only the chosen one.
+    /// Allows any candidate to start the workload, instead of only the chosen node.
     AnyNode,
-    /// No replica runs, and none can start.
+    /// Records that no replica is running and none can start.
     StopProved {
-        /// The node that ran it last.
+        /// The node that last ran the replica.
         last: Option<NodeId>,
     },
-    /// These nodes run one of several replicas each.
+    /// Places one replica of a multi-replica workload on each of these nodes.
     Placed(Vec<NodeId>),
-    /// A node is to stop its replica.
+    /// Tells a node to stop its replica.
     Leaving(NodeId),
-    /// Nothing runs any more on a node that was to stop its replica.
+    /// Records that a node that was told to stop its replica no longer runs anything.
     Vacated(NodeId),
-    /// A node is to replace its replica, which runs something older than the workload does now.
+    /// Tells a node to replace its outdated replica.
     Renewed(NodeId),
-    /// The workload runs again on a node that its operator prefers.
+    /// Moves the workload back to a node that the operator prefers (failback).
     Returned(NodeId),
-    /// A workload without a lease gets one, now that none of its replicas runs. It starts first on the given node,
-    /// which ran the last replica.
+    /// Gives a lease to a workload that had none, now that all of its replicas have stopped. The workload starts first
+    /// on the given node, which ran the last replica.
     Leased(Option<NodeId>),
-    /// The latest rollout has come further, or has met a failure.
+    /// Records progress or a failure of the latest rollout.
     Rollout(RolloutStep),
-    /// These nodes get the images of a workload without a lease beforehand.
+    /// Sets the nodes that pull the images of a workload without a lease in advance.
     Standbys(Vec<NodeId>),
-    /// The node to which the only replica is to move has the images.
+    /// Starts moving the only replica, now that the destination has the images.
     MoveBegun,
-    /// That node cannot get them, or may no longer run the workload.
+    /// Aborts the move because the destination cannot get the images or may no longer run the workload.
     MoveGivenUp,
-    /// The takeover or the return of the original has reached its next step.
+    /// Advances the takeover or the return of the original.
     Adoption(AdoptionStep),
-    /// Most voters were removed from the cluster, and these relays vote instead.
+    /// Replaces the voters with these relays, because most voters were removed from the cluster.
     VotersReplaced(Vec<VoterId>),
     #[doc(hidden)]
     Spares(SpareStep),
-    /// A strict replica comes under a lease while it runs. No other node may start one yet.
+    /// Puts a running strict replica under a lease. No other node may start a replica yet.
     #[doc(hidden)]
     LeasedInPlace,
-    /// That replica has ended, or can no longer outlast its lease.
+    /// Records that the replica of `LeasedInPlace` has stopped, or can no longer outlive its lease.
     #[doc(hidden)]
     LeaseConfirmed,
     /// A step for the workload's data. It applies only if the ownership still has this revision.
     #[doc(hidden)]
     Data { revision: u64, step: DataStep },
-    /// A step of the restore that this entry has begun.
+    /// A step of the restore that was started by log entry `id`.
     #[doc(hidden)]
     Restore { id: Version, step: RestoreStep },
-    /// This node backs up and restores the images of a workload without data.
+    /// Selects the node that backs up and restores the images of a workload without data.
     #[doc(hidden)]
     ImageHost(NodeId),
-    /// Most voters are gone, and the lease ends. These nodes have yet to prove that they run no replica.
+    /// Ends the lease because most voters are gone. These nodes have yet to prove that they run no replica.
     #[doc(hidden)]
     LeaseGivenUp(Vec<NodeId>),
 }
 
-/// What the leader has found out about a workload's data.
+/// A step that the leader has planned for a workload's data.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataStep {
     /// The owner has recorded its role on its own disk.
     Recorded,
-    /// These nodes get copies.
+    /// Sets the nodes that receive copies.
     Receivers { standby: Option<NodeId>, next: Option<NodeId> },
     /// A node has deleted its data.
     Discarded(NodeId),
-    /// A drain's move or an automatic promotion begins.
+    /// Starts a move for a drain, or an automatic promotion.
     Begun { to: NodeId, cause: ChangeCause },
-    /// A move stops the replica, since little is left to send and the new node could start one.
+    /// Stops the replica for a move, because little is left to send and the new node is able to start a replica.
     Stopping,
-    /// No replica runs, and a promotion raises the term.
+    /// Raises the term for a promotion, now that no replica is running.
     Fencing,
-    /// The owner changes. `age_seconds` is the age of the copy that the new owner begins with.
+    /// Changes the owner. `age_seconds` is the age of the copy that the new owner starts with.
     Committed { origin: Origin, age_seconds: u64 },
-    /// The change ends. The reason continues a sentence that begins with the node's name.
+    /// Aborts the change. `reason` completes a sentence that starts with the node's name.
     GivenUp { node: NodeId, reason: String },
-    /// The hosts have said after a restore who owns the data, and which of them have owned it before.
+    /// After a restore, records the current owner and the former owners, as reported by the hosts.
     Resolved { owner: NodeId, since: u64, is_recorded: bool, replaced: Vec<NodeId> },
 }
 
-/// What the leader has found out about an original.
+/// A step that the leader has planned for an adopted original.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdoptionStep {
-    /// The original cannot run any more without its node's consent.
+    /// The original can no longer run outside its node's control.
     TakenOver,
-    /// No other node holds the lease, and none can get it.
+    /// No other node holds the lease or can acquire it.
     Closed,
     /// The original is back under the operator's control, so the workload is removed.
     GivenBack,
 }
 
-/// What the leader has found out about a rollout.
+/// A step that the leader has planned for a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutStep {
     /// A replica of this revision has been healthy for long enough.
     Proven(u32),
     /// A replica of the current revision has failed.
     ReplicaFailed { node: NodeId, failure: Box<ReplicaFailure> },
-    /// The node that was to prove the current revision is unreachable.
+    /// The node that was chosen to prove the current revision is unreachable.
     NodeLost(NodeId),
     /// The rollout has made no progress for too long.
     Stalled { node: Option<NodeId>, reason: String },
@@ -152,18 +152,18 @@ pub enum RolloutStep {
     Finished,
     /// The nodes that run a replica have the images of the current revision.
     Prepared,
-    /// A node that the rollout needs cannot get them, or its engine refuses the containers.
+    /// A node that the rollout needs cannot get the images, or its engine rejects the containers.
     Unprepared { node: NodeId, reason: String },
-    /// The restart enters this state, or has ended.
+    /// The restart enters this state, or has ended if the state is `None`.
     #[doc(hidden)]
     Restart(Option<RestartState>),
-    /// This node is to run the command before the rollout. `started` identifies the node's process.
+    /// Assigns the `--before-rollout` command to this node. `started` identifies the node's process.
     #[doc(hidden)]
     CommandBegun { node: NodeId, started: WallTime },
-    /// Nothing of that run is left, or its node is lost.
+    /// The command's run has ended completely, or its node is lost.
     #[doc(hidden)]
     CommandEnded { id: Version, outcome: CommandOutcome },
-    /// The same as [`Self::Stalled`], with the last output of the replica that holds the rollout up.
+    /// Like [`Self::Stalled`], but includes the last output of the replica that is blocking the rollout.
     #[doc(hidden)]
     ReplicaStalled { node: NodeId, failure: Box<ReplicaFailure> },
 }

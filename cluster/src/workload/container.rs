@@ -1,4 +1,4 @@
-//! Workloads that consist of containers: their kinds and pinned images, and what a host says of its engine.
+//! Types for container workloads: container kinds, pinned images, and a host's report on its container engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,15 +21,15 @@ pub const ONLY_SERVICE: &str = "";
 pub enum ContainerKind {
     #[default]
     Container,
-    /// A container that is updated on its own host: the new version becomes ready in a second slot, and then gets the
-    /// connections. Strict mode allows no second slot.
+    /// A container that is updated on the same host: the new version starts in a second slot, and receives the
+    /// connections once it is ready. Strict mode does not allow a second slot.
     Deployment,
-    /// A Compose project. Each replica has all of its services.
+    /// A Compose project. Each replica runs all of the project's services.
     Compose,
 }
 
 impl ContainerKind {
-    /// The name that people read.
+    /// The name that is shown to users.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -47,20 +47,20 @@ pub struct ContainerSpec {
     pub kind: ContainerKind,
     /// The image of each service. A single container has one, under [`ONLY_SERVICE`].
     pub images: BTreeMap<String, PinnedImage>,
-    /// The service that has the workload's port, and in which commands run.
+    /// The service that listens on the workload's port, and in which commands run.
     pub service: String,
     /// The log entry that stored the encrypted definition of a clone or of a project. A plain image has none.
     pub definition: Option<Version>,
-    /// The node on which the images were pinned. It may be the only one that has them.
+    /// The node on which the images were pinned. It may be the only node that has them.
     pub pinned_on: Option<NodeId>,
     /// Whether the containers outlive a killed keeper, so that a debugger can attach to their first processes.
     pub is_untied: bool,
     /// Whether the workload's port is a port of the host, as with `--network host`.
     pub uses_host_network: bool,
-    /// Every volume and bind mount, in the order of services and targets.
+    /// All volumes and bind mounts, sorted by service and target.
     #[serde(default, with = "Since::<3>")]
     pub mounts: Vec<Mount>,
-    /// The kinds that the operator has declared, by the word that names a mount.
+    /// The mount kinds that the operator has declared, keyed by [`Mount::word`].
     #[serde(default, with = "Since::<3>")]
     pub mount_kinds: BTreeMap<String, MountKind>,
     #[serde(default, with = "Since::<3>")]
@@ -68,7 +68,7 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
-    /// Whether both make the same containers. Neither an image's name nor the place of its pinning matters.
+    /// Whether both specs produce the same containers. Image names and the node that pinned them are ignored.
     #[must_use]
     pub fn runs_like(&self, other: &Self) -> bool {
         fn digests(spec: &ContainerSpec) -> impl Iterator<Item = (&String, &String)> {
@@ -93,7 +93,7 @@ impl ContainerSpec {
             && mounts.iter().zip(&other.mounts).all(|(own, other)| own.runs_like(other))
     }
 
-    /// About how many bytes of the state it takes.
+    /// The approximate size of this spec in the cluster state, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let images: usize = self.images.iter().map(|(service, image)| service.len() + image.bytes()).sum();
@@ -102,10 +102,10 @@ impl ContainerSpec {
     }
 }
 
-/// An image whose content cannot change any more (AV-5).
+/// An image that is pinned to a digest, so that its content cannot change (AV-5).
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PinnedImage {
-    /// What the operator wrote, such as `nginx:1.27`.
+    /// The reference as the operator wrote it, such as `nginx:1.27`.
     pub reference: String,
     /// `sha256:HEX` of the manifest that Postroad writes for the image. Unlike the image's id, it is the same on every
     /// engine.
@@ -114,12 +114,13 @@ pub struct PinnedImage {
     pub upstream: Option<String>,
     /// The platform that `digest` is for, such as `linux/amd64`.
     pub platform: String,
-    /// The bytes of its uncompressed layers.
+    /// The total size of the uncompressed layers, in bytes.
     pub size: u64,
 }
 
 impl PinnedImage {
-    /// Whether a host of this platform may be able to get the image. Only a registry has other platforms (AV-7).
+    /// Whether a host with this platform may be able to get the image. Other platforms are available only from a
+    /// registry (AV-7).
     #[must_use]
     pub fn fits(&self, platform: &str) -> bool {
         // Engines do not report a variant, such as the `v8` of `linux/arm64/v8`.
@@ -132,15 +133,15 @@ impl PinnedImage {
     pub fn has_repository_of(&self, reference: &str) -> bool {
         fn repository(reference: &str) -> &str {
             let name = reference.split('@').next().unwrap_or_default();
-            // A colon before a slash is that of a registry's port.
+            // A colon before a slash introduces the registry's port, not a tag.
             name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
         }
-        // An image that was named by its id has no other versions.
+        // An image that was referenced by its ID has no other versions.
         let own = repository(&self.reference);
         self.reference == reference || own != "sha256" && own == repository(reference)
     }
 
-    /// Whether a text can name an image, and is safe in a request to an engine.
+    /// Whether a string is a possible image reference and is safe to use in an engine request.
     #[must_use]
     pub fn is_reference(text: &str) -> bool {
         (1..=IMAGE_NAME_BYTES_MAX).contains(&text.len())
@@ -148,7 +149,7 @@ impl PinnedImage {
             && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-/:@[]".contains(letter))
     }
 
-    /// Whether its names are safe in a request to an engine, and its digests are whole.
+    /// Whether the names are safe to use in an engine request and the digests are complete.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let is_name = Self::is_reference;
@@ -169,12 +170,12 @@ fn is_digest(text: &str) -> bool {
     text.strip_prefix("sha256:").is_some_and(is_hash)
 }
 
-/// Whether a text is 256 bits in lower-case hexadecimal, as digests and the ids of containers are.
+/// Whether a string is 256 bits in lowercase hexadecimal, which is the format of digests and container IDs.
 fn is_hash(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Whether a text can name a container, a Compose project or one of its services.
+/// Whether a string is a valid name for a container, a Compose project or a service.
 #[must_use]
 pub fn is_engine_name(text: &str) -> bool {
     (1..=SERVICE_BYTES_MAX).contains(&text.len())
@@ -183,13 +184,14 @@ pub fn is_engine_name(text: &str) -> bool {
         && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
 }
 
-/// The container engine that a host's configuration names.
+/// The status of the container engine that a host is configured to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EngineReport {
-    /// The product and its version, such as `Docker 28.5.2`. It is empty until the engine has answered.
+    /// The product and its version, such as `Docker 28.5.2`. Empty until the engine has responded.
     pub version: String,
-    /// Such as `linux/amd64`. It is empty until the engine has answered.
+    /// The platform, such as `linux/amd64`. Empty until the engine has responded.
     pub platform: String,
-    /// Why no container can start there now, with a next step. That delays operations, and fails none (AV-33).
+    /// Why containers currently cannot start, with a suggested fix. A problem delays operations but does not fail them
+    /// (AV-33).
     pub problem: Option<String>,
 }

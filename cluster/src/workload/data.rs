@@ -1,5 +1,7 @@
-//! The data of a workload that may run on several nodes. One node, the *owner*, has it and runs the replica. It sends
-//! copies to a *standby*. The log says who is which, and each host records that beside its data.
+//! Data ownership and replication for a workload that may run on several nodes.
+//!
+//! One node, the *owner*, has the data and runs the replica. It sends copies to a *standby*. The log assigns these
+//! roles, and each host also records its role next to its data.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +15,10 @@ use crate::id::{NodeId, Version};
 
 pub mod custodian;
 
-/// Why an owner counts as having lost its data, once its standby has refused its files as outdated.
+/// The reason that an owner is considered to have lost its data when its standby rejects its files as outdated.
 pub const SET_BACK: &str = "its disk was set back to an earlier state, and the standby's copy is newer than its files";
 
-/// A *root*: one volume or directory in which a host keeps a part of the data.
+/// A *root*: a volume or directory in which a host stores part of the data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DataRoot {
     /// The engine's name of a volume.
@@ -25,49 +27,49 @@ pub enum DataRoot {
     Path(String),
 }
 
-/// Identifies a finished copy. Later copies compare greater.
+/// Identifies a completed copy. Later copies compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Generation {
     pub term: u64,
     pub counter: u64,
 }
 
-/// What the cluster has agreed on. It begins when a workload with data first names two nodes.
+/// The replicated ownership state. It is created when a workload with data first lists two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {
-    /// The entry that last changed this.
+    /// The log entry that last changed this state.
     pub revision: u64,
     pub owner: NodeId,
-    /// The fencing token of the data: no host takes a copy of a lower term. It grows with each change of owner, and
-    /// with each promotion that has reached `Fencing`. It is the number of that log entry, so that not even a restored
-    /// cluster uses a term twice.
+    /// The fencing token for the data: no host accepts a copy with a lower term. It increases with each change of
+    /// owner, and with each promotion that reaches `Fencing`. The value is the index of that log entry, so that even a
+    /// restored cluster never reuses a term.
     pub term: u64,
-    /// The term in which this node has become the owner.
+    /// The term in which `owner` became the owner.
     pub since: u64,
     pub origin: Origin,
-    /// Whether the owner has reported that it has recorded `since`. From then on, an owner without that record has lost
-    /// its disk.
+    /// Whether the owner has reported that it recorded `since`. From then on, a missing record means that the owner has
+    /// lost its disk.
     pub is_recorded: bool,
     /// The node that would be promoted. It may have no copy yet.
     pub standby: Option<NodeId>,
-    /// Since when that node is the standby.
+    /// When that node became the standby.
     pub standby_since: WallTime,
-    /// A node that gets copies too, and replaces the standby once it has one.
+    /// A node that also receives copies, and replaces the standby once it has a copy.
     pub next_standby: Option<NodeId>,
-    /// Former owners whose data stays until it is discarded, each with the time of the promotion.
+    /// Former owners, each with the time of the promotion that replaced it. Their data stays until it is discarded.
     pub replaced: BTreeMap<NodeId, WallTime>,
-    /// The nodes that are to discard their data.
+    /// The nodes that have been told to discard their data.
     pub discarding: BTreeSet<NodeId>,
     pub change: Option<OwnerChange>,
-    /// How the latest change has ended.
+    /// The outcome of the latest change.
     pub outcome: Option<ChangeOutcome>,
-    /// Set by a restore: the hosts may know a later owner than the backup does.
+    /// Set by a restore, because the hosts may know of a more recent owner than the backup does.
     pub is_doubted: bool,
-    /// The revisions with data that was no longer in use, and so stayed behind, when the owner changed.
+    /// The revisions whose data was no longer in use when the owner changed, and was therefore left behind.
     pub stale_revisions: BTreeSet<u32>,
 }
 
-/// Where the data of a removed workload has stayed.
+/// Where the data of a removed workload remains.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastOwner {
     /// The entry that added that workload.
@@ -78,23 +80,24 @@ pub struct LastOwner {
     pub roots: Vec<DataRoot>,
 }
 
-/// Which files an owner begins with.
+/// The files that an owner starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Origin {
-    /// Those that it has.
+    /// The files that the node already has.
     Own,
-    /// The last copy of a move. The node that has sent it has the same files.
+    /// The final copy of a move. The node that sent it has identical files.
     Moved(Generation),
     Promoted(Generation),
-    /// A promoted copy that lacks roots which were added after it. They begin empty. It needs format level 4.
+    /// A promoted copy that is missing roots that were added after it was made. Those roots start empty. Requires
+    /// format level 4.
     #[doc(hidden)]
     PromotedIncomplete(Generation),
 }
 
-/// A move or a promotion that is under way.
+/// A move or promotion in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerChange {
-    /// The entry that began it.
+    /// The log entry that started the change.
     pub id: Version,
     pub began: WallTime,
     pub to: NodeId,
@@ -112,13 +115,13 @@ pub enum ChangeCause {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeStep {
-    /// A move: the owner sends while the replica runs.
+    /// Move: the owner sends data while the replica is running.
     Copying,
-    /// A move: the lease is closed. The owner stops the replica, and sends the rest.
+    /// Move: the lease is closed. The owner stops the replica and sends the remaining data.
     Stopping,
-    /// A promotion: the lease is closed, and promises may still run.
+    /// Promotion: the lease is closed, but some promises may not have expired yet.
     Closing,
-    /// A promotion: `term` has grown, and the standby is to refuse lower ones and to name its generation.
+    /// Promotion: `term` has been raised. The standby must reject lower terms and report its generation.
     Fencing,
 }
 
@@ -126,61 +129,63 @@ pub enum ChangeStep {
 pub struct ChangeOutcome {
     pub change: OwnerChange,
     pub ended: WallTime,
-    /// Why the owner has stayed the same; `None` if it has changed.
+    /// Why the owner did not change, or `None` if the change succeeded.
     pub failure: Option<String>,
 }
 
-/// What a person orders. A move begins with `ReplicaOrder::MoveTo`.
+/// An operator's request concerning the data. Moves are requested with `ReplicaOrder::MoveTo` instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataOrder {
-    /// Gives up the move or promotion that is under way.
+    /// Aborts the move or promotion in progress.
     Cancel,
-    /// Makes the standby the owner. For the owner itself, or a replaced one, it accepts the files that it has now.
+    /// Makes the standby the owner. If the node is the current or a former owner, accepts its files as they are.
     Promote(NodeId),
     /// Orders a node that is not the owner to delete its data.
     Discard(NodeId),
 }
 
-/// What a node that has or gets the data sees.
+/// The view of a node that has the data or receives copies of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataView {
     /// The entry that added the workload.
     pub added: Version,
-    /// The entry that last changed this. A node relies on it only once its snapshot on disk is as new.
+    /// The log entry that last changed this view. A node acts on the view only once its snapshot on disk is at least
+    /// this recent.
     pub revision: u64,
     pub ownership: Ownership,
-    /// Sorted, and none inside another.
+    /// Sorted, with no root nested inside another.
     pub roots: Vec<DataRoot>,
-    /// The program that runs on the data. It determines the user to whom the files belong.
+    /// The program that uses the data. It determines which user owns the files.
     pub program: ProgramSpec,
-    /// What the workload has adopted. Its clones have the original's host name on every owner.
+    /// The adopted original, if any. Clones use the original's host name on every owner.
     pub original: Option<Original>,
     pub copy_every: Duration,
     pub max_pause: Duration,
-    /// The entry that added the removed workload with whose data this one goes on. A standby keeps its copy of that.
+    /// The log entry that added the removed workload whose data this workload inherits. A standby keeps its copy of
+    /// that data.
     #[serde(default, with = "Since::<4>")]
     pub predecessor: Option<Version>,
 }
 
-/// What a host says of its data.
+/// A host's report on its data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataReport {
     pub added: Version,
-    /// The highest term on its disk; 0 if it has no record.
+    /// The highest term on the host's disk, or 0 if it has no record.
     pub term: u64,
     pub role: Option<DataRole>,
-    /// The copy that a standby has whole, or the last one that an owner has sent.
+    /// A standby's complete copy, or the last copy that an owner sent.
     pub copy: Option<CopyReport>,
     /// The copy that an owner is sending.
     pub sending: Option<SendingReport>,
     pub trouble: Option<DataTrouble>,
-    /// Whether the host is to discard its data, and has done so.
+    /// Whether the host was told to discard its data and has done so.
     pub is_discarded: bool,
-    /// The roots that a standby's copy lacks, because they were added after it.
+    /// The roots that are missing from a standby's copy because they were added after it was made.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub uncopied_roots: Vec<DataRoot>,
-    /// Why a standby could not start the program, apart from what the preparation of containers reports.
+    /// Why a standby could not start the program, excluding problems that container preparation reports.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub start_obstacle: Option<String>,
@@ -196,7 +201,7 @@ pub enum DataRole {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyReport {
     pub generation: Generation,
-    /// How long ago the owner's files were as the copy has them, rounded up. An age needs no clocks that agree.
+    /// The age of the data in the copy, rounded up. An age is sent because it does not require synchronized clocks.
     pub age_seconds: u64,
     pub ends_move: Option<Version>,
     pub files: u64,
@@ -211,34 +216,34 @@ pub struct CopyReport {
 pub struct SendingReport {
     pub to: NodeId,
     pub for_move: Option<Version>,
-    /// Whether what is left to send for a move no longer shrinks, so that the replica should stop.
+    /// Whether the remaining data of a move has stopped shrinking, which means that the replica should stop.
     pub awaits_stop: bool,
     pub total_bytes: u64,
     pub read_bytes: u64,
     pub sent_bytes: u64,
 }
 
-/// Why the latest thing that a host has tried with its data has failed.
+/// The error from a host's latest operation on its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataTrouble {
     pub kind: TroubleKind,
     pub reason: String,
-    /// The move that has failed because of this trouble.
+    /// The move that failed because of this error.
     pub of_move: Option<Version>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TroubleKind {
-    /// This host's data is missing or was replaced, so it neither starts a replica nor sends.
+    /// This host's data is missing or was replaced, so it neither starts a replica nor sends copies.
     Lost,
-    /// The receiving host has other files at that place.
+    /// The receiving host already has other files at that location.
     Occupied,
     /// A host knows a later term than the log does.
     Superseded,
-    /// The data cannot be copied soundly, or not to that host.
+    /// The data cannot be copied safely, either at all or to that host.
     Unsound,
     NoRoom,
     PauseTooShort,
-    /// Another try may succeed.
+    /// A retry may succeed.
     Failed,
 }

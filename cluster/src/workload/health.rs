@@ -1,4 +1,4 @@
-//! The health of a replica: how a node checks it, what the node concludes, and what it reports.
+//! Replica health: health checks, restart backoff, and the reports that nodes send to the leader.
 
 pub mod check_plan;
 pub mod checker;

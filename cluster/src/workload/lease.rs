@@ -1,19 +1,23 @@
-//! The lease of a workload: whatever fails, at most one node runs its replica.
+//! Leases, which guarantee that at most one node runs a workload's replica, regardless of failures.
 //!
-//! Voters promise a node for some seconds that they support no other; a node with a majority of promises holds the
-//! lease and renews it all the time. Control nodes take no part, so a replica moves on while all of them are down.
-//! Three rules carry the proof: the holder counts a promise from when it *asked*, a voter never shortens one, and a
-//! [`Mark`] shows a voter which of its answers a majority has confirmed since.
+//! Each voter promises a node that it will support no other node for a few seconds. The node that has promises from a
+//! majority holds the lease, and renews it continuously. Control nodes are not involved, so a replica can fail over
+//! while all of them are down. Safety rests on three rules:
 //!
-//! | role | where |
+//! 1. The holder measures a promise from the time at which it *sent the request*.
+//! 2. A voter never shortens a promise.
+//! 3. A [`Mark`] tells a voter which of its responses were followed by a majority confirming the holder.
+//!
+//! | Role | Module |
 //! |---|---|
-//! | a voter: a relay, or a candidate | [`voter`] |
-//! | a node that wants the lease, or holds it | [`claimant`], with what it was promised in [`promises`] |
-//! | the process beside the replica, which stops it in time | [`keeper`] |
+//! | A voter: a relay, or a candidate | [`voter`] |
+//! | A node that requests or holds the lease | [`claimant`], which tracks the responses in [`promises`] |
+//! | The watchdog process that stops the replica in time | [`keeper`] |
 //!
-//! Only durations and marks cross the network. A time is compared only with the clock that it was read from, and that
-//! clock runs while the machine sleeps. Each node and voter has the policy from its own snapshot, and messages name
-//! only its revision. `simulations lease` looks for two replicas in random worlds.
+//! Only durations and marks are sent over the network. A timestamp is compared only with the clock that it came from,
+//! and that clock keeps running while the machine is suspended. Each node and voter gets the policy from its own
+//! snapshot, and messages carry only the policy's revision. `simulations lease` checks for duplicate replicas in random
+//! simulation runs.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -33,19 +37,19 @@ pub mod voter;
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The lowest epoch of a set of voters. It is higher than every epoch of earlier sets.
+    /// The lowest epoch for a version of the voter set. It is higher than every epoch of earlier versions.
     #[must_use]
     pub const fn of_voters(version: u32) -> Self {
         Self((version as u64) << 32)
     }
 
-    /// The set of voters that it began with.
+    /// The version of the voter set in which this epoch started.
     #[must_use]
     pub const fn voters_version(self) -> u32 {
         (self.0 >> 32) as u32
     }
 
-    /// The next one.
+    /// The next epoch.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -57,8 +61,8 @@ impl Epoch {
 pub struct VoterId(pub u64);
 
 impl VoterId {
-    /// A relay as a voter. Its number is kept with its promises: one that has lost its disk joins again, as another
-    /// node.
+    /// The voter ID of a relay. The node ID is stored together with the promises, so a relay that has lost its disk
+    /// rejoins as a different node.
     #[must_use]
     pub const fn of(relay: NodeId) -> Self {
         Self(relay.0)
@@ -79,31 +83,31 @@ pub struct Mark {
     pub at: MonotonicTime,
 }
 
-/// How much faster or slower than true time a clock may run, in parts per thousand. Quartz is off by 0.1.
+/// The maximum tolerated clock drift, in parts per thousand. A quartz clock drifts by 0.1.
 const CLOCK_ERROR_PER_MILLE: u32 = 1;
 
 /// The margin for rounding and for reading a clock.
 const CLOCK_READ_ERROR: Duration = Duration::from_millis(50);
 
-/// How long promises last, and how a replica is stopped.
+/// The timing of a lease: how long promises last, and how long it takes to stop a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// How long a promise lasts.
     pub duration: Duration,
-    /// How long a replica has to stop by itself when its lease is lost.
+    /// How long a replica has to exit gracefully when its lease is lost.
     pub grace: Duration,
-    /// How long it may take to kill it.
+    /// How long killing the replica may take.
     pub kill: Duration,
     /// The time between two renewals.
     pub interval: Duration,
 }
 
 impl Terms {
-    /// The next replica starts some 8 s after a crash; voters may be silent for 3 s.
+    /// Failover takes about 8 s after a crash, and voters may be unreachable for 3 s.
     pub const FAST: Self = Self::new(8_000, 2_000, 2_000, 500);
-    /// The next replica starts some 15 s after a crash; voters may be silent for 7 s.
+    /// Failover takes about 15 s after a crash, and voters may be unreachable for 7 s.
     pub const NORMAL: Self = Self::new(15_000, 5_000, 2_000, 1_000);
-    /// The next replica starts some 40 s after a crash; voters may be silent for 25 s.
+    /// Failover takes about 40 s after a crash, and voters may be unreachable for 25 s.
     pub const SLOW: Self = Self::new(40_000, 10_000, 3_000, 2_000);
 
     const fn new(duration: u64, grace: u64, kill: u64, interval: u64) -> Self {
@@ -115,7 +119,7 @@ impl Terms {
         }
     }
 
-    /// How long the holder may rely on a promise, measured on its own clock from when it asked.
+    /// How long the holder may rely on a promise, measured on its own clock from when it sent the request.
     #[must_use]
     pub fn usable(&self) -> Duration {
         let slow = self.duration * (1_000 - CLOCK_ERROR_PER_MILLE) / (1_000 + CLOCK_ERROR_PER_MILLE);
@@ -128,11 +132,12 @@ impl Terms {
         self.grace + self.kill
     }
 
-    /// Checks that a holder keeps its lease through some lost messages, and that a stop takes at least as long as
+    /// Checks that a holder keeps its lease despite some lost messages, and that a stop takes at least as long as
     /// relays need to notice a paused host.
     ///
     /// # Errors
-    /// What must be changed, and why.
+    ///
+    /// Returns a description of what must be changed and why.
     pub fn check(&self) -> Result<(), String> {
         let silence = self.usable().saturating_sub(self.ending());
         let needed = self.interval * RENEWALS_MIN + CLOCK_READ_ERROR * 6;
@@ -154,43 +159,43 @@ impl Terms {
     }
 }
 
-/// Renewals that may fail in a row before the holder stops.
+/// The number of consecutive renewals that may fail before the holder stops.
 const RENEWALS_MIN: u32 = 6;
 
-/// The shortest time in which a replica may be stopped. A host that pauses for less keeps its sessions, so a relay on
-/// it could still serve an old replica.
+/// The minimum time allowed for stopping a replica. A host that pauses for less than this keeps its sessions, so a
+/// relay on that host could still serve an old replica.
 const ENDING_MIN: Duration = Duration::from_secs(4);
 
-/// What the cluster has agreed on for a lease. Each change is a new revision.
+/// The replicated configuration of a lease. Each change creates a new revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasePolicy {
-    /// Grows with each change.
+    /// Increases with each change.
     pub revision: u64,
     pub terms: Terms,
-    /// Who votes. One is added or removed at a time.
+    /// The voters. They are added or removed one at a time.
     pub voters: BTreeSet<VoterId>,
-    /// The revision in which the voters last changed, or in which a stopped workload started. It is the leading part of
+    /// The revision in which the voters last changed, or in which a stopped workload started. It forms the high bits of
     /// each epoch.
     pub voters_version: u32,
-    /// The nodes that may run the replica, the preferred one first.
+    /// The nodes that may run the replica, in order of preference.
     pub candidates: Vec<NodeId>,
     pub wanted: Wanted,
 }
 
-/// What the cluster wants of a workload's replica.
+/// The desired state of a workload's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Wanted {
-    /// That it runs on one of the candidates.
+    /// Running on any of the candidates.
     Running,
-    /// That it starts on this node, and on no other.
+    /// Starting on this node only.
     OnlyOn(NodeId),
-    /// That it does not run.
+    /// Not running.
     Stopped,
 }
 
 impl LeasePolicy {
-    /// Whether the node may start a replica, and keep one.
+    /// Whether the node may start a replica and keep it running.
     #[must_use]
     pub fn admits(&self, node: NodeId) -> bool {
         match self.wanted {
@@ -200,13 +205,13 @@ impl LeasePolicy {
         }
     }
 
-    /// How many voters are a majority.
+    /// The number of voters that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    /// The node that a majority supports now, by what each voter has shown.
+    /// The node that a majority currently supports, according to the voters' poll responses.
     #[must_use]
     pub fn holder(&self, shown: &[VoterView]) -> Option<NodeId> {
         let supported = || shown.iter().filter(|view| !view.left.is_zero()).filter_map(|view| view.holder);
@@ -221,7 +226,7 @@ pub struct Ended {
     pub epoch: Epoch,
 }
 
-/// A node's request for a voter's promise, the first one or its renewal.
+/// A node's request for a voter's promise, either for an election or for a renewal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Ask {
@@ -230,33 +235,33 @@ pub struct Ask {
     pub node: NodeId,
     /// The epoch of its replica.
     pub epoch: Epoch,
-    /// Names the request in the answer.
+    /// Identifies the request in the response.
     pub round: u64,
-    /// Whether the replica is to be started, and does not run yet.
+    /// True for an election, when the replica is not running yet.
     pub is_first: bool,
-    /// How long the promise is to last.
+    /// The requested duration of the promise.
     pub span: Duration,
-    /// The part of a promise on which the holder relies to serve; zero once it stops its replica.
+    /// The part of the promise that the holder relies on for serving. Zero once the holder is stopping its replica.
     pub usable: Duration,
-    /// The voter's newest mark after which a majority has confirmed the holder.
+    /// The voter's latest mark after which a majority confirmed the holder.
     pub covered: Option<Mark>,
 }
 
 impl Ask {
-    /// Whether the holder knows that its replica is not wanted, and renews only until that has stopped.
+    /// Whether the holder knows that its replica is no longer wanted, and renews only until the replica has stopped.
     #[must_use]
     pub const fn is_stopping(&self) -> bool {
         self.usable.is_zero()
     }
 }
 
-/// A voter's answer.
+/// A voter's response to an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
     /// The epoch of the request.
     pub epoch: Epoch,
     pub round: u64,
-    /// When it was decided.
+    /// When the voter decided.
     pub mark: Mark,
     /// The decision.
     pub reply: Reply,
@@ -266,13 +271,13 @@ pub struct Answer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Reply {
-    /// The promise.
+    /// The promise is granted.
     Yes,
     /// Another node has the promise, for at least `left`.
     Held { left: Duration },
-    /// There was a newer epoch.
+    /// The voter has seen a newer epoch.
     Lower {
-        /// The highest one.
+        /// The highest epoch that the voter has seen.
         highest: Epoch,
     },
     /// The node knows an older policy than the voter, and has to wait for its next snapshot.
@@ -283,15 +288,15 @@ pub enum Reply {
     Closed,
 }
 
-/// A voter's answer to a poll.
+/// A voter's response to a poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct VoterView {
     /// The revision of the policy that it has on disk.
     pub revision: u64,
-    /// Who has its promise, or had it last.
+    /// The node that has the voter's promise, or had it last.
     pub holder: Option<NodeId>,
-    /// How long the promise still lasts.
+    /// The remaining duration of the promise.
     pub left: Duration,
     /// The highest epoch that it has seen.
     pub highest: Epoch,

@@ -1,4 +1,4 @@
-//! What counts as a workload's data, and what follows from its ownership for the nodes.
+//! Determines a workload's data roots, and what each node may do with the data under the current ownership.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl DataRoot {
-    /// A path with single slashes, and none at its end, so that equal places have equal texts.
+    /// Creates a root from a path, normalizing slashes so that equal paths compare equal as strings.
     #[must_use]
     pub fn of_path(path: &str) -> Self {
         let parts: Vec<&str> = path.split('/').filter(|part| !["", "."].contains(part)).collect();
@@ -47,7 +47,7 @@ impl fmt::Display for DataRoot {
     }
 }
 
-/// Sorted, and without those that lie inside another.
+/// Sorts the roots, and removes any root that is nested inside another.
 fn folded(roots: impl Iterator<Item = DataRoot>) -> Vec<DataRoot> {
     let mut outer: Vec<DataRoot> = Vec::new();
     let sorted: BTreeSet<DataRoot> = roots.collect_set();
@@ -73,7 +73,7 @@ impl ProgramSpec {
 }
 
 impl WorkloadSpec {
-    /// Where it keeps data: in its `data` mounts, or in its directories.
+    /// The workload's data roots: its `data` mounts and its data directories.
     #[doc(hidden)]
     #[must_use]
     pub fn data_roots(&self) -> Vec<DataRoot> {
@@ -102,13 +102,13 @@ impl WorkloadSpec {
 }
 
 impl WorkloadRecord {
-    /// What runs, and what a failed update may return to.
+    /// The programs that are running, or that a failed update may roll back to.
     pub(super) fn programs_in_use(&self) -> impl Iterator<Item = &ProgramSpec> {
         let numbers = self.revisions_in_use().chain(self.history.last_proven());
         numbers.filter_map(|number| Some(&self.history.revision(number)?.template.program))
     }
 
-    /// Where it keeps data, with any revision in use.
+    /// The data roots of all revisions in use.
     #[doc(hidden)]
     #[must_use]
     pub fn data_roots(&self) -> Vec<DataRoot> {
@@ -121,7 +121,7 @@ impl WorkloadRecord {
         !self.data_roots().is_empty()
     }
 
-    /// Those of its roots that the copy of the reporting standby lacks.
+    /// The roots that are missing from the reporting standby's copy.
     #[doc(hidden)]
     #[must_use]
     pub fn uncopied_roots(&self, report: &DataReport) -> Vec<DataRoot> {
@@ -135,14 +135,14 @@ impl WorkloadRecord {
         self.ownership.as_ref().is_none_or(|ownership| ownership.owner == node)
     }
 
-    /// Whether no replica may run, because the data is changing its owner, or a restore is writing it or is awaited.
+    /// Whether no replica may run, because the data is changing owners, or a restore is writing it or is pending.
     pub(super) fn is_closed(&self) -> bool {
         self.ownership.as_ref().is_some_and(|ownership| ownership.is_closed())
             || self.restores.current.as_ref().is_some_and(|restore| restore.is_writing)
             || self.restores.is_awaited
     }
 
-    /// Whether the list and the log allow a node to get copies.
+    /// Whether the node list and the ownership allow a node to receive copies.
     pub(super) fn may_get_copies(&self, node: NodeId) -> bool {
         let is_free =
             |ownership: &Ownership| !ownership.replaced.contains_key(&node) && !ownership.discarding.contains(&node);
@@ -150,7 +150,8 @@ impl WorkloadRecord {
             && self.ownership.as_deref().is_some_and(|ownership| ownership.owner != node && is_free(ownership))
     }
 
-    /// The nodes that have its data or may get it. After a restore, the lease may name an owner that the backup lacks.
+    /// The nodes that have the data or may receive it. After a restore, the lease may list an owner that is not in the
+    /// backup.
     pub(super) fn data_nodes(&self) -> BTreeSet<NodeId> {
         let Some(ownership) = &self.ownership else { return BTreeSet::new() };
         ownership.nodes().chain(self.spec.on.iter().chain(&self.lease.candidates).copied()).collect_set()
@@ -176,7 +177,7 @@ impl WorkloadRecord {
 }
 
 impl Ownership {
-    /// The first ownership: from this entry on, the node owns whatever files it has.
+    /// Creates the initial ownership. From this log entry on, the node owns whatever files it has.
     #[must_use]
     pub const fn new(owner: NodeId, entry: Version) -> Self {
         Self {
@@ -198,28 +199,28 @@ impl Ownership {
         }
     }
 
-    /// Whether a change has come so far that no replica may run.
+    /// Whether an owner change has reached a step in which no replica may run.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.change.is_some_and(|change| change.step != ChangeStep::Copying)
     }
 
-    /// Whether this node is the owner, and nothing is under way that needs a lease.
+    /// Whether this node is the owner, and nothing that needs a lease is in progress.
     pub(super) fn rests_on(&self, node: NodeId) -> bool {
         self.owner == node && self.change.is_none() && !self.is_doubted
     }
 
-    /// The nodes that get copies.
+    /// The nodes that receive copies.
     pub fn receivers(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.standby.into_iter().chain(self.next_standby)
     }
 
-    /// Every node that it names. One may come more than once.
+    /// All nodes that this ownership refers to. May contain duplicates.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.receivers().chain([self.owner]).chain(self.replaced.keys().chain(&self.discarding).copied())
     }
 
-    /// Whether a promotion of this node takes its files as they are, and not a copy.
+    /// Whether promoting this node accepts its files as they are, instead of using a copy.
     #[must_use]
     pub fn accepts_files_of(&self, node: NodeId) -> bool {
         self.is_doubted || node == self.owner || self.replaced.contains_key(&node)

@@ -1,6 +1,8 @@
-//! A node's part in a workload that has several replicas: it runs one for as long as the cluster wants that, also while
-//! no control node can be reached. Two replicas are the normal state here, so nothing stops a replica on a node that is
-//! cut off. A spare has a placement too (`stand_in`).
+//! The node-side behavior for a workload without a lease, such as a workload with several replicas.
+//!
+//! The node runs its replica for as long as the cluster wants it to, even while no control node is reachable. Multiple
+//! replicas are normal here, so nothing stops a replica on a node that is cut off. A spare also has a placement (see
+//! `stand_in`).
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -24,16 +26,16 @@ use crate::id::{NodeId, Version};
 mod slots;
 mod stand_in;
 
-/// The state of a node towards one workload.
+/// A node's state for one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Placement {
-    /// What the cluster wants here.
+    /// The desired state on this node.
     pub view: PlacementView,
-    /// What the node does.
+    /// The current phase.
     pub phase: Phase,
-    /// The highest epoch of any replica here, as on disk.
+    /// The highest epoch of any replica on this node, as stored on disk.
     pub last: Epoch,
-    /// How many replicas in a row have failed soon after their start.
+    /// The number of consecutive replicas that failed soon after starting.
     pub failures: u32,
     /// The number of the newest timer. Earlier timers are ignored.
     pub timer: u64,
@@ -52,12 +54,12 @@ pub struct Placement {
     pub is_barred: bool,
 }
 
-/// What a node does for a workload.
+/// A placement's current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Nothing runs.
+    /// Nothing is running.
     Idle,
-    /// A replica has failed, and the next one waits.
+    /// A replica has failed, and the restart backoff is in effect.
     Waiting,
     /// The node writes the epoch and the version of the next replica to disk.
     Writing {
@@ -66,9 +68,9 @@ pub enum Phase {
         /// Log index of the program that the replica will run.
         version: Version,
     },
-    /// A replica runs.
+    /// A replica is running.
     Running(Running),
-    /// The replica gets no new connections, and stops soon.
+    /// The replica receives no new connections, and will stop soon.
     Draining {
         /// The replica.
         epoch: Epoch,
@@ -80,7 +82,7 @@ pub enum Phase {
     },
 }
 
-/// A replica that runs.
+/// A running replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Running {
     pub epoch: Epoch,
@@ -88,46 +90,46 @@ pub struct Running {
     pub version: Version,
     /// When this node's process started the replica, or found it running.
     pub since: MonotonicTime,
-    /// Whether it gets connections.
+    /// Whether the replica receives connections.
     pub serves: bool,
-    /// Unused. The recordings of release 0.1.0 have a count of failed checks here.
+    /// Unused. Recordings from release 0.1.0 store a count of failed checks here.
     misses: u32,
 }
 
-/// What happens.
+/// An input to the placement.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// The cluster wants something else here.
+    /// The desired state has changed.
     Changed { view: Box<PlacementView> },
-    /// A timer has run out.
+    /// A timer has fired.
     Timer { number: u64 },
     /// The epoch of the next replica is on disk.
     Written { epoch: Epoch },
-    /// A replica of the node's last process still runs.
+    /// A replica that the node's previous process started is still running.
     Found {
         epoch: Epoch,
         /// Log index of the program that this replica runs.
         version: Version,
     },
-    /// The checker has come to a verdict.
+    /// The health checker has reported a result.
     Checked {
         /// The replica.
         epoch: Epoch,
-        /// Whether it may get connections.
+        /// Whether the replica may receive connections.
         accepts: bool,
     },
-    /// Nothing of a replica is left.
+    /// A replica has stopped completely.
     Gone {
         /// The replica.
         epoch: Epoch,
     },
-    /// The host could start containers of this version now, or of none.
+    /// The version whose containers the host can start now, if any.
     Prepared { version: Option<Version> },
-    /// The drain of a replica is over.
+    /// A replica has finished draining.
     Drained { epoch: Epoch },
     /// The host has prepared this version, and the running Compose project has been updated to it in place.
     Renewed { epoch: Epoch, version: Version },
-    /// No leader hears this spare, and it is time to ask the voters.
+    /// This spare cannot reach a leader, and it is time to query the voters.
     #[doc(hidden)]
     RoundDue,
     #[doc(hidden)]
@@ -136,10 +138,10 @@ pub enum Event {
     Barred { is_barred: bool },
 }
 
-/// What the actor is to do.
+/// An action for the actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Write down which replica is started next.
+    /// Persist which replica is started next.
     Write {
         epoch: Epoch,
         /// Log index of the program that the replica will run.
@@ -152,7 +154,7 @@ pub enum Effect {
         #[serde(rename = "copy")]
         replica: Box<ReplicaView>,
     },
-    /// Only the recordings of release 0.1.0 have this effect.
+    /// Appears only in recordings from release 0.1.0.
     Check { epoch: Epoch, port: u16 },
     /// Stop the replica.
     Stop,
@@ -160,21 +162,21 @@ pub enum Effect {
     Report,
     /// Send [`Event::Timer`] later.
     TimerAfter { number: u64, after: Duration },
-    /// Move the replica to the other slot, where it gets the connections while its successor does not.
+    /// Move the replica to the other slot, where it receives connections whenever its successor does not.
     SetAside { epoch: Epoch },
-    /// Give the replica in one of two slots no new connections.
+    /// Stop sending new connections to the replica in one of two slots.
     Close { epoch: Epoch },
     /// Send [`Event::Drained`] when no connection to the replica is open, or after this time.
     DrainedAfter { epoch: Epoch, after: Duration },
     /// Stop the former replica.
     StopFormer,
-    /// Send [`Event::RoundDue`] after a pause, once no leader hears this node.
+    /// Send [`Event::RoundDue`] after a pause, once this node cannot reach a leader.
     #[doc(hidden)]
     AwaitRound,
     /// Ask each voter, and send [`Event::VotersAnswered`].
     #[doc(hidden)]
     AskVoters { voters: BTreeSet<NodeId>, request: SpareRequest },
-    /// Log that this spare steps in, because these nodes are lost.
+    /// Log that this spare is taking over because these nodes are lost.
     #[doc(hidden)]
     SteppedIn { lost: BTreeSet<NodeId> },
 }
@@ -231,7 +233,8 @@ impl Placement {
             || matches!(self.former, Some(former) if former.stands_by)
     }
 
-    /// What the node reports of it. Of two replicas, it describes the one that gets the connections.
+    /// The node's report on this placement. If there are two replicas, it describes the replica that receives
+    /// connections.
     #[must_use]
     pub const fn report(&self) -> PlacementReport {
         let version = match (self.phase, self.former) {
@@ -280,8 +283,8 @@ impl Placement {
     }
 
     fn begin(&mut self, effects: &mut Vec<Effect>) {
-        // Revisions grow with each change, even when a workload is removed and added again under the same name. So a
-        // node that gets a replica after another node has a higher epoch.
+        // Revisions increase with each change, even when a workload is removed and added again under the same name. A
+        // node that gets a replica after another node therefore has a higher epoch.
         let version = self.view.replica.version;
         let lowest = Epoch::of_voters(self.view.revision.max(version.0).try_into().unwrap_or(u32::MAX));
         let epoch = self.last.max(self.raised(lowest)).next();
@@ -322,7 +325,7 @@ impl Placement {
         }
     }
 
-    /// Lets open connections go on for a while, without new ones.
+    /// Stops accepting new connections, and gives open connections time to finish.
     fn drain(&mut self, Running { epoch, serves, .. }: Running, effects: &mut Vec<Effect>) {
         let after = self.view.drain_time();
         let waits = serves && !after.is_zero();
@@ -381,7 +384,8 @@ impl Behavior for Placement {
         match event {
             Event::Changed { view } => {
                 let had = core::mem::replace(&mut self.view, *view);
-                // The failures of another program, or a delay that is no longer set, are no reason to wait.
+                // Skip the backoff if the failures belong to a different program, or if the delay settings have
+                // changed.
                 if (had.replica.version, had.replica.restart) != (self.view.replica.version, self.view.replica.restart)
                 {
                     self.failures = 0;

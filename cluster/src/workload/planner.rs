@@ -1,16 +1,16 @@
-//! The leader's part in workloads. Once a second it decides on the next change of each workload, and proposes it.
-//! `planner/precedence.rs` lists what it looks at, in the order of precedence.
+//! The planner, which runs on the leader. Once a second, it decides on the next change for each workload and proposes it.
+//! It does so by evaluating the *concerns* that `planner/precedence.rs` lists in order of precedence.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | what the leader knows, and how it keeps that up to date | `knowledge`, `observation` |
-//! | what a concern is given | `facts`, with `images`, `replicas` and `conditions` |
-//! | what a concern answers, and how people read that | `answer`, `reason`, `wording` |
-//! | one round over all workloads, and its limits | `round` |
-//! | which hosts get a replica | `node_choice`, `room`, `ledger` |
+//! | The leader's state, and how it is kept up to date | `knowledge`, `observation` |
+//! | The inputs of a concern | `facts`, with `images`, `replicas` and `conditions` |
+//! | The result of a concern, and its human-readable form | `answer`, `reason`, `wording` |
+//! | One planning round over all workloads, and its limits | `round` |
+//! | Choosing hosts for replicas | `node_choice`, `room`, `ledger` |
 //!
-//! The other files hold the concerns. The leader chooses the nodes of replicas without a lease. It never decides where
-//! a replica with a lease runs, because that has to work without a leader.
+//! The other files contain the concerns. The leader chooses the nodes for replicas without a lease. It never decides
+//! where a replica with a lease runs, because that has to work without a leader.
 
 use postroad_core::{
     behavior::{Behavior, Turn},
@@ -108,7 +108,7 @@ impl Planner {
         }
     }
 
-    /// Forgets all that was observed in another term.
+    /// Discards all observations from a previous Raft term.
     fn change_term(&mut self, now: MonotonicTime, term: Option<u64>, effects: &mut Vec<Effect>) {
         if self.term == term {
             return;
@@ -120,7 +120,8 @@ impl Planner {
         }
     }
 
-    /// An operator's change of a workload is not delayed by its earlier failures or moves (AV-23, AV-27).
+    /// Clears the backoff of changed workloads, so that earlier failures or moves do not delay an operator's change
+    /// (AV-23, AV-27).
     fn replace_agreed(&mut self, agreed: Agreed) {
         let before = core::mem::replace(&mut self.agreed, agreed);
         let last_change = |agreed: &Agreed, name: &Name| agreed.workloads.get(name).map(|record| record.changed);
@@ -146,10 +147,11 @@ impl Planner {
         observation::observe_reported_trials(self, now, from);
     }
 
-    /// What a round at this moment finds for a workload, the finding that decides first. The list is empty if there is
-    /// nothing to do. The round runs on a copy of the planner, so the reasons cannot differ from the real ones.
+    /// Returns the findings that a planning round would produce for a workload now, with the deciding finding first.
+    /// The list is empty if there is nothing to do. The round runs on a copy of the planner, so the reasons always
+    /// match the real planner's reasons.
     ///
-    /// Returns `None` if this planner does not lead, or does not know the workload.
+    /// Returns `None` if this planner is not the leader, or does not know the workload.
     #[doc(hidden)]
     #[must_use]
     pub fn explain(&self, now: MonotonicTime, name: &Name) -> Option<Vec<Finding>> {
@@ -165,7 +167,7 @@ impl Planner {
         Some(decision.into_ranked_findings())
     }
 
-    /// A planner that has just received these nodes' reports. It answers questions about them, and plans nothing.
+    /// Creates a planner that has just received these nodes' reports. It only supports queries, and does not plan.
     #[must_use]
     pub fn of_reports(agreed: Agreed, reports: impl IntoIterator<Item = (NodeId, WorkloadReport)>) -> Self {
         let now = MonotonicTime::ZERO;
@@ -177,21 +179,21 @@ impl Planner {
         planner
     }
 
-    /// The node that would get a replica if another node were lost, by the current reports. If no other is left, a node
-    /// that is stopping a replica is chosen.
+    /// The node that would get a replica if another node were lost, according to the current reports. As a last resort,
+    /// this is a node that is stopping a replica.
     #[must_use]
     pub fn next_node(&self, name: &Name) -> Option<NodeId> {
         node_choice::next_node(Facts::find(self, MonotonicTime::ZERO, name)?)
     }
 
-    /// The node on which a strict workload runs without a lease, or will once it has left its lease.
+    /// The node on which a strict workload runs without a lease, or will run once it has given up its lease.
     #[doc(hidden)]
     #[must_use]
     pub fn only_node(&self, record: &WorkloadRecord) -> Option<NodeId> {
         only_node::settled_node(self, record)
     }
 
-    /// Whether the relays that report now would give a lease a majority off the control nodes.
+    /// Whether the relays that are currently reporting could give a lease a majority without the control nodes.
     #[doc(hidden)]
     #[must_use]
     pub fn could_vote_without_control(&self) -> bool {
@@ -201,16 +203,18 @@ impl Planner {
         off_control >= voters::majority(best.len().max(VOTERS_MIN))
     }
 
-    /// Why the data of a drained owner cannot move now, by the reports of [`Planner::of_reports`].
+    /// Why the data of a drained owner cannot move now, according to the reports passed to [`Planner::of_reports`].
     #[doc(hidden)]
     #[must_use]
     pub fn drain_obstacle(&self, name: &Name, name_of: &dyn Fn(NodeId) -> String) -> Option<String> {
         data::moves::drain_obstacle(Facts::find(self, MonotonicTime::ZERO, name)?, name_of)
     }
 
-    /// Refuses an order against which the reports of [`Planner::of_reports`] speak. The log's rules refuse the rest.
+    /// Checks an order against the reports passed to [`Planner::of_reports`]. The remaining checks run when the log
+    /// entry is applied.
     ///
     /// # Errors
+    ///
     /// `DATA_OWNER_ANSWERS`, `DATA_NO_COPY` or `DATA_OWNER_UNCERTAIN`.
     #[doc(hidden)]
     pub fn check_data_order(

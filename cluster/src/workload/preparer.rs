@@ -1,7 +1,8 @@
-//! Keeps a host ready to start containers: its engine answers, it has the images, and its originals are as ordered.
+//! Keeps a host ready to start containers: its engine responds, it has the images, and its originals are in the ordered
+//! state.
 //!
-//! Nothing that was found stays true. People prune images, restart engines and start containers by hand, so every job is
-//! done again and again. An error only delays the job (AV-5, AV-29, AV-33).
+//! Any result can become stale, because people prune images, restart engines and start containers manually. Every job
+//! therefore runs periodically, and an error only delays the job (AV-5, AV-29, AV-33).
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,28 +30,28 @@ use crate::id::Name;
 mod event;
 mod volumes;
 
-/// The time between two looks at something that was as it should be. Health checks have the same default.
+/// The interval for rechecking something that was in the desired state. Health checks have the same default.
 const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The same for an original that is being taken over. The operator's command waits for that.
+/// The recheck interval for an original that is being taken over. The operator's command is waiting for the takeover.
 const TAKEOVER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time between two clean-ups that no change has caused.
+/// The interval between periodic cleanups.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_mins(10);
 
-/// The wait after a job's first error. It doubles with each further error.
+/// The backoff after a job's first error. It doubles with each further error.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 
-/// The longest wait for an engine that is away. Asking it is cheap, and nothing starts before it has answered.
+/// The maximum backoff for an unavailable engine. Querying the engine is cheap, and nothing starts until it responds.
 const RETRY_ENGINE_MAX: Duration = Duration::from_secs(8);
 
-/// The longest wait after a refusal. Registries limit how often they may be asked.
+/// The maximum backoff after a rejection, because registries have rate limits.
 const RETRY_REFUSED_MAX: Duration = Duration::from_mins(5);
 
-/// The most jobs of workloads that run at once without pulling, so that a node's start does not flood its engine.
+/// The maximum number of concurrent workload jobs that do not pull, so that a starting node does not flood its engine.
 const LOOKS_MAX: usize = 4;
 
-/// The most pulls at once. More would only share the same network and disk.
+/// The maximum number of concurrent pulls. More pulls would only compete for the same network and disk.
 const PULLS_MAX: usize = 2;
 
 /// The state of a host that has a container engine.
@@ -58,32 +59,32 @@ const PULLS_MAX: usize = 2;
 pub struct Preparer {
     pub duties: Duties,
     pub findings: Findings,
-    /// The jobs that the duties ask for. There are none before the first snapshot, so nothing is cleaned up blindly.
+    /// The jobs that the duties require. Empty until the first snapshot, so that nothing is cleaned up blindly.
     pub schedule: Vec<Scheduled>,
-    /// The jobs that have begun and not ended, each with whether it may pull. Some may no longer be scheduled.
+    /// The running jobs, each with whether it may pull. Some may no longer be scheduled.
     pub under_way: Vec<(Job, bool)>,
-    /// When the timer runs out, if it is set.
+    /// When the timer fires, if it is set.
     pub wakes_at: Option<MonotonicTime>,
 }
 
-/// A job and when it is done next.
+/// A job and the time of its next run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scheduled {
     pub job: Job,
     pub due: MonotonicTime,
-    /// Whether its last attempt has found that an image must be pulled.
+    /// Whether the last attempt found that an image must be pulled.
     pub must_pull: bool,
-    /// How many attempts in a row have met an error.
+    /// The number of consecutive failed attempts.
     pub errors: u32,
 }
 
-/// What a host has found out.
+/// The results of a host's jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Findings {
     pub engine: EngineReport,
     pub preparations: BTreeMap<Name, PreparationReport>,
     pub originals: BTreeMap<Name, OriginalReport>,
-    /// The workloads whose originals are known not to restart by themselves.
+    /// The workloads whose originals are known not to restart automatically.
     pub tended: BTreeSet<Name>,
 }
 
@@ -108,7 +109,7 @@ impl Findings {
             && report.is_some_and(|report| report.revisions.get(&replica.revision) == Some(&Prepared::Ready))
     }
 
-    /// Forgets what the duties no longer ask for, and lists their new revisions.
+    /// Drops the results that the duties no longer need, and adds entries for new revisions.
     fn follow(&mut self, duties: &Duties) {
         let duty = |name: &Name, added| duties.workloads.get(name).filter(|duty| duty.added == added);
         self.preparations.retain(|name, report| duty(name, report.added).is_some());
@@ -143,7 +144,7 @@ impl Findings {
                     Outcome::Done => *prepared = Prepared::Ready,
                     Outcome::Delayed { reason } => *prepared = Prepared::Delayed { reason },
                     Outcome::Failed { reason } => *prepared = Prepared::Failed { reason },
-                    // The reason of an earlier error stays while the job is tried again.
+                    // The reason for an earlier error is kept while the job is retried.
                     Outcome::Lacking if *prepared == Prepared::Ready => *prepared = Prepared::Working,
                     Outcome::Lacking | Outcome::Engine(_) | Outcome::Original(_) => {}
                 }
@@ -154,7 +155,7 @@ impl Findings {
 }
 
 impl Scheduled {
-    /// Sets the time of the next attempt. A request to repeat the job that came while it ran is kept.
+    /// Schedules the next attempt. A request to repeat the job that arrived while it was running is preserved.
     fn plan(&mut self, now: MonotonicTime, outcome: &Outcome, order: Option<OriginalOrder>) {
         let longest = match outcome {
             Outcome::Delayed { .. } | Outcome::Failed { .. } if self.job == Job::Engine => Some(RETRY_ENGINE_MAX),
@@ -190,8 +191,8 @@ impl Preparer {
 
     fn note_engine_change(&mut self, now: MonotonicTime) {
         self.hasten(now, |job| matches!(job, Job::Engine | Job::Original { .. }));
-        // Somebody may have stopped the holder of the volumes. One that fails to start causes such an event itself, so
-        // it waits for its retry.
+        // Someone may have stopped the container that holds the volumes. A holder that fails to start triggers this
+        // event itself, so it waits for its normal retry.
         let has_failed =
             self.schedule.iter().any(|scheduled| scheduled.job == Job::HoldVolumes && scheduled.errors > 0);
         if !has_failed {
@@ -238,10 +239,11 @@ impl Preparer {
         }
     }
 
-    /// Whether a job may begin once it is due. Only an event changes that, and never the time alone.
+    /// Whether a job may start once it is due. This changes only with an event, never just with time.
     fn may_begin(&self, scheduled: &Scheduled) -> bool {
         let is_same = |other: &Job| match (other, &scheduled.job) {
-            // The job of an earlier workload with that name counts too, since both may work on the same container.
+            // A job for an earlier workload with the same name also counts, because both may operate on the same
+            // container.
             (Job::Original { workload: one, .. }, Job::Original { workload: other, .. }) => one == other,
             (one, other) => one == other,
         };
@@ -254,7 +256,7 @@ impl Preparer {
         match &scheduled.job {
             Job::Engine => true,
             Job::CleanUp | Job::HoldVolumes => has_engine,
-            // A clean-up that began before this image was wanted would remove it.
+            // A cleanup that started before this image was needed would remove it.
             Job::Revision { .. } if scheduled.must_pull => {
                 has_engine && alike < PULLS_MAX && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
             }
@@ -271,11 +273,11 @@ impl Preparer {
             let is_ready = revisions().next().is_some() && revisions().all(|prepared| *prepared == Prepared::Ready);
             return is_ready && self.findings.has_engine();
         }
-        // An original that was given back is the operator's, so this node leaves it alone.
+        // An original that was given back belongs to the operator, so this node leaves it alone.
         originals.get(workload).is_none_or(|report| report.state != OriginalState::GivenBack)
     }
 
-    /// Begins the jobs that are due, those that have waited longest first, and sets the timer for the others.
+    /// Starts the jobs that are due, most overdue first, and sets the timer for the others.
     fn advance(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         loop {
             let possible = self.schedule.iter().enumerate().filter(|(_, scheduled)| self.may_begin(scheduled));
@@ -308,7 +310,7 @@ impl Behavior for Preparer {
             Event::ReplicaChanged { workload } if self.duties.workloads.contains_key(&workload) => {
                 self.hasten(now, |job| job.workload() == Some(&workload));
             }
-            // The replica of a removed workload has kept its images and its seal in use, which may be free now.
+            // The replica of a removed workload kept its images and its seal in use, and they may be unused now.
             Event::ReplicaChanged { .. } => self.hasten(now, |job| *job == Job::CleanUp),
             Event::Ended { job, outcome } => self.ended(now, &job, outcome),
             Event::Timer => self.wakes_at = None,

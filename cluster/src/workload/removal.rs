@@ -1,5 +1,5 @@
-//! What happens to workloads when nodes are lost for good: a removal by force, a host that is off or was reinstalled,
-//! and a restore.
+//! Updates workloads when nodes are permanently lost: after a forced removal, a host that is declared off or was
+//! reinstalled, or a cluster restore.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,10 @@ use crate::{
     id::{Name, NodeId, Version},
 };
 
-/// Takes a node out of every workload, and returns what that changes, for people.
+/// Removes a node from every workload, and returns human-readable descriptions of the changes.
 ///
-/// A voter stays in its leases, where it no longer answers, until the leader has replaced it: changing voters at once
-/// could give two majorities. The leader also replaces the replicas.
+/// A voter stays in its leases, as an unresponsive voter, until the leader replaces it. Changing the voters immediately
+/// could create two majorities. The leader also replaces the replicas.
 pub(crate) fn take_off(records: &mut WorkloadRecords, entry: Entry, node: NodeId) -> Vec<String> {
     let mut changes = Vec::new();
     records.drained.remove(&node);
@@ -50,7 +50,7 @@ pub(crate) fn take_off(records: &mut WorkloadRecords, entry: Entry, node: NodeId
     changes
 }
 
-/// Takes a node off a workload's list, and says what is left.
+/// Removes a node from a workload's node list, and describes the result.
 fn disallow(record: &mut WorkloadRecord, node: NodeId) -> String {
     record.spec.on.retain(|listed| *listed != node);
     let left = record.spec.on.len() as u32;
@@ -59,7 +59,7 @@ fn disallow(record: &mut WorkloadRecord, node: NodeId) -> String {
         policy.failback_delay_seconds = None;
     }
     if left == 0 {
-        // An empty list allows every node, which the operator has not asked for.
+        // An empty list would allow every node, which the operator did not ask for.
         record.lease.wanted = Wanted::Stopped;
         record.history.is_restart_queued = false;
         record.moves_to = None;
@@ -70,22 +70,22 @@ fn disallow(record: &mut WorkloadRecord, node: NodeId) -> String {
     }
     policy.replicas = left;
     policy.max_unavailable = policy.max_unavailable.min(left);
-    // Its replicas have run side by side, so the last one needs no lease.
+    // The replicas already ran concurrently, so the last replica needs no lease.
     (policy.available_mode, policy.max_surge) = if left == 1 { (true, 0) } else { (false, policy.max_surge.min(left)) };
     format!("has one node less to run on, and its replicas are reduced to {left}")
 }
 
 /// The hosts that an operator has declared off.
 pub(crate) struct SwitchedOff {
-    /// The numbers that they had, which are revoked.
+    /// The hosts' former node IDs, which are revoked.
     pub(crate) numbers: BTreeSet<NodeId>,
-    /// The nodes that have their places now, and none of their data.
+    /// The nodes that have replaced them, and that have none of their data.
     pub(crate) successors: BTreeSet<NodeId>,
-    /// Whether another node was removed by force a moment ago. It may still run on the promises of these hosts.
+    /// Whether another node was just removed by force. That node may still be running on promises from these hosts.
     pub(crate) follows_removal: bool,
 }
 
-/// Forgets the replicas of hosts that are off, without any proof of their end.
+/// Removes the replicas of hosts that are off, without requiring proof that they have stopped.
 pub(crate) fn forget_switched_off(records: &mut WorkloadRecords, entry: Entry, hosts: &SwitchedOff) {
     let mut voters = BTreeSet::new();
     for record in records.workloads.values_mut() {
@@ -111,7 +111,7 @@ pub(crate) fn forget_switched_off(records: &mut WorkloadRecords, entry: Entry, h
     data::settle(records, entry);
 }
 
-/// Takes a removed link from the containers that reach it by name, so that the name is free again.
+/// Removes a deleted link from the containers that use it by name, so that the name becomes available again.
 pub(crate) fn forget_link(records: &mut WorkloadRecords, entry: Entry, link: &Name) {
     for record in records.workloads.values_mut() {
         if record.spec.links.remove(link).is_some() {
@@ -122,7 +122,7 @@ pub(crate) fn forget_link(records: &mut WorkloadRecords, entry: Entry, link: &Na
     }
 }
 
-/// Puts a node in the place of another in every specification, and returns whether any named it.
+/// Replaces one node with another in every spec, and returns whether any spec referred to it.
 pub(crate) fn replace_node(records: &mut WorkloadRecords, old: NodeId, new: NodeId) -> bool {
     let mut is_named = false;
     records.drained.remove(&old);
@@ -148,12 +148,12 @@ pub(crate) fn raise_placement_epochs(records: &mut WorkloadRecords, entry: Entry
     }
 }
 
-/// Puts the owner of every workload's data in doubt, until the hosts have reported who owns it.
+/// Marks the owner of every workload's data as uncertain, until the hosts have reported who owns it.
 pub(crate) fn doubt_owners(records: &mut WorkloadRecords, entry: Entry) {
     data::doubt(records, entry);
 }
 
-/// Makes new epochs exceed those that a node may have forgotten with its disk.
+/// Ensures that new epochs exceed any epoch that a node may have lost along with its disk.
 pub(crate) fn raise_epochs_of(records: &mut WorkloadRecords, entry: Entry, node: NodeId) {
     for record in records.workloads.values_mut() {
         if record.lease.voters.contains(&VoterId::of(node)) || record.targets().any(|target| target == node) {
@@ -171,7 +171,7 @@ pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &Lea
         // The lease keeps its revision, so the nodes that have it see no change, and the replica keeps running.
         lease.clone_from(newer);
     } else if newer.voters_version > lease.voters_version {
-        // The restored cluster has changed the lease already, but not its voters.
+        // The restored cluster has already changed the lease, but not its voters.
         lease.revision = entry.version.0;
         lease.voters_version = newer.voters_version;
         lease.voters.clone_from(&newer.voters);
@@ -188,10 +188,10 @@ pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &Lea
     true
 }
 
-/// Stops a restored workload if one of its voters did not know it at the later version `at`, and returns whether it
-/// did. In that case the workload was removed after the backup, or has got other voters.
+/// Stops a restored workload if one of its voters did not know it at the later version `at`, and returns whether it was
+/// stopped. This means that the workload was removed after the backup, or that its voters changed.
 ///
-/// The revision stays, so that the newer lease replaces this one when a node shows it.
+/// The revision is left unchanged, so that the newer lease replaces this lease when a node reports it.
 pub(crate) fn hold_lease(record: &mut WorkloadRecord, voter: NodeId, at: Version) -> bool {
     let is_outdated =
         record.lease.voters.contains(&VoterId::of(voter)) && u64::from(record.lease.voters_version) < at.0;

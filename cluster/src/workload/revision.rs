@@ -1,4 +1,4 @@
-//! The revisions of a workload: what its replicas have run, and which of that is proven.
+//! A workload's revision history: the versions that its replicas have run, and which versions are proven.
 
 use postroad_core::{codec::Since, time::WallTime};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::id::Version;
 
-/// The part of a specification that a replica runs and is judged by.
+/// The part of a spec that defines what a replica runs and how it is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
     pub program: ProgramSpec,
@@ -40,7 +40,7 @@ impl Template {
         }
     }
 
-    /// `spec` with this template in place of its own.
+    /// Returns `spec` with its template fields replaced by this template.
     #[must_use]
     pub fn within(&self, spec: &WorkloadSpec) -> WorkloadSpec {
         let Self { program, port, health, check, restart, stop_timeout_seconds } = self.clone();
@@ -79,11 +79,11 @@ impl Template {
 /// One version of what a workload's replicas run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
-    /// Counts from 1 in each workload. A rollback returns to an earlier number, and no number is given twice.
+    /// Starts at 1 for each workload. A rollback returns to an earlier number, and numbers are never reused.
     pub number: u32,
     pub made: WallTime,
     pub template: Template,
-    /// The proven revision that this one was to replace.
+    /// The proven revision that this revision was meant to replace.
     pub previous: Option<u32>,
     /// When the revision was proven, by a replica that was healthy for long enough. It is cleared if the rollout fails
     /// afterwards.
@@ -94,8 +94,9 @@ pub struct Revision {
 }
 
 impl Revision {
-    /// The port of the host on which only the replica may listen. There is none if the replica may stand for a server
-    /// that runs beside it: if its check is `/bin/true`, or its revision is from a release that allowed this.
+    /// The host port on which only the replica may listen. `None` if the replica may be a placeholder for a separate
+    /// server on the same host, which is the case if its check is `/bin/true` or its revision is from a release that
+    /// allowed this.
     pub(super) fn own_port(&self) -> Option<u16> {
         let Template { program, port, check, .. } = &self.template;
         let command = check.as_ref().and_then(|check| check.command.as_ref()?.first());
@@ -104,27 +105,27 @@ impl Revision {
     }
 }
 
-/// The latest revisions and rollouts of a workload. It is empty in a record of format level 1 until the workload's first
-/// update: read it through [`history`](super::record::WorkloadRecord::history).
+/// The latest revisions and rollouts of a workload. In a format level 1 record, this is empty until the workload's
+/// first update, so read it through [`history`](super::record::WorkloadRecord::history).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// Oldest first.
     pub revisions: Vec<Revision>,
     /// The number of the revision that the specification describes.
     pub current: u32,
-    /// The highest number that a revision has had.
+    /// The highest revision number assigned so far.
     pub newest: u32,
-    /// Oldest first. Only the last one can be under way.
+    /// Oldest first. Only the last rollout can be in progress.
     pub rollouts: Vec<Rollout>,
-    /// Log index of the last restart. Replicas placed before it are replaced, whatever their revision.
+    /// Log index of the last restart. Replicas placed before it are replaced regardless of their revision.
     pub restarted: Version,
-    /// Whether a restart waits for the end of the rollout (AV-61).
+    /// Whether a restart is queued until the rollout ends (AV-61).
     pub is_restart_queued: bool,
-    /// The revision that goes on running until the hosts have the images of the current one, and the command before its
-    /// rollout has succeeded.
+    /// The revision that keeps running until the hosts have the current revision's images and its `--before-rollout`
+    /// command has succeeded.
     #[serde(default)]
     pub held: Option<u32>,
-    /// How far the last restart has come, until it has ended. Read it through `WorkloadRecord::restart_state`.
+    /// The progress of the last restart, until it ends. Read this through `WorkloadRecord::restart_state`.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub restart: Option<RestartState>,
@@ -134,7 +135,7 @@ pub struct History {
 }
 
 impl History {
-    /// The current revision, or the one before it until the hosts have the images.
+    /// The current revision, or the previous revision until the hosts have the images.
     #[must_use]
     pub fn active(&self) -> u32 {
         self.held.unwrap_or(self.current)
@@ -150,26 +151,26 @@ impl History {
         self.revision(number).is_some_and(|revision| revision.proven.is_some())
     }
 
-    /// The latest rollout, whether it is under way or has ended.
+    /// The latest rollout, whether it is in progress or has ended.
     #[must_use]
     pub fn rollout(&self) -> Option<&Rollout> {
         self.rollouts.last()
     }
 
-    /// The rollout that a log entry began, unless it is forgotten or the entry began none.
+    /// The rollout that a log entry started, unless it has been pruned or the entry started no rollout.
     #[must_use]
     pub fn rollout_of(&self, entry: Version) -> Option<&Rollout> {
         self.rollouts.iter().find(|rollout| rollout.entry == entry)
     }
 
-    /// The current revision if it is proven, or else the proven one that it is to replace.
+    /// The current revision if it is proven, and otherwise the proven revision that it is meant to replace.
     #[must_use]
     pub fn last_proven(&self) -> Option<u32> {
         if self.is_proven(self.current) { Some(self.current) } else { self.rollout()?.fallback }
     }
 
-    /// Where a rollback leads if the operator names no revision. After an automatic rollback that is the current
-    /// revision, so that a script which rolls back after a failed deploy does not go back twice.
+    /// The rollback target if the operator specifies no revision. After an automatic rollback, this is the current
+    /// revision, so that a script that rolls back after a failed deploy does not go back twice.
     #[must_use]
     pub fn rollback_target(&self) -> Option<u32> {
         if self.rollout().is_some_and(|rollout| rollout.has_failed() && rollout.fallback == Some(self.current)) {
@@ -193,7 +194,7 @@ impl History {
         !self.revisions.is_empty() && !self.is_proven(self.current)
     }
 
-    /// Whether a revision was given up without a proof, and a replica that runs it is not worth keeping.
+    /// Whether a revision was abandoned without being proven, so that a replica running it is not worth keeping.
     #[must_use]
     pub fn is_abandoned(&self, number: u32) -> bool {
         let has_failed = |rollout: &Rollout| rollout.revision == number && rollout.state == RolloutState::Failed;

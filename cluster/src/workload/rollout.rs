@@ -1,4 +1,5 @@
-//! A rollout as the log records it: the replacement of a workload's replicas by another revision, and what came of it.
+//! Rollout records in the log. A rollout replaces a workload's replicas with another revision, and its record includes
+//! the outcome.
 
 use core::fmt;
 
@@ -9,28 +10,29 @@ use crate::id::{NodeId, Version};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// The log entry that began it.
+    /// The log entry that started the rollout.
     pub entry: Version,
     pub began: WallTime,
-    /// The revision that is rolled out. In a rollback that an operator asked for, the revision that is taken back.
+    /// The revision being rolled out. In a manual rollback, the revision being rolled back.
     pub revision: u32,
     /// The proven revision that a rollback returns to. A workload that was never healthy for long enough has none.
     pub fallback: Option<u32>,
-    /// Whether an operator began it as a rollback.
+    /// Whether an operator started the rollout as a rollback.
     pub is_manual_rollback: bool,
     pub state: RolloutState,
     /// When it entered that state.
     pub since: WallTime,
     /// When the rollback was committed.
     pub rollback_began: Option<WallTime>,
-    /// The failed attempts to run `revision`, the first error first (AV-24).
+    /// The failed attempts to run `revision`, oldest first (AV-24).
     pub failures: Vec<Failure>,
     /// The failed attempts to run `fallback` again.
     pub rollback_failures: Vec<Failure>,
-    /// The last output of the first failed replica that wrote any. `Debug`, JSON and recordings leave it out.
+    /// The last output of the first failed replica that produced output. It is omitted from `Debug`, JSON and
+    /// recordings.
     #[serde(serialize_with = "unless_shown")]
     pub output: String,
-    /// Whether an operator has accepted the failure, which then needs no more attention.
+    /// Whether an operator has acknowledged the failure, so that it no longer needs attention.
     pub is_dismissed: bool,
 }
 
@@ -58,14 +60,14 @@ pub enum RolloutState {
     RollingBack,
     /// Every replica runs the proven revision again.
     RolledBack,
-    /// The proven revision has not come back everywhere. It stays the current revision.
+    /// The proven revision could not be restored on every node. It remains the current revision.
     RollbackFailed,
-    /// Another rollout began before this one had ended.
+    /// Another rollout started before this rollout ended.
     Superseded,
 }
 
 impl RolloutState {
-    /// The name that people read.
+    /// The name that is shown to users.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -86,14 +88,14 @@ impl RolloutState {
     }
 }
 
-/// How far a restart of replicas without a lease has come. The program's files may have changed, and nothing can bring
-/// the old ones back, so the replicas that still run them are all that a failure leaves.
+/// The progress of a rolling restart of replicas without a lease. The program's files may have changed, and the old
+/// files cannot be restored, so after a failure only the replicas that still run the old files are left.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestartState {
     /// One replica restarts, and the others wait until it has been healthy for long enough.
     Proving,
-    /// The others follow.
+    /// The other replicas are restarting.
     Replacing,
     /// A restarted replica has failed, so the others keep running.
     Halted(Failure),
@@ -103,9 +105,9 @@ pub enum RestartState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub kind: FailureKind,
-    /// The node whose replica it concerns, if any.
+    /// The node of the affected replica, if any.
     pub node: Option<NodeId>,
-    /// When it was noticed: by the node's clock for a failed replica, and by the log's otherwise.
+    /// When the failure was noticed, by the node's clock for a failed replica and by the log's clock otherwise.
     pub at: WallTime,
     pub reason: String,
 }
@@ -119,7 +121,7 @@ pub enum FailureKind {
     NodeLost,
     /// The rollout made no progress for too long.
     Stalled,
-    /// A host could not get an image, or its engine refused the containers.
+    /// A host could not get an image, or its engine rejected the containers.
     Unprepared,
     /// The command before the rollout has failed, or its outcome is unknown.
     BeforeRollout,
@@ -132,14 +134,14 @@ impl Rollout {
         self.failures.first().or_else(|| self.rollback_failures.first())
     }
 
-    /// Whether the cluster has given up on the revision, or on the rollback that an operator asked for.
+    /// Whether the cluster has abandoned the revision, or a manual rollback has failed.
     #[must_use]
     pub const fn has_failed(&self) -> bool {
         matches!(self.state, RolloutState::Failed | RolloutState::RollbackFailed)
             || self.rollback_began.is_some() && !self.is_manual_rollback
     }
 
-    /// Whether this rollout is an alert, as long as it is the latest.
+    /// Whether this rollout raises an alert while it is the latest rollout.
     #[must_use]
     pub const fn needs_attention(&self) -> bool {
         self.has_failed() && !self.is_dismissed
@@ -151,7 +153,7 @@ impl Rollout {
         self.rollback_began.is_some()
     }
 
-    /// The failed attempts to reach its present target.
+    /// The failed attempts to reach the current target.
     #[must_use]
     pub fn attempts(&self) -> &[Failure] {
         if self.is_rollback() { &self.rollback_failures } else { &self.failures }

@@ -1,4 +1,4 @@
-//! How connections and HTTP requests reach the replicas of a workload.
+//! Routes connections and HTTP requests to a workload's replicas.
 
 pub mod answers;
 pub mod backend;

@@ -1,6 +1,8 @@
-//! The mounts of containers, and what else they use of their host. These records are not encrypted, and containers get
-//! their mounts from them alone. So the cluster can keep a workload with its data, and no update of a definition can
-//! point a mount at other data unnoticed.
+//! Container mounts, and the other host resources that containers use.
+//!
+//! These records are not encrypted, and they are the only source of a container's mounts. This lets the cluster keep a
+//! workload on the node that has its data, and prevents an updated definition from silently pointing a mount at
+//! different data.
 
 use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
@@ -13,30 +15,30 @@ use crate::{
     workload::limits::SETTING_PATH_BYTES_MAX,
 };
 
-/// The longest name of a volume, which is the name of a directory.
+/// The maximum length of a volume name, which is also a directory name.
 const VOLUME_BYTES_MAX: usize = 255;
 
 const PROPAGATIONS: [&str; 7] = ["", "private", "rprivate", "shared", "rshared", "slave", "rslave"];
 
-/// What a mount holds, and so what happens to it.
+/// What a mount contains, which determines how it is managed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MountKind {
-    /// It stays on its node, and the workload stays with it.
+    /// Persistent data. It stays on its node, and the workload stays with it.
     #[default]
     Data,
-    /// Its files are part of the definition.
+    /// Configuration files, which are stored as part of the definition.
     Config,
-    /// Each replica gets a new volume, which goes with it.
+    /// Temporary data. Each replica gets a new volume, which is removed with the replica.
     Scratch,
-    /// The operator provides it on every host.
+    /// Storage that the operator provides on every host.
     Host,
 }
 
 impl MountKind {
     pub const ALL: [Self; 4] = [Self::Data, Self::Config, Self::Scratch, Self::Host];
 
-    /// The name that people read.
+    /// The name that is shown to users.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -48,16 +50,16 @@ impl MountKind {
     }
 }
 
-/// How a mount was asked for.
+/// How a mount was declared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MountOrigin {
-    /// A volume with a name.
+    /// A named volume.
     #[default]
     Volume,
-    /// A volume without one, such as an image's `VOLUME`.
+    /// An anonymous volume, such as an image's `VOLUME`.
     Anonymous,
-    /// A path of the host.
+    /// A bind mount of a host path.
     Bind,
 }
 
@@ -70,43 +72,44 @@ pub struct Mount {
     pub target: String,
     pub kind: MountKind,
     pub origin: MountOrigin,
-    /// What the files call it: a volume's key, or a path, which begins with a dot if it is relative. A volume without
-    /// a name has the service that it was made for.
+    /// The name used in the source files: a volume's key, or a path, which starts with a dot if it is relative. For an
+    /// anonymous volume, this is the service that it was created for.
     pub name: String,
-    /// The engine's name of the volume, or the absolute path on the node. A `config` has the digest of its files.
+    /// The engine's name for the volume, or the absolute path on the node. For a `config` mount, the digest of its
+    /// files.
     pub source: String,
     pub is_read_only: bool,
-    /// Whether an empty volume stays empty, and is not filled with the image's files.
+    /// Whether an empty volume stays empty instead of being populated with the image's files (`nocopy`).
     pub is_uncopied: bool,
-    /// The directory of the volume that is mounted, if not all of it.
+    /// The subdirectory of the volume to mount, or empty for the entire volume.
     pub subpath: String,
-    /// As the engine names it; empty for the default.
+    /// The engine's name for the propagation mode, or empty for the default.
     pub propagation: String,
-    /// `z` or `Z`, if the files of a bind mount get a label for `SELinux`; otherwise empty.
+    /// `z` or `Z` if the files of a bind mount get an `SELinux` label, and otherwise empty.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub selinux: String,
 }
 
-/// What else a replica takes from its host.
+/// A host resource, other than a mount, that a replica uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HostUse {
     Devices,
-    /// A PID namespace that is not a container's own.
+    /// A PID namespace that is shared from outside the container.
     Pids,
-    /// The definition's ports are published also where no original has run.
+    /// The definition's ports are published even on nodes where no original has run.
     Ports,
 }
 
 impl Mount {
-    /// Equal for the mounts of the same storage, in any service and any revision.
+    /// A key that is equal for all mounts of the same storage, across services and revisions.
     #[must_use]
     pub fn identity(&self) -> (MountOrigin, &str, &str) {
         (self.origin, &self.name, if self.origin == MountOrigin::Anonymous { &self.target } else { "" })
     }
 
-    /// Whether its source is something on the node that outlasts a replica.
+    /// Whether the source is storage on the node that outlives a replica.
     #[must_use]
     pub const fn is_lasting(&self) -> bool {
         matches!(self.kind, MountKind::Data | MountKind::Host)
@@ -117,31 +120,31 @@ impl Mount {
         self.origin == MountOrigin::Bind && self.name.starts_with('.')
     }
 
-    /// The word by which `--mount` names it.
+    /// The name that identifies this mount in `--mount`.
     #[must_use]
     pub fn word(&self) -> &str {
         if self.origin == MountOrigin::Anonymous { &self.target } else { &self.name }
     }
 
-    /// Such as `/data of db`.
+    /// Describes where the mount is, such as `/data of db`.
     #[must_use]
     pub fn place(&self) -> String {
         if self.service.is_empty() { self.target.clone() } else { format!("{} of {}", self.target, self.service) }
     }
 
-    /// Such as `the volume shop_db`, or a path.
+    /// Describes the source, such as `the volume shop_db` or a path.
     #[must_use]
     pub fn storage(&self) -> String {
         if self.origin == MountOrigin::Bind { self.source.clone() } else { format!("the volume {}", self.source) }
     }
 
-    /// Whether both give a container the same.
+    /// Whether both mounts look the same to a container.
     pub(super) fn runs_like(&self, other: &Self) -> bool {
         let kind = if self.is_lasting() && other.is_lasting() { other.kind } else { self.kind };
         Self { kind, ..self.clone() } == *other
     }
 
-    /// Whether its names and paths are well formed, so that an engine cannot read them as something else.
+    /// Whether the names and paths are well formed, so that an engine cannot misinterpret them.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let is_text = |text: &str| text.len() <= SETTING_PATH_BYTES_MAX && printable(text) == text;
@@ -165,12 +168,12 @@ impl Mount {
     }
 }
 
-/// Why a workload cannot run on just any node.
+/// A constraint that ties a workload to specific nodes.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anchor {
     pub code: Code,
-    /// It continues a sentence that begins with the workload's name.
+    /// Completes a sentence that starts with the workload's name.
     pub reason: String,
     /// What the operator could change so that the workload may run on any node.
     pub remedy: String,
@@ -198,16 +201,17 @@ impl ContainerSpec {
 }
 
 impl Anchor {
-    /// Whether it is data, which can be copied to other listed nodes. Any other anchor allows one node only.
+    /// Whether the anchor is data, which can be copied to other listed nodes. Any other anchor allows only one node.
     #[must_use]
     pub fn is_data(&self) -> bool {
         self.code == code::AVAILABILITY_HAS_MOUNTS
     }
 
-    /// Refuses a workload that would not be one replica on a named node.
+    /// Checks that the workload runs as a single replica on a named node.
     ///
     /// # Errors
-    /// The anchor's code.
+    ///
+    /// Returns a refusal with the anchor's code otherwise.
     pub fn check(&self, name: &Name, nodes: usize, replicas: u32, has_two_slots: bool) -> Result<(), Refusal> {
         let (limit, step) = if replicas > 1 {
             ("cannot have several replicas", "Run one replica on one node: --replicas 1 --on NODE")
@@ -224,7 +228,7 @@ impl Anchor {
         Err(Refusal::new(self.code, message, format!("{step}; or {}", self.remedy)))
     }
 
-    /// The refusal of a workload that has run with this anchor, and is to run elsewhere or twice.
+    /// Returns the error for an attempt to move or duplicate a workload that has already run with this anchor.
     #[must_use]
     pub fn holds(&self, name: &Name) -> Refusal {
         let message = format!("{name} {}, so it stays there as one replica", self.reason);

@@ -1,5 +1,7 @@
-//! The container or Compose project that a workload has adopted, called the *original*. It still belongs to the
-//! operator: Postroad never recreates or removes it, and gives it back on request (AV-10, AV-60, AV-65).
+//! The existing container or Compose project that a workload has adopted, called the *original*.
+//!
+//! The original still belongs to the operator. Postroad never recreates or removes it, and gives it back on request
+//! (AV-10, AV-60, AV-65).
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +11,7 @@ use crate::{
     workload::limits::SERVICES_MAX,
 };
 
-/// What ran before the workload was added.
+/// The container or project that was running before the workload was added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Original {
     pub node: NodeId,
@@ -20,16 +22,16 @@ pub struct Original {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginalContainer {
-    /// The full id, so that another container of the same name is never taken for this one.
+    /// The full ID, so that another container with the same name is never mistaken for this container.
     pub id: String,
-    /// Its Compose service; empty outside a project.
+    /// The Compose service, or empty if the container is not part of a project.
     pub service: String,
-    /// The restart policy that it gets back, as `docker update --restart` names it.
+    /// The restart policy to restore when the container is given back, in the syntax of `docker update --restart`.
     pub restart_policy: String,
 }
 
 impl Original {
-    /// Whether everything that its host has said of it is safe in a request to an engine.
+    /// Whether all values that the host reported are safe to use in an engine request.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let is_policy = |text: &str| match text.split_once(':') {
@@ -44,7 +46,7 @@ impl Original {
             && self.containers.iter().all(is_valid)
     }
 
-    /// About how many bytes of the state it takes.
+    /// The approximate size of this record in the cluster state, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let containers = self
@@ -60,7 +62,7 @@ impl Original {
 pub struct Adoption {
     pub original: Original,
     pub state: AdoptionState,
-    /// Whether a stop waits for the takeover (AV-61).
+    /// Whether a stop is queued until the takeover completes (AV-61).
     pub is_stop_queued: bool,
 }
 
@@ -69,11 +71,11 @@ pub struct Adoption {
 pub enum AdoptionState {
     /// The original may still run without a keeper, so no other node may start a replica.
     Adopting,
-    /// The original runs under a keeper, or has stopped and will not start by itself.
+    /// The original runs under a keeper, or has stopped and will not restart automatically.
     Adopted,
-    /// The original is to be given back, once no other node can hold the lease.
+    /// The original will be given back once no other node can hold the lease.
     Closing,
-    /// Its node gives the original back. The workload is removed afterwards.
+    /// The node is giving the original back. The workload is removed afterward.
     GivingBack,
 }
 
@@ -94,27 +96,27 @@ pub struct OriginalView {
     pub order: OriginalOrder,
 }
 
-/// What a node is to do with an original.
+/// What a node must do with an original.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OriginalOrder {
-    /// The node's first replica is the original, as it runs. No clone starts while the original may be running.
+    /// Take over the running original as the node's first replica. No clone starts while the original may be running.
     TakeOver,
     /// Once the original has stopped, it stays stopped, and the node's replicas are clones.
     Keep,
-    /// The node starts no more replicas. It stops a clone, lets go of the original, and restores its restart policies.
+    /// Start no more replicas, stop any clone, release the original, and restore its restart policies.
     GiveBack {
-        /// Whether an original that has stopped is started.
+        /// Whether to start the original if it has stopped.
         starts: bool,
     },
 }
 
-/// What a node says of an original.
+/// A node's report on an original.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginalReport {
-    /// As in the view, so that the report does not count for a later workload of the same name.
+    /// Copied from the view, so that the report is not applied to a later workload with the same name.
     pub added: Version,
     pub state: OriginalState,
-    /// What keeps the node from carrying out its order, or a conflict with another container, for people.
+    /// A human-readable description of what blocks the order, or of a conflict with another container.
     pub problem: Option<String>,
 }
 

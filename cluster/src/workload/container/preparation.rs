@@ -1,4 +1,4 @@
-//! What a host gets ready before it may start containers, and how far it has come (AV-5).
+//! Preparation: the images and checks that a host needs before it can start containers, and its progress (AV-5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,38 +14,38 @@ use crate::{
     },
 };
 
-/// A workload of containers, as a node sees it that runs it, stands by for it, or has pinned its images.
+/// A container workload, as seen by a node that runs it, is a standby for it, or has pinned its images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreparationView {
     /// The log entry that added the workload.
     pub added: Version,
-    /// The revisions that the node must be able to start, by number. A node that has only pinned images has none.
+    /// The revisions that the node must be able to start, by number. Empty if the node has only pinned images.
     pub revisions: BTreeMap<u32, ProgramSpec>,
-    /// The images of all revisions in the history. The node keeps those that it has, and gives them to the workload's
-    /// other hosts.
+    /// The images of all revisions in the history. The node retains those that it has, and serves them to the
+    /// workload's other hosts.
     pub images: BTreeSet<PinnedImage>,
 }
 
 /// What a node has prepared for a workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreparationReport {
-    /// As in the view, so that the report does not count for a later workload of the same name.
+    /// Copied from the view, so that the report is not applied to a later workload with the same name.
     pub added: Version,
     pub revisions: BTreeMap<u32, Prepared>,
 }
 
-/// Whether a node could start a revision at once.
+/// Whether a node could start a revision immediately.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Prepared {
-    /// The first attempt is under way.
+    /// The first attempt is in progress.
     #[default]
     Working,
-    /// Every image is there, and the engine would create the containers.
+    /// All images are present, and the engine is able to create the containers.
     Ready,
-    /// The last attempt met something that may pass, such as a registry that is still starting (AV-29).
+    /// The last attempt hit an error that may be transient, such as a registry that is still starting (AV-29).
     Delayed { reason: String },
-    /// The last attempt was refused. The node tries again, but no rollout waits for that.
+    /// The last attempt was rejected. The node retries, but rollouts do not wait for the retry.
     Failed { reason: String },
 }
 
@@ -61,28 +61,29 @@ impl Prepared {
 }
 
 impl WorkloadRecord {
-    /// The nodes that run a replica, may run one, or are prepared for one. A node may come more than once.
+    /// The nodes that run a replica, may run a replica, or are prepared for one. May contain duplicates.
     pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
         let receivers = self.ownership.iter().flat_map(|ownership| ownership.receivers());
         self.targets().chain(self.standbys.iter().copied()).chain(receivers)
     }
 
-    /// The node that gets its images from a backup, and those on which they were pinned, that of the newest revision
-    /// first. A node may come more than once.
+    /// The nodes that can provide images: first the node that restores them from a backup, and then the nodes on which
+    /// they were pinned, newest revision first. May contain duplicates.
     pub fn image_sources(&self) -> impl Iterator<Item = NodeId> {
         let programs = self.history.revisions.iter().rev().map(|revision| &revision.template.program);
         let pinned = programs.filter_map(|program| program.containers.as_ref()?.pinned_on);
         self.image_host().into_iter().chain(pinned).chain(self.adoption.as_ref().map(|adoption| adoption.original.node))
     }
 
-    /// The entry that began its last restore, if that has succeeded. It may have brought images that hosts have lacked.
+    /// The log entry that started the last restore, if that restore succeeded. It may have provided images that hosts
+    /// were missing.
     pub(crate) fn last_restored(&self) -> Option<Version> {
         let outcome = self.restores.outcome.as_ref()?;
         outcome.result.is_ok().then_some(outcome.restore.id)
     }
 
-    /// What a node learns of the volumes with data that any revision in the history names. A rollback may return to
-    /// each of them.
+    /// The data volumes to include in a node's view. They cover all revisions in the history, because a rollback can
+    /// return to any of them.
     pub(crate) fn volumes_for(&self, node: NodeId, level: Level) -> Option<BTreeSet<String>> {
         if level < Level(4) || self.spec.program.containers.is_none() {
             return None;
@@ -90,7 +91,7 @@ impl WorkloadRecord {
         let is_host = self.hosts().any(|host| host == node);
         let may_have_data = is_host || self.spec.on.contains(&node) || self.data_nodes().contains(&node);
         if !may_have_data {
-            // The log does not say which nodes were standbys before they were taken off the list.
+            // The log does not record which nodes were standbys before they were removed from the list.
             return if self.ownership.is_some() { Some(BTreeSet::new()) } else { None };
         }
         let mut volumes = BTreeSet::new();

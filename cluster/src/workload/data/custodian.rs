@@ -1,24 +1,26 @@
-//! The custodian looks after the data of one workload on one host. It first makes the host's record fit the cluster's
-//! view, and then sends or receives copies. It runs one job at a time.
+//! The custodian: the replication agent for one workload's data on one host. It first reconciles the host's record with
+//! the cluster's view, and then sends or receives copies. It runs one job at a time.
 //!
-//! It hears only of views that are on the node's disk, so a restart never takes it back to an older one.
+//! The custodian receives only views that are already on the node's disk, so a restart never reverts it to an older view.
 //!
-//! Each transition between its states is a method of [`State`]:
+//! Each state transition is a method of [`State`]:
 //!
-//! | from | transition | when | to |
+//! | From | Transition | Condition | To |
 //! |---|---|---|---|
-//! | `Unread` | `start` | reading the record is due | `Running` |
-//! | `Idle` | `start` | a job on the record is due, or else a copy | `Running` |
-//! | `Running` | `await_stop` | the copy of a move needs the replica to stop | `AwaitingStop` |
-//! | `AwaitingStop` | `send_rest` | the view says that the replica stops | `SendingRest` |
-//! | `Running`, `AwaitingStop`, `SendingRest` | `cancel` | the job is a copy that may not go on | `Cancelling` |
-//! | any state with a job | `complete` | the job has succeeded | `Idle` |
-//! | any state with a job | `abandon` | the job has failed or was cancelled | `Unread` |
+//! | `Unread` | `start` | It is time to read the record. | `Running` |
+//! | `Idle` | `start` | A record job is due, or otherwise a copy. | `Running` |
+//! | `Running` | `await_stop` | A move's copy needs the replica to stop. | `AwaitingStop` |
+//! | `AwaitingStop` | `send_rest` | The view shows that the replica is stopping. | `SendingRest` |
+//! | `Running`, `AwaitingStop`, `SendingRest` | `cancel` | The job is a copy that may not continue. | `Cancelling` |
+//! | Any state with a job | `complete` | The job succeeded. | `Idle` |
+//! | Any state with a job | `abandon` | The job failed or was canceled. | `Unread` |
 //!
-//! - `duty`: which job makes the record fit the view
-//! - `copies`: which copies the view allows
-//! - `schedule`: which copy an owner sends next, and when
-//! - `standing`: what the host knows of its data, whether anything may start on it, and what it reports
+//! The submodules contain the decisions:
+//!
+//! - `duty` chooses the job that reconciles the record with the view.
+//! - `copies` decides which copies the view allows.
+//! - `schedule` decides which copy an owner sends next, and when.
+//! - `standing` holds the status of the data, decides whether anything may start on it, and builds the report.
 
 use core::time::Duration;
 
@@ -49,22 +51,22 @@ mod schedule;
 mod standing;
 mod state;
 
-/// The waits before a failed job on the record is tried again. Both are short: the replica of a move may be stopped
-/// meanwhile, and a disk that is mounted again should be used soon.
+/// The backoff before a failed record job is retried. Both bounds are short, because a move may have the replica
+/// stopped in the meantime, and a remounted disk should be picked up quickly.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 
-/// What a host knows of the data of one workload, and what it is doing with it.
+/// A host's knowledge of one workload's data, and the job that it is running on that data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Custodian {
     pub me: NodeId,
-    /// Without a view the host only reads its record, which may forbid a start.
+    /// Without a view, the host only reads its record, which may forbid a start.
     pub view: Option<Box<DataView>>,
     pub standing: Standing,
     pub state: State,
-    /// The latest failure of a job on the record. It outlasts the reading of the record that follows each failure.
+    /// The latest failure of a record job. It is kept when the record is reread, which happens after each failure.
     failed: Option<FailedJob>,
-    /// The node that has opened a stream for a copy, which is neither accepted nor refused yet.
+    /// The node that has opened a stream for a copy that has not been accepted or rejected yet.
     offer: Option<NodeId>,
     schedule: Schedule,
     /// The time to which the actor's timer is set.
@@ -100,13 +102,13 @@ impl Behavior for Custodian {
         if self.standing != standing_before {
             let standing = Box::new(self.standing.clone());
             let is_news = self.standing.is_news_after(&standing_before);
-            // It goes first, because the actor reads the published standing when it starts a job or refuses an offer.
+            // Publish first, because the actor reads the published standing when it starts a job or rejects an offer.
             effects.insert(first_effect, Effect::Publish { standing, is_news });
         }
     }
 }
 
-// What the custodian learns from each event.
+// Event handlers.
 impl Custodian {
     #[must_use]
     pub fn new(me: NodeId) -> Self {
@@ -139,14 +141,14 @@ impl Custodian {
         {
             let has_new_root = former_view.is_some_and(|former| copies::lacks_a_root(&former.roots, view));
             self.schedule.adapt_to_view(view, has_new_root);
-            // An operator may have mended what has failed.
+            // An operator may have fixed the cause of the failure.
             self.end_wait_for_retry(now);
         }
     }
 
     fn note_offer(&mut self, now: MonotonicTime, from: NodeId) {
         self.offer = Some(from);
-        // The owner waits for an answer, which depends on the job that has failed.
+        // The owner is waiting for a response, which depends on the failed job.
         self.end_wait_for_retry(now);
     }
 
@@ -156,7 +158,7 @@ impl Custodian {
         }
     }
 
-    /// Counts a failed check before a start as a failure of the job that will check the roots again.
+    /// Treats a failed pre-start check as a failure of the job that will check the roots again.
     fn note_failed_check(&mut self, turn: Turn, kind: TroubleKind, reason: String) {
         self.standing.checked_roots = None;
         if let Duty::Run(job) = self.duty() {
@@ -192,7 +194,8 @@ impl Custodian {
                 self.standing.is_discarded = true;
             }
             Job::Send(transfer) => {
-                // A copy may end before its cancel reaches it. If it lacks a new root, the next one is due at once.
+                // A copy may finish before its cancellation arrives. If it is missing a new root, the next copy is due
+                // immediately.
                 let lacks_a_root = self.view.as_deref().is_some_and(|view| copies::lacks_a_root(&roots, view));
                 let copy = if lacks_a_root { None } else { self.standing.record.and_then(|record| record.copy) };
                 self.schedule.note_sent(transfer, copy);
@@ -200,7 +203,7 @@ impl Custodian {
             Job::ReadRecord | Job::Receive { .. } => {}
         }
 
-        // The record is read after each failure, and that does not mend the job that has failed.
+        // The record is reread after each failure, and a successful read does not fix the job that failed.
         let has_read_failed = self.failed.as_ref().is_some_and(|failed| failed.job == Job::ReadRecord);
         if job != Job::ReadRecord || has_read_failed {
             self.failed = None;
@@ -219,11 +222,11 @@ impl Custodian {
     fn note_failure(&mut self, turn: Turn, job: Job, kind: TroubleKind, reason: String, effects: &mut Vec<Effect>) {
         match job {
             Job::Send(transfer) => self.note_failed_send(turn, transfer, kind, reason),
-            // The owner reports why a copy has failed.
+            // The owner reports why a copy failed.
             Job::Receive { .. } => {}
             _ => {
                 let trouble = self.own_trouble(kind, reason);
-                // An offer goes on waiting only if another try may succeed.
+                // Keep an offer pending only if a retry may succeed.
                 if kind != TroubleKind::Failed {
                     self.refuse_offer(trouble.clone(), effects);
                 }
@@ -233,7 +236,7 @@ impl Custodian {
     }
 
     fn note_failed_send(&mut self, turn: Turn, transfer: Transfer, kind: TroubleKind, reason: String) {
-        // A missing root may be lost, or may be one that the next start will create. A new check tells which.
+        // A missing root may be lost, or the next start may create it. Check again to find out which.
         if kind == TroubleKind::Lost {
             self.standing.checked_roots = None;
         }
@@ -260,7 +263,7 @@ impl Custodian {
     }
 }
 
-// What the custodian does after every event.
+// The steps that run after every event.
 impl Custodian {
     /// Starts, cancels or continues a job. Returns the time at which the next job is due, if it has to wait for one.
     fn advance(&mut self, turn: Turn, effects: &mut Vec<Effect>) -> Option<MonotonicTime> {
@@ -281,7 +284,7 @@ impl Custodian {
         None
     }
 
-    /// Starts the next job if it is due. Otherwise it returns when that job will be due, if there is one.
+    /// Starts the next job if it is due. Otherwise, returns when that job will be due, if there is one.
     fn start_next_job(&mut self, turn: Turn, effects: &mut Vec<Effect>) -> Option<MonotonicTime> {
         let (due_at, job) = match self.duty() {
             Duty::Run(job) => match &self.failed {
@@ -307,11 +310,12 @@ impl Custodian {
         None
     }
 
-    /// Accepts the offer of a copy, or else asks the schedule of an owner. Returns when the job is due, and the job.
+    /// Accepts an offered copy, or otherwise consults the owner's schedule. Returns the job and the time when it is
+    /// due.
     ///
     /// An offer that the view does not allow stays open, because the owner may have a newer view that this host is
-    /// about to store. The actor that holds the stream refuses it after a timeout. If such an offer is accepted later,
-    /// its job finds no stream and fails, which is not reported.
+    /// about to store. The actor that holds the stream rejects the offer after a timeout. If the offer is accepted
+    /// after that, its job finds no stream and fails, and the failure is not reported.
     fn choose_next_copy(&mut self, turn: Turn) -> Option<(MonotonicTime, Job)> {
         let view = self.view.as_deref()?;
         if let Some(from) = self.offer
@@ -335,12 +339,12 @@ impl Custodian {
         }
     }
 
-    /// Only copies are ever cancelled: when the view forbids them, or when the record needs a job first.
+    /// Only copies can be canceled. That happens when the view forbids the copy, or when a record job must run first.
     fn is_still_wanted(&self, running: &RunningJob) -> bool {
         let view = self.view.as_deref();
         let is_allowed = match running.job {
             Job::Receive { from } => {
-                // An owner that opens another stream has given this one up.
+                // If the owner has opened another stream, it has abandoned this stream.
                 let is_given_up = self.offer == Some(from);
                 !is_given_up && view.is_some_and(|view| copies::may_receive(self.me, view, from))
             }
@@ -368,7 +372,7 @@ impl Custodian {
         situation.duty()
     }
 
-    /// A report has room for one trouble. That of a move goes first, then that of the record, then that of a copy.
+    /// A report can hold only one error. Move errors take priority, then record errors, then copy errors.
     fn trouble_to_report(&self) -> Option<DataTrouble> {
         if let Some(trouble) = self.schedule.trouble_of_move() {
             return Some(trouble);
@@ -382,13 +386,14 @@ impl Custodian {
         self.schedule.trouble_of_copies()
     }
 
-    /// A trouble with this host's own data. Unless another try may succeed, it ends the move that needs this host.
+    /// Creates an error for this host's own data. Unless a retry may succeed, it aborts any move that involves this
+    /// host.
     fn own_trouble(&self, kind: TroubleKind, reason: String) -> DataTrouble {
         let of_move = if kind == TroubleKind::Failed { None } else { self.own_move() };
         DataTrouble { kind, reason, of_move }
     }
 
-    /// The move that is under way, if this host is its source or its target.
+    /// The move in progress, if this host is its source or its destination.
     fn own_move(&self) -> Option<Version> {
         let ownership = &self.view.as_ref()?.ownership;
         let change = ownership.change?;
@@ -398,7 +403,7 @@ impl Custodian {
     }
 }
 
-/// Identifies one owner's time with one workload. A schedule holds only for that long.
+/// Identifies one period of ownership of one workload. A schedule is valid only for that period.
 const fn tenure(view: &DataView) -> (Version, u64) {
     (view.added, view.ownership.since)
 }

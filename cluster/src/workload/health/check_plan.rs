@@ -1,4 +1,4 @@
-//! Health checks as an operator sets them, and as a node carries them out (AV-30, AV-31).
+//! Health check settings, and the check plan that a node derives from them (AV-30, AV-31).
 
 use core::time::Duration;
 
@@ -13,38 +13,39 @@ use crate::{
 /// The default time between two checks of a healthy replica (AV-31).
 pub const INTERVAL_SECONDS: u32 = 30;
 
-/// The default timeout of a check. A program on the same host that takes longer does not serve anybody well.
+/// The default check timeout. A local program that takes longer to respond is not serving its clients well.
 pub const TIMEOUT_SECONDS: u32 = 2;
 
-/// The default number of checks that must fail in a row (AV-31).
+/// The default number of consecutive failed checks that make a replica unhealthy (AV-31).
 pub const THRESHOLD: u32 = 2;
 
 /// The default time that a replica has to pass its first check. A hung update is rolled back only after this time.
 pub const START_PERIOD_SECONDS: u32 = 120;
 
-/// The longest interval and start period, so that a broken replica is noticed within hours.
+/// The maximum interval and start period, so that a broken replica is noticed within hours.
 pub const PERIOD_SECONDS_MAX: u32 = 3_600;
 
-/// The longest timeout. A replica has one check at a time, so a hung check delays the next.
+/// The maximum timeout. A replica's checks run one at a time, so a hung check delays the next check.
 pub const TIMEOUT_SECONDS_MAX: u32 = 300;
 
-/// The highest threshold.
+/// The maximum threshold.
 pub const THRESHOLD_MAX: u32 = 100;
 
-/// The most bytes of a check's command, which every revision stores. A longer one belongs in a script.
+/// The maximum size of a check command, which is stored in every revision. A longer command belongs in a script.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
 
-/// A workload's health check, apart from the HTTP path, which is `WorkloadSpec::health`. What is not set has its default.
+/// A workload's health check settings, except for the HTTP path in `WorkloadSpec::health`. Unset fields use their
+/// defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CheckSpec {
     /// Whether the check is a connection to the workload's port.
     pub tcp: bool,
-    /// A program and its arguments, which exits with status 0 while the replica is healthy.
+    /// A program and its arguments. Exit status 0 means that the replica is healthy.
     pub command: Option<Vec<String>>,
     pub interval_seconds: Option<u32>,
     pub timeout_seconds: Option<u32>,
-    /// How many checks must fail in a row until the replica is unhealthy.
+    /// The number of consecutive failed checks that make the replica unhealthy.
     pub threshold: Option<u32>,
     /// How long a replica has to pass its first check.
     pub start_period_seconds: Option<u32>,
@@ -59,7 +60,8 @@ pub enum Probe {
         port: u16,
     },
     Command(Vec<String>),
-    /// Every container runs and passes its own health check, if it has one, and the port accepts a connection.
+    /// Checks that every container is running and passes its own health check, if it has one, and that the port accepts
+    /// a connection.
     Engine {
         port: Option<u16>,
     },
@@ -77,18 +79,21 @@ pub struct CheckPlan {
 }
 
 impl CheckSpec {
-    /// Refuses a check that cannot work. `port` and `path` are the workload's port and HTTP path.
+    /// Validates the check. `port` and `path` are the workload's port and HTTP path.
     ///
     /// # Errors
-    /// What is wrong, and how to set it instead.
+    ///
+    /// Returns a refusal that describes the problem and how to fix it.
     pub fn check(&self, name: &Name, port: Option<u16>, path: Option<&str>) -> Result<(), Refusal> {
         self.check_with(name, port, path, self.command.is_none())
     }
 
-    /// As [`Self::check`], for containers. They are always checked, so the timing of their check needs no port.
+    /// Like [`Self::check`], but for containers. Containers are always checked, so their timing settings do not require
+    /// a port.
     ///
     /// # Errors
-    /// What is wrong, and how to set it instead.
+    ///
+    /// Returns a refusal that describes the problem and how to fix it.
     pub fn check_for_containers(&self, name: &Name, port: Option<u16>, path: Option<&str>) -> Result<(), Refusal> {
         self.check_with(name, port, path, self.tcp || path.is_some())
     }
@@ -132,8 +137,8 @@ impl CheckSpec {
 }
 
 impl CheckPlan {
-    /// The check of a workload with this port, HTTP path and settings. Without a check of its own, its port must accept
-    /// connections (AV-30). A workload without a port and without a command has no check.
+    /// Returns the plan for a workload with this port, HTTP path and settings. By default, the check connects to the
+    /// port (AV-30). A workload with neither a port nor a check command has no check.
     #[must_use]
     pub fn of(port: Option<u16>, path: Option<&str>, spec: Option<&CheckSpec>) -> Option<Self> {
         let probe = match (spec.and_then(|spec| spec.command.clone()), path) {
@@ -144,7 +149,8 @@ impl CheckPlan {
         Some(Self::with_timing(probe, spec))
     }
 
-    /// As [`Self::of`], for containers. Unless the operator has chosen a check, their engine is asked too (AV-30).
+    /// Like [`Self::of`], but for containers. Unless the operator has chosen a check, the engine is also queried
+    /// (AV-30).
     #[must_use]
     pub fn of_containers(port: Option<u16>, path: Option<&str>, spec: Option<&CheckSpec>) -> Self {
         let is_chosen = path.is_some() || spec.is_some_and(|spec| spec.tcp || spec.command.is_some());

@@ -1,7 +1,8 @@
-//! Decides whether a node's replica of one workload is healthy, in the same way with and without a lease (AV-30, AV-31).
+//! Tracks the health of a node's replica of one workload, with or without a lease (AV-30, AV-31).
 //!
-//! A replica gets work once it passes a check. It is stopped when it fails several checks in a row, or passes none within
-//! its start period. A replica whose revision is on trial is checked every second until it has proved itself.
+//! A replica receives traffic once it passes a check. It is stopped if it fails several consecutive checks, or passes
+//! none within its start period. A replica whose revision is on trial is checked every second until the revision is
+//! proven.
 
 use core::time::Duration;
 
@@ -24,82 +25,83 @@ use crate::{id::Version, workload::lease::Epoch};
 mod event;
 mod progress;
 
-/// The time between two checks of a replica that has just started. It grows by this amount every ten seconds, up to
+/// The check interval for a replica that has just started. It increases by this amount every ten seconds, up to
 /// [`START_INTERVAL_MAX`].
 const START_INTERVAL: Duration = Duration::from_millis(250);
 const START_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// The longest time between two checks of a replica on trial. With the default threshold and timeout, a replica is then
-/// found unhealthy at most 3 s after its first failed check, which leaves 2 s to begin the rollback.
+/// The maximum check interval for a replica on trial. With the default threshold and timeout, a replica is declared
+/// unhealthy at most 3 s after its first failed check, which leaves 2 s to start the rollback.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many checks in a row a replica must pass if the replica before it was unhealthy (AV-31).
+/// The number of consecutive checks that a replica must pass if its predecessor was unhealthy (AV-31).
 const PASSES_TO_RETURN: u32 = 2;
 
-/// How long a strict replica gets no new work before it is stopped for a newer version, so that requests on their way are
-/// answered. It is short because no other replica serves meanwhile.
+/// How long a strict replica drains before it is stopped for an update, so that in-flight requests complete. The time
+/// is short because no other replica serves in the meantime.
 const STRICT_DRAIN: Duration = Duration::from_millis(500);
 
-/// How long a strict replica waits for the engine to start it while another node could. Most engines restart in less.
+/// How long to wait for the engine to start a strict replica that another node could run. Most engines restart faster.
 const ENGINE_START_WAIT: Duration = Duration::from_secs(20);
 
-/// The time between two checks of a replica that is not healthy yet, while the engine does not answer.
+/// The check interval for a replica that is not healthy yet, while the engine is unresponsive.
 const UNANSWERED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a node knows of the health of its replicas of one workload.
+/// The health of a node's replicas of one workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Checker {
-    /// The present replica.
+    /// The current replica.
     pub watch: Option<Watch>,
-    /// What became of the replicas before it.
+    /// The outcomes of the previous replicas.
     pub earlier: Earlier,
-    /// The number of the newest timer. Earlier timers are ignored.
+    /// The number of the latest timer. Earlier timers are ignored.
     pub timer: u64,
 }
 
-/// What became of a version's replicas since the last healthy one.
+/// The outcomes of a version's replicas since the last healthy replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Earlier {
     pub version: Version,
-    /// How many have missed their start period.
+    /// The number of replicas that exceeded their start period.
     pub late: u32,
-    /// Whether one has turned unhealthy.
+    /// Whether any replica became unhealthy.
     pub was_unhealthy: bool,
 }
 
-/// A replica and what its checks have found.
+/// A replica and the results of its checks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Watch {
     pub replica: Watched,
     pub stage: Stage,
-    /// When the replica started or was found, and once it is healthy, since when it is.
+    /// When the replica was started or found. Once it is healthy, the time at which it became healthy.
     pub since: MonotonicTime,
-    /// How many checks in a row contradict the stage: passed ones before it is healthy, and failed ones afterwards.
+    /// The number of consecutive checks that contradict the stage: passes before the replica is healthy, and failures
+    /// after.
     pub streak: u32,
     /// Why the latest check failed, if it did.
     pub failed_check: Option<String>,
-    /// Whether a check is under way.
+    /// Whether a check is in progress.
     pub is_checking: bool,
-    /// The latest order to reload that was passed on.
+    /// The latest reload order that was forwarded.
     pub reload_sent: Version,
-    /// Since when the engine has delayed the replica's start.
+    /// When the engine began to delay the replica's start.
     pub delayed_since: Option<MonotonicTime>,
 }
 
 /// The stage of a replica, from its start to its stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// It was running when the node started, and keeps its work until its first check says otherwise.
+    /// The replica was already running when the node started. It keeps receiving traffic unless its first check fails.
     Found,
     /// It has not passed its check yet.
     Starting,
-    /// Its start period is over, and it is left running because it has nowhere to go.
+    /// The start period has expired, but the replica is left running because it cannot move elsewhere.
     Late,
     Healthy {
         since: WallTime,
         has_proved: bool,
     },
-    /// It gets no new work, and is about to be replaced.
+    /// The replica receives no new traffic and is about to be replaced.
     Draining,
     /// It is being stopped.
     Ending,
@@ -109,7 +111,7 @@ impl Watch {
     fn serves(&self) -> bool {
         match self.stage {
             Stage::Found | Stage::Healthy { .. } => true,
-            // Connecting to the only replica is the same test as its check, and a waiting connection tries sooner.
+            // Connecting to the only replica is equivalent to its check, and a waiting connection retries sooner.
             Stage::Starting | Stage::Late => {
                 let probe = self.replica.check.as_ref().map(|check| &check.probe);
                 self.replica.has_lease && matches!(probe, Some(Probe::Tcp { .. }))
@@ -118,14 +120,14 @@ impl Watch {
         }
     }
 
-    /// The part of its health that is reported at once when it changes.
+    /// The part of the health state whose changes are reported immediately.
     const fn urgent_state(&self) -> (Epoch, Stage, bool) {
         (self.replica.epoch, self.stage, self.failed_check.is_some())
     }
 }
 
 impl Checker {
-    /// The health of the present replica, unless that is being stopped.
+    /// The health of the current replica, unless it is being stopped.
     #[must_use]
     pub fn health(&self) -> Option<ReplicaHealth> {
         let watch = self.watch.as_ref()?;
@@ -252,7 +254,7 @@ impl Checker {
     fn note_failure_at_start(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         let chosen = watch.replica.check.as_ref().and_then(|check| check.start_period);
-        // The default doubles, so that a program that is only slow is not moved from node to node for ever.
+        // The default period doubles, so that a program that is merely slow does not move between nodes forever.
         let default = (START_PERIOD_SECONDS << self.earlier.late.min(5)).min(PERIOD_SECONDS_MAX);
         let period = chosen.unwrap_or_else(|| Duration::from_secs(default.into()));
         let waited = now.duration_since(watch.since);
@@ -289,12 +291,12 @@ impl Checker {
         match failure {
             _ if matches!(watch.stage, Stage::Draining | Stage::Ending) => {}
             Some(why) if watch.replica.check.is_some() => self.note_failure(turn.now, why, effects),
-            // A check that was removed meanwhile cannot fail.
+            // A check that has since been removed cannot fail.
             _ => self.note_pass(turn, effects),
         }
     }
 
-    /// A silent engine says nothing about the program, so the replica neither fails nor proves itself (AV-33).
+    /// An unresponsive engine reveals nothing about the program, so the replica neither fails nor is proven (AV-33).
     fn note_silent_engine(
         &mut self,
         turn: Turn,
@@ -328,7 +330,7 @@ impl Checker {
         self.wake_after(UNANSWERED_INTERVAL, effects);
     }
 
-    /// The start period begins when the project's own waits are over.
+    /// The start period begins only after the Compose project's own waits are over.
     fn note_wait(&mut self, turn: Turn, epoch: Epoch, reason: String, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
         match watch.stage {
@@ -355,7 +357,7 @@ impl Checker {
         }
     }
 
-    /// Passes on an order to reload once the replica is healthy. Before that, the signal could end a program that has not
+    /// Forwards a reload order once the replica is healthy. Any earlier, the signal could kill a program that has not
     /// installed its handler yet.
     fn reload(&mut self, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
@@ -395,7 +397,7 @@ impl Behavior for Checker {
         if let Some((epoch, serves)) = verdict
             && (tells_again || verdict != verdict_before)
         {
-            // This effect goes first, so that a replica loses its work before it is stopped.
+            // Insert this effect first, so that a replica stops receiving traffic before it is stopped.
             effects.insert(first, Effect::Tell { epoch, serves });
         }
         if let Some(watch) = &self.watch {

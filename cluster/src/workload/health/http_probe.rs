@@ -1,35 +1,35 @@
-//! The health check by HTTP: its request, and which answers pass (AV-30).
+//! The HTTP health check: building the request and evaluating the response (AV-30).
 
 use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
 
-/// A workload's own check: a request that a replica answers with a status from 200 to 399 while it is healthy.
+/// A workload's HTTP health check. A response with a status from 200 to 399 means that the replica is healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCheck {
     /// The replica's port.
     pub port: u16,
     /// The path that is requested.
     pub path: String,
-    /// The protocol and the host that the request names, such as `https://example.org`. It goes to the replica's port
-    /// without TLS all the same, as the requests of the ingress do.
+    /// The scheme and host to put in the request headers, such as `https://example.org`. The request still goes to the
+    /// replica's port without TLS, like requests from the ingress.
     #[serde(default, with = "Since::<3>")]
     pub origin: Option<String>,
 }
 
-/// The origin that a revision's HTTP check names, unless the operator has given one.
+/// The origin that a revision's HTTP check uses, unless the operator has specified one.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckOrigin {
-    /// None, because the check is older than format level 3, and stays as it was.
+    /// No origin, because the check predates format level 3 and keeps its old behavior.
     #[default]
     Released,
-    /// None, because the workload had no address.
+    /// No origin, because the workload had no address.
     Loopback,
-    /// That of one of the workload's addresses.
+    /// The origin of one of the workload's addresses.
     Address(String),
 }
 
-/// Splits a check as it is written, a path or a URL, into its origin and its path.
+/// Splits a configured check, which is a path or a URL, into its origin and its path.
 pub(in crate::workload) fn split(text: &str) -> (Option<&str>, &str) {
     let Some(rest) = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")) else {
         return (None, text);
@@ -42,7 +42,7 @@ pub(in crate::workload) fn split(text: &str) -> (Option<&str>, &str) {
 }
 
 impl HealthCheck {
-    /// How many bytes of an answer are needed to read its status.
+    /// The number of response bytes needed to read the status.
     pub const ANSWER_BYTES: usize = "HTTP/1.1 200".len();
 
     pub(in crate::workload) fn new(port: u16, text: &str) -> Self {
@@ -63,23 +63,24 @@ impl HealthCheck {
         format!("GET {} HTTP/1.1\r\n{headers}\r\nConnection: close\r\n\r\n", self.path)
     }
 
-    /// Whether an answer is a redirect. Frameworks send those before the program's own code runs.
+    /// Whether a response is a redirect. Frameworks send redirects before the application's own code runs.
     #[doc(hidden)]
     #[must_use]
     pub fn is_redirect(answer: &[u8]) -> bool {
         matches!(answer.strip_prefix(b"HTTP/1."), Some([_, b' ', b'3', ..]))
     }
 
-    /// Whether the first bytes of an answer show that the replica is healthy.
+    /// Whether the first bytes of a response show that the replica is healthy.
     #[must_use]
     pub fn is_passed(answer: &[u8]) -> bool {
         matches!(answer.strip_prefix(b"HTTP/1."), Some([_, b' ', b'2' | b'3', ..]))
     }
 
-    /// As [`Self::is_passed`], with a reason for an answer that fails. The reason quotes nothing but the status.
+    /// Like [`Self::is_passed`], but returns a reason on failure. The reason quotes only the status of the response.
     ///
     /// # Errors
-    /// What the replica has answered with.
+    ///
+    /// Returns a description of the replica's response.
     pub fn judge(answer: &[u8]) -> Result<(), String> {
         match answer.strip_prefix(b"HTTP/1.") {
             _ if Self::is_passed(answer) => Ok(()),

@@ -1,4 +1,5 @@
-//! Which of a workload's addresses its HTTP check names, so that the program treats the check as it treats a visitor.
+//! Chooses which of a workload's addresses its HTTP check uses, so that the program treats the check like a client
+//! request.
 
 use postroad_core::collect::StableSort;
 
@@ -14,8 +15,8 @@ use crate::{
     },
 };
 
-/// The origins of the addresses that lead to the checked service: exact names first, and then those with TLS. Of an
-/// address with a wildcard only the protocol is known.
+/// The origins of the addresses that route to the checked service. Exact host names sort first, followed by TLS
+/// addresses. For a wildcard address, only the scheme is known.
 fn origins(spec: &WorkloadSpec) -> Vec<String> {
     let is_named = |address: &HttpAddress| address.host.is_some() && !address.is_wildcard();
     let mut all: Vec<HttpAddress> =
@@ -31,8 +32,8 @@ fn origins(spec: &WorkloadSpec) -> Vec<String> {
 }
 
 impl WorkloadRecord {
-    /// Sets the origin of an unproven revision's check from the workload's present addresses. A proven revision keeps
-    /// the origin with which it has passed, since a new address must not fail all replicas at once.
+    /// Sets the check origin of an unproven revision from the workload's current addresses. A proven revision keeps the
+    /// origin that it passed with, because a new address must not fail all replicas at the same time.
     pub(in crate::workload) fn choose_check_origin(&mut self) {
         let current = self.history.current;
         let unproven =
@@ -43,7 +44,8 @@ impl WorkloadRecord {
         }
     }
 
-    /// How a node checks its replica. If the workload has lost the revision's origin, its first present one is used.
+    /// Returns the check plan for a node's replica. If the workload no longer has the revision's origin, the plan uses
+    /// its first current origin.
     pub(in crate::workload) fn check_plan_on(&self, node: NodeId) -> Option<CheckPlan> {
         let mut plan = self.template_on(node).check_plan()?;
         let chosen = self.history.revision(self.revision_on(node)).map(|revision| &revision.check_origin);

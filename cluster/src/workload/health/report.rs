@@ -1,4 +1,4 @@
-//! What a node reports of the health of a replica, and of its failures. Rollouts are decided by these reports.
+//! A node's reports on replica health and failures. The leader bases its rollout decisions on these reports.
 
 use core::fmt;
 
@@ -12,26 +12,26 @@ use crate::{
     workload::limits::{END_BYTES_MAX, SERVICE_BYTES_MAX, SERVICE_STATE_BYTES_MAX},
 };
 
-/// The most lines of output that a failure carries: enough for a stack trace.
+/// The maximum number of output lines in a failure, which is enough for a stack trace.
 pub const OUTPUT_LINES_MAX: usize = 20;
 
-/// The most bytes of these lines together. The log keeps them with a failed rollout.
+/// The maximum total size of those lines. They are stored in the log with a failed rollout.
 const OUTPUT_BYTES_MAX: usize = 2 << 10;
 
-/// The most characters of one line, so that a long line leaves room for others.
+/// The maximum length of one line, so that a long line does not crowd out the others.
 const LINE_CHARS_MAX: usize = 300;
 
-/// How the reason of a failed check begins if the port is not the replica's. Reports up to level 3 have no field for
-/// that, so these words are part of the format.
+/// The prefix of a failed check's reason when the port does not belong to the replica. Reports up to level 3 have no
+/// field for this condition, so the text is part of the format.
 #[doc(hidden)]
 pub const STRANGER: &str = "another program listens";
 
-/// A node's replicas of one workload. The report changes only when something happens.
+/// The condition of a node's replicas of one workload. It stays constant between events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaCondition {
-    /// The replica that runs and has not been told to stop.
+    /// The running replica, unless it has been told to stop.
     pub running: Option<ReplicaHealth>,
-    /// The latest failure of the version that the node is to run. It stays while later replicas of that version run.
+    /// The latest failure of the version that the node should run. It is kept while later replicas of that version run.
     pub failure: Option<ReplicaFailure>,
 }
 
@@ -40,33 +40,34 @@ pub struct ReplicaCondition {
 pub struct ReplicaHealth {
     /// The version of the view that it was started with.
     pub version: Version,
-    /// Since when it is healthy, if it is. A replica without a check is healthy while it runs.
+    /// When the replica became healthy, if it is healthy. A replica without a check is healthy while it runs.
     pub healthy_since: Option<WallTime>,
-    /// Whether it has been healthy for as long as its view asks for, and has passed a check after that time.
+    /// Whether the replica has been healthy for as long as its view requires, and has passed a check after that time.
     pub has_proved: bool,
     /// Why its latest check failed, if it did.
     pub failed_check: Option<String>,
-    /// The latest order to reload that it has received, or that came before its start.
+    /// The latest reload order that the replica has received or that predates its start.
     pub reloaded: Version,
-    /// Whether its latest check was answered with a redirect.
+    /// Whether the latest check got a redirect response.
     #[serde(default, with = "Since::<3>")]
     pub is_redirected: bool,
     #[serde(default, with = "Since::<3>")]
     pub services: Vec<ServiceReport>,
-    /// Set while a service is replaced without a gap. The replica gets connections then, also if it is not healthy.
+    /// Set during a zero-downtime replacement of a service. In this state, the replica receives connections even if it
+    /// is not healthy.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub overlap: Option<OverlapStage>,
 }
 
-/// How far the services are that start beside their old containers.
+/// The progress of the services that start alongside their old containers.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OverlapStage {
-    /// An old container gets the connections, because its successor is not ready.
+    /// An old container receives the connections, because its successor is not ready.
     OldServes,
-    /// The wanted containers get them, and the others stand by or are being stopped.
+    /// The desired containers receive the connections, and the others are on standby or are being stopped.
     NewServes,
 }
 
@@ -75,20 +76,20 @@ pub enum OverlapStage {
 #[serde(default)]
 pub struct ServiceReport {
     pub name: String,
-    /// What follows its name in a sentence for people, such as `is healthy`.
+    /// A human-readable phrase that follows the service's name, such as `is healthy`.
     pub state: String,
     pub has_trouble: bool,
     /// Whether it still runs in the container that was adopted.
     pub is_original: bool,
     pub is_one_off: bool,
-    /// How often it was started again after an exit.
+    /// The number of times that the service was restarted after an exit.
     pub restarts: u32,
     /// How long its start may wait for the health checks of other services.
     pub waits_seconds_max: u32,
 }
 
 impl ServiceReport {
-    // Reports of level 3 have a service's state only in words, so the words that `is_coming_up` reads are part of the
+    // Level 3 reports carry a service's state only as text, so the strings that `is_coming_up` parses are part of the
     // format.
     #[doc(hidden)]
     pub const IS_HEALTHY: &'static str = "is healthy";
@@ -102,16 +103,16 @@ impl ServiceReport {
     pub const CANNOT_START: &'static str = "cannot start";
     #[doc(hidden)]
     pub const WAS_STOPPED: &'static str = "was stopped by hand";
-    /// This may follow any state.
+    /// A suffix that may follow any state.
     #[doc(hidden)]
     pub const NAME_IS_TAKEN: &'static str = ", and another container has its name ";
 
-    /// Whether somebody has stopped the service through its engine.
+    /// Whether the service was stopped manually through its engine.
     pub(crate) fn was_stopped_by_hand(&self) -> bool {
         self.state.starts_with(Self::WAS_STOPPED)
     }
 
-    /// Whether the service is still starting, and so holds up its project's start period.
+    /// Whether the service is still starting, which delays its project's start period.
     #[doc(hidden)]
     #[must_use]
     pub fn is_coming_up(&self) -> bool {
@@ -122,7 +123,7 @@ impl ServiceReport {
         }
     }
 
-    /// The report with its texts printable and within their bounds, whatever another node has written.
+    /// Returns the report with its strings sanitized and truncated, because another node may have sent anything.
     #[must_use]
     pub fn bounded(&self) -> Self {
         let name = cleaned(&self.name, SERVICE_BYTES_MAX);
@@ -138,9 +139,9 @@ pub struct ReplicaFailure {
     pub version: Version,
     /// When the node noticed the failure.
     pub at: WallTime,
-    /// What happened, for people.
+    /// A human-readable description of the failure.
     pub reason: String,
-    /// The last lines that the replica wrote. `Debug`, JSON and recordings leave them out.
+    /// The last lines of the replica's output. They are omitted from `Debug`, JSON and recordings.
     #[serde(serialize_with = "unless_shown")]
     pub output: Vec<String>,
     /// How many replicas of this version have failed on the node.
@@ -164,7 +165,8 @@ impl ReplicaCondition {
 }
 
 impl ReplicaFailure {
-    /// The failure with its text printable and within its bounds, whatever a program or another node has written.
+    /// Returns the failure with its text sanitized and truncated, because a program or another node may have sent
+    /// anything.
     #[must_use]
     pub fn bounded(self) -> Self {
         let mut bytes = 0;
@@ -179,7 +181,8 @@ impl ReplicaFailure {
         Self { reason: cleaned(&self.reason, END_BYTES_MAX), output, ..self }
     }
 
-    /// The same as an entry of the log stores it. Below level 4, tabs and colours are replaced as older releases do it.
+    /// Like [`Self::bounded`], but for storage in a log entry. Below level 4, tabs and colors are replaced in the same
+    /// way as in older releases.
     pub(crate) fn bounded_for_log(mut self, cluster: &dyn ClusterInfo) -> Self {
         if cluster.check_level(Level(4)).is_err() {
             for line in &mut self.output {

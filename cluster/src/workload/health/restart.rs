@@ -1,4 +1,4 @@
-//! How long a node waits before it restarts a replica that has failed.
+//! The backoff before a node restarts a failed replica.
 
 use core::time::Duration;
 
@@ -9,30 +9,31 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-/// The default for the longest wait, so that a program that cannot run costs little.
+/// The default maximum delay, so that a program that cannot run wastes few resources.
 pub const DELAY_MAX_SECONDS: u32 = 60;
 
-/// The longest wait that can be set.
+/// The longest delay that can be configured.
 pub const DELAY_SECONDS_MAX: u32 = 3_600;
 
-/// A replica that has run for this long did not fail at its start, so the failures before it no longer count.
+/// A replica that has run for this long started successfully, so earlier failures no longer count.
 pub const STEADY_AFTER: Duration = Duration::from_mins(1);
 
-/// The wait before a restart. It doubles with each failure in a row.
+/// The delay before a restart. It doubles with each consecutive failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestartBackoff {
-    /// The first wait. By default the first restart is immediate, and the second waits 1 s.
+    /// The initial delay. By default, the first restart is immediate and the second waits 1 s.
     pub delay_seconds: Option<u32>,
-    /// The longest wait.
+    /// The maximum delay.
     pub delay_max_seconds: Option<u32>,
 }
 
 impl RestartBackoff {
-    /// Refuses waits that are too long, or that contradict each other.
+    /// Checks that the delays are within range and consistent with each other.
     ///
     /// # Errors
-    /// What is wrong, and how to set it instead.
+    ///
+    /// Returns a refusal that describes the problem and how to fix it.
     pub fn check(&self, name: &Name) -> Result<(), Refusal> {
         let invalid = |what: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
         for (value, flag) in [(self.delay_seconds, "--restart-delay"), (self.delay_max_seconds, "--restart-delay-max")]
@@ -51,8 +52,8 @@ impl RestartBackoff {
         }
     }
 
-    /// The wait before the next start. `failures` counts the replicas in a row that have failed soon after their start,
-    /// and is 0 if the last one was steady.
+    /// Returns the delay before the next start. `failures` is the number of consecutive replicas that failed soon after
+    /// starting, and is 0 if the last replica was stable.
     #[must_use]
     pub fn wait(&self, failures: u32) -> Duration {
         let (first, doublings) = match self.delay_seconds {

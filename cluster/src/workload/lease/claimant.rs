@@ -1,11 +1,12 @@
-//! The claimant: the behavior of a node that wants a workload's lease, or holds it.
+//! The claimant: the behavior of a node that is a candidate for a workload's lease, or holds it.
 //!
-//! The claimant polls the voters until a majority is free, and asks them for a new epoch. It starts the replica if a
-//! majority promises in time. From then on it renews the promises, and tells the replica's keeper how long they last.
-//! The renewals go on during a planned stop. The claimant has no timer that stops a replica: the keeper does that.
+//! The claimant polls the voters until a majority is free, and then requests a new epoch. If a majority promises in
+//! time, it starts the replica. It then keeps renewing the promises, and passes each new deadline to the replica's
+//! keeper. Renewals continue during a planned stop. The claimant has no timer that stops a replica, because the keeper
+//! enforces the deadline.
 //!
-//! This file has the state, the renewals and the changes of policy. `election` has the steps before the replica starts,
-//! and `restart` decides what follows when the replica is gone.
+//! This file contains the state, renewals and policy changes. `election` contains the steps before the replica starts,
+//! and `restart` decides what happens after the replica is gone.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -27,7 +28,7 @@ mod restart;
 /// The time between two polls of the voters.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a candidate waits for each candidate that the policy prefers. An answer and a write to disk take less.
+/// How long a candidate waits for each higher-ranked candidate. This exceeds the time for a response and a disk write.
 const RANK_DELAY: Duration = Duration::from_millis(200);
 
 /// A node's state for the lease of one workload.
@@ -38,14 +39,14 @@ pub struct Claimant {
     pub me: NodeId,
     /// The newest policy that this node knows.
     pub policy: LeasePolicy,
-    /// The terms in force. New terms take effect once a majority has promised under them.
+    /// The terms in effect. New terms take effect once a majority has promised under them.
     pub terms: Terms,
     pub phase: Phase,
-    /// The highest epoch that this node has ever asked for. It is also on disk.
+    /// The highest epoch that this node has ever requested. It is also stored on disk.
     pub asked: Epoch,
-    /// What the voters have shown and promised.
+    /// The voters' poll responses and promises.
     pub promises: Promises,
-    /// Until when the keeper lets the replica run.
+    /// The keeper's current deadline for the replica.
     pub until: MonotonicTime,
     /// The times of the recent unplanned stops of replicas on this node.
     pub failures: VecDeque<MonotonicTime>,
@@ -53,16 +54,16 @@ pub struct Claimant {
     pub waits_until: MonotonicTime,
     /// The number of the newest timer. Earlier timers are ignored.
     pub timer: u64,
-    /// The recent times at which this node left the lease to others, because its replica never became healthy.
+    /// The recent times at which this node yielded the lease to others because its replica never became healthy.
     pub gave_way: VecDeque<MonotonicTime>,
-    /// Whether this host lacks what a start needs, such as images or data. The node then keeps a lease that it holds,
-    /// but asks for no new one.
+    /// Whether this host is missing something that a start needs, such as images or data. If so, the node keeps a lease
+    /// that it holds, but does not request a new lease.
     pub is_unprepared: bool,
     /// Whether the node is about to replace its worker. A holder then asks for at least [`RELOAD_LEASE`].
     pub is_reloading: bool,
 }
 
-/// What a node does for a workload.
+/// A claimant's current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Phase {
@@ -77,7 +78,7 @@ pub enum Phase {
     /// The replica is being stopped.
     Ending {
         epoch: Epoch,
-        /// The node that is to start the next one, if one is named.
+        /// The node that should start the next replica, if the policy specifies one.
         next: Option<NodeId>,
     },
 }
@@ -104,8 +105,8 @@ impl Claimant {
         }
     }
 
-    /// Whether the replica may get connections. That ends when the keeper has to begin stopping it for lack of
-    /// promises.
+    /// Whether the replica may receive connections. This becomes false when the keeper has to start stopping the
+    /// replica because the promises are about to expire.
     #[must_use]
     pub fn may_serve(&self, now: MonotonicTime) -> bool {
         matches!(self.phase, Phase::Holding { .. }) && now.saturating_add(self.terms.ending()) < self.until
@@ -117,8 +118,8 @@ impl Claimant {
         !matches!(self.phase, Phase::Holding { .. }) || self.reload_until().is_some()
     }
 
-    /// Until when the holder may rely on the longer promises that it has asked for before a reload. Returns `None`
-    /// unless the node is reloading and a majority has given them.
+    /// The time until which the holder may rely on the extended promises that it requested before a reload. Returns
+    /// `None` unless the node is reloading and a majority has granted them.
     fn reload_until(&self) -> Option<MonotonicTime> {
         if !self.is_reloading {
             return None;
@@ -159,7 +160,7 @@ impl Claimant {
         }
     }
 
-    /// Asks all voters to extend their promises for a replica that runs.
+    /// Asks all voters to extend their promises for a running replica.
     fn renew(&mut self, now: MonotonicTime, epoch: Epoch, effects: &mut Vec<Effect>) {
         self.ask_voters(now, epoch, false, effects);
     }
@@ -232,8 +233,8 @@ impl Claimant {
         }
     }
 
-    /// Puts the policy's terms into force once a majority has promised under them. Those promises must last so long
-    /// that the new terms do not make the replica stop at once.
+    /// Adopts the policy's terms once a majority has promised under them. Those promises must last long enough that the
+    /// new terms do not stop the replica immediately.
     fn adopt_terms_if_promised(&mut self, now: MonotonicTime) {
         let terms = self.policy.terms;
         let Some(round) = self.promises.majority_round(&self.policy, terms.duration) else { return };
@@ -243,7 +244,7 @@ impl Claimant {
         }
     }
 
-    /// A majority refuses this epoch, and may support another. So a replica of this epoch is killed at once.
+    /// Kills this epoch's replica immediately, because a majority rejects the epoch and may support another.
     fn on_majority_refused(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Holding { epoch } => self.phase = Phase::Ending { epoch, next: None },
@@ -253,14 +254,14 @@ impl Claimant {
                 return;
             }
         }
-        // The timer is cancelled, because further renewals would take votes from the other epoch.
+        // Cancel the timer, because further renewals would take votes away from the other epoch.
         self.timer += 1;
         self.promises.forget();
         effects.push(Effect::Kill);
     }
 
-    /// Tells the voters that they are free of their promises, and returns to polling them. The node asks again after
-    /// `wait` at the earliest. No replica of the epoch may be running.
+    /// Releases the voters from their promises, and returns to polling. The node requests the lease again no earlier
+    /// than `wait` from now. No replica of the epoch may be running when this is called.
     fn give_lease_back(&mut self, now: MonotonicTime, epoch: Epoch, wait: Duration, effects: &mut Vec<Effect>) {
         effects.push(Effect::SayEnded { epoch });
         self.phase = Phase::Looking;
@@ -269,7 +270,7 @@ impl Claimant {
         self.wake_after(wait.min(LOOK_INTERVAL), effects);
     }
 
-    /// Forgets the voters' answers, because no answer for an earlier epoch counts for the next one.
+    /// Clears the voters' responses, because responses for an earlier epoch do not count for the next epoch.
     fn forget_answers(&mut self) {
         self.promises.forget();
         self.until = MonotonicTime::ZERO;
@@ -282,14 +283,15 @@ impl Claimant {
         match self.phase {
             Phase::Holding { epoch } if self.policy.admits(self.me) => self.renew(now, epoch, effects),
             Phase::Holding { epoch } => self.stop_unwanted_replica(epoch, effects),
-            // The election ends, because the voters that have promised would refuse the same epoch a second time.
+            // End the election, because voters that have already promised would reject the same epoch a second time.
             Phase::Asking { epoch } => self.give_lease_back(now, epoch, Duration::ZERO, effects),
             Phase::Looking => {
                 // Earlier failures no longer count, because a new policy may come with a new program.
                 self.failures.clear();
                 self.gave_way.clear();
-                // When a stopped workload starts, each preferred candidate gets a whole poll's lead. The voters have
-                // long been free, so otherwise the node that polls next would win, whatever its rank.
+                // When a stopped workload starts, each preferred candidate gets a head start of one full poll. The
+                // voters have been free for a long time, so the next node to poll would otherwise win regardless of its
+                // rank.
                 let candidates_ahead = if starts_workload { self.rank() } else { 0 };
                 self.waits_until = now.saturating_add((LOOK_INTERVAL + RANK_DELAY) * candidates_ahead);
             }
@@ -307,7 +309,7 @@ impl Claimant {
         effects.push(Effect::Stop);
     }
 
-    /// Takes over a replica that was already running when the claimant started, and renews its lease at once.
+    /// Takes over a replica that was already running when the claimant started, and renews its lease immediately.
     fn on_replica_found(&mut self, epoch: Epoch, effects: &mut Vec<Effect>) {
         self.asked = self.asked.max(epoch);
         self.phase = Phase::Holding { epoch };
@@ -325,7 +327,7 @@ impl Claimant {
         }
     }
 
-    /// Before a reload, a holder asks for the longer promises at once.
+    /// Before a reload, a holder immediately requests the extended promises.
     fn on_reloading(&mut self, now: MonotonicTime, is_reloading: bool, effects: &mut Vec<Effect>) {
         self.is_reloading = is_reloading;
         if is_reloading && let Phase::Holding { epoch } = self.phase {

@@ -1,12 +1,13 @@
-//! The keeper: a watchdog process beside a replica. It stops the replica by the last deadline that it was given, even
-//! if its node no longer talks to it.
+//! The keeper: a watchdog process that runs alongside a replica. It stops the replica by the last deadline that it
+//! received, even if the node no longer communicates with it.
 //!
-//! A stop that the node has ordered may last for the workload's stop timeout, and the deadline can be extended
-//! meanwhile. Once the deadline itself has begun a stop, no extension is accepted.
+//! A stop that the node orders may take as long as the workload's stop timeout, and the deadline can be extended during
+//! that time. Once the deadline itself has triggered a stop, extensions are no longer accepted.
 //!
-//! A replica without a lease has a *distant* deadline, beyond the reach of any lease. When it gets a lease,
-//! [`Order::Shorten`] revokes the distant deadlines that its node has given so far. It revokes no later one, and none
-//! that a lease could have given. So it may arrive late, twice, or before an extension that was sent earlier.
+//! A replica without a lease has a *distant* deadline, which is further away than any lease could grant. When the
+//! replica gets a lease, [`Order::Shorten`] revokes the distant deadlines that the node has issued so far. It never
+//! revokes a later deadline, or a deadline that a lease could have granted. The order may therefore safely arrive late,
+//! twice, or before an extension that was sent earlier.
 
 use core::time::Duration;
 
@@ -18,22 +19,22 @@ use serde::{Deserialize, Serialize};
 
 use super::Terms;
 
-/// No voter promises for longer.
+/// The longest promise that any voter gives.
 const LEASE_MAX: Duration = Terms::SLOW.duration;
 
-/// How often it tries again to kill what is left.
+/// The interval between attempts to kill any remaining processes.
 const KILL_AGAIN: Duration = Duration::from_millis(10);
 
-/// How long a keeper may hang once it has killed its replica. Meanwhile its node waits for the proof that the replica
-/// is gone.
+/// How long a keeper may hang after it has killed its replica. During this time, the node is waiting for proof that the
+/// replica is gone.
 const PROOF_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a replica may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadline {
-    /// When every process of the replica must be gone; never, if it needs no lease.
+    /// The time by which every process of the replica must be gone. `NEVER` if the replica needs no lease.
     pub until: MonotonicTime,
-    /// How long it has to stop by itself before it is killed.
+    /// How long the replica has to exit gracefully before it is killed.
     pub grace: Duration,
     /// How long killing may take.
     pub kill: Duration,
@@ -55,26 +56,26 @@ const fn before(time: MonotonicTime, by: Duration) -> MonotonicTime {
     if time.0 == MonotonicTime::NEVER.0 { time } else { MonotonicTime(time.0.saturating_sub(by.as_nanos() as u64)) }
 }
 
-/// Whether a deadline is further away than any lease reaches.
+/// Whether a deadline is further away than any lease could grant.
 #[doc(hidden)]
 #[must_use]
 pub const fn is_distant(until: MonotonicTime, now: MonotonicTime) -> bool {
     until.0 > now.saturating_add(LEASE_MAX).0
 }
 
-/// A keeper's answer to [`Order::Shorten`].
+/// A keeper's response to [`Order::Shorten`].
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shortened {
-    /// The distant deadlines below this time are revoked.
+    /// Distant deadlines before this time are revoked.
     pub below: MonotonicTime,
-    /// The keeper's deadline afterwards.
+    /// The keeper's resulting deadline.
     pub until: MonotonicTime,
 }
 
 impl Shortened {
-    /// How long the replica may run without a renewal, if `given` is the latest distant deadline that its keeper may
-    /// have got. The answer says nothing about a deadline that was given after the order.
+    /// Returns how long the replica may run without a renewal. `given` is the latest distant deadline that the keeper
+    /// may have received. The response does not apply to a deadline that was issued after the order.
     #[must_use]
     pub fn applied_to(self, given: MonotonicTime) -> MonotonicTime {
         if given < self.below { self.until } else { given }
@@ -86,76 +87,76 @@ impl Shortened {
 pub struct Keeper {
     /// How long the replica may run.
     pub deadline: Deadline,
-    /// How far the stop of the replica has come. The phase never goes back.
+    /// The progress of the replica's stop. The phase only moves forward.
     pub phase: Phase,
-    /// How long the replica has for a stop that is ordered. Nodes of release 0.1.0 send none, and the deadline's
-    /// `grace` applies then.
+    /// The timeout for an ordered stop. Nodes running release 0.1.0 do not send it, in which case the deadline's
+    /// `grace` applies.
     pub stop_timeout: Option<Duration>,
-    /// The distant deadlines below this time are revoked.
+    /// Distant deadlines before this time are revoked.
     #[doc(hidden)]
     #[serde(default)]
     pub revoked_below: MonotonicTime,
 }
 
-/// How far the stop of a replica has come.
+/// The progress of a replica's stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
-    /// It runs.
+    /// The replica is running.
     Running,
-    /// It was asked to stop by an order, and its deadline may still be extended.
+    /// The node has ordered a stop. The deadline may still be extended.
     Stopping {
         since: MonotonicTime,
         /// When its stop timeout ends.
         by: MonotonicTime,
     },
-    /// It was asked to stop, and has no more than its grace.
+    /// The replica has been asked to stop, and has at most its grace period left.
     Terminating,
     /// It is being killed.
     Killing,
-    /// Nothing of it is left.
+    /// No process of the replica is left.
     Gone,
 }
 
-/// What happens.
+/// An input to the keeper.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// It is time to look at the clock.
+    /// The timer has fired.
     Timer,
-    /// The lease lasts longer.
+    /// The lease has been extended.
     Extended {
-        /// Its new end.
+        /// The new deadline.
         deadline: Deadline,
     },
     /// The workload has this stop timeout.
     StopTimeoutSet { timeout: Duration },
-    /// The replica shall stop, within its stop timeout.
+    /// Stop the replica within its stop timeout.
     Stop,
-    /// The replica shall stop at once.
+    /// Kill the replica immediately.
     Kill,
-    /// The replica goes on without a lease.
+    /// The replica continues without a lease.
     Released,
     /// Every process of the replica is gone, and no new one can start in its place.
     Emptied,
-    /// The distant deadlines below this time are revoked.
+    /// Distant deadlines before this time are revoked.
     #[doc(hidden)]
     Shorten { below: MonotonicTime },
 }
 
-/// What a keeper is told while the replica runs.
+/// A message from the node to the keeper of a running replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// The replica may run for longer. An earlier deadline than the present one changes nothing.
+    /// Extends the deadline. A deadline that is earlier than the current deadline is ignored.
     Extend(Deadline),
-    /// Stop it, within its stop timeout.
+    /// Stops the replica within its stop timeout.
     Stop,
-    /// Stop it at once.
+    /// Kills the replica immediately.
     Kill,
-    /// It goes on without a deadline.
+    /// Lets the replica continue without a deadline.
     Release,
-    /// A later stop may take so long. Keepers of release 0.1.0 ignore this, and stop within the grace.
+    /// Sets the timeout for a later stop. Keepers from release 0.1.0 ignore this, and stop within the grace period.
     StopTimeout(Duration),
-    /// The replica has got a lease, and the distant deadlines below this time are revoked. Keepers of releases up to
-    /// 0.3.0 ignore this, so it counts only with the keeper's answer.
+    /// Revokes the distant deadlines before this time, because the replica now has a lease. Keepers from releases up to
+    /// 0.3.0 ignore this order, so the node may rely on it only after the keeper has responded.
     #[doc(hidden)]
     Shorten { below: MonotonicTime },
 }
@@ -173,16 +174,16 @@ impl From<Order> for Event {
     }
 }
 
-/// What the process is to do.
+/// An action for the keeper process to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Ask everything of the replica to stop.
+    /// Ask all processes of the replica to stop.
     Terminate,
     /// Kill every process of the replica, and check whether any is left.
     Kill,
-    /// Send [`Event::Timer`] at this time, in place of any earlier request.
+    /// Send [`Event::Timer`] at this time. Replaces any earlier timer.
     WakeAt { at: MonotonicTime },
-    /// Give the node this answer, once the kernel's timer is set by [`Keeper::killed_at`].
+    /// Send this response to the node, after setting the kernel timer to [`Keeper::killed_at`].
     #[doc(hidden)]
     Confirm(Shortened),
 }
@@ -207,21 +208,22 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Keeper {
-    /// The keeper of a replica that is about to start. Returns `None` if the deadline is too near for a start.
+    /// Creates the keeper for a replica that is about to start. Returns `None` if the deadline is too close for a
+    /// start.
     #[must_use]
     pub fn new(now: MonotonicTime, deadline: Deadline) -> Option<Self> {
         let keeper = Self { deadline, phase: Phase::Running, stop_timeout: None, revoked_below: MonotonicTime::ZERO };
         (now < deadline.ends_from()).then_some(keeper)
     }
 
-    /// When the kernel is to kill the keeper, and with it the replica, in case the keeper hangs. The caller asks again
-    /// after it has carried out the effects of each event.
+    /// The time at which the kernel should kill the keeper, and with it the replica, in case the keeper hangs. The
+    /// caller must call this again after executing the effects of each event.
     #[must_use]
     pub fn killed_at(&self, now: MonotonicTime) -> MonotonicTime {
         if self.phase >= Phase::Killing {
             return now.saturating_add(PROOF_PAUSE_MAX);
         }
-        // Half of the time for killing is the keeper's, and half is the kernel's.
+        // The keeper gets the first half of the kill time, and the kernel gets the second half.
         before(self.deadline.until, self.deadline.kill / 2)
     }
 
@@ -232,7 +234,8 @@ impl Keeper {
     fn shorten(&mut self, now: MonotonicTime, below: MonotonicTime, effects: &mut Vec<Effect>) {
         self.revoked_below = self.revoked_below.max(below);
         if self.is_revoked(self.deadline.until, now) {
-            // With a longer grace, the stop would begin before a renewal of a fast lease reaches past this deadline.
+            // With a longer grace period, the stop would start before a renewal of a fast lease extends past this
+            // deadline.
             let Terms { grace, kill, .. } = Terms::FAST;
             self.deadline = Deadline { until: now.saturating_add(LEASE_MAX), grace, kill };
         }

@@ -1,7 +1,7 @@
-//! A claimant's record of what each voter has shown and promised, and what follows from that for a majority.
+//! Tracks a claimant's responses from each voter, and computes what a majority of the voters supports.
 //!
-//! A voter *shows* its state when it is polled, and *promises* or refuses when it is asked. One request to all voters
-//! is a *round*.
+//! A voter *shows* its state in response to a poll, and *promises* or refuses in response to a request. One request to
+//! all voters is a *round*.
 
 use core::{cmp::Reverse, time::Duration};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,20 +12,20 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, Epoch, LeasePolicy, Mark, Reply, VoterId, VoterView};
 use crate::id::NodeId;
 
-/// How long a voter's answer to a poll counts as current. After this time, two further polls have failed.
+/// How long a poll response is considered current. After this time, two further polls have failed.
 const VIEW_LASTS: Duration = Duration::from_millis(2_500);
 
-/// How many rounds are kept, so that their answers still count. At any interval they span more time than a promise
-/// lasts: 16 s at the shortest.
+/// The number of rounds that are retained so that late responses still count. At any renewal interval, they cover more
+/// time than a promise lasts, and at least 16 s.
 const ROUNDS_MAX: usize = 32;
 
 /// What a node knows of the voters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Promises {
-    /// The number of the last round. The first number is random, so that no answer from before a restart matches a
+    /// The number of the last round. The initial value is random, so that no response from before a restart matches a
     /// round.
     pub round: u64,
-    /// The last rounds, the oldest first.
+    /// The most recent rounds, oldest first.
     pub rounds: VecDeque<Round>,
     pub voters: BTreeMap<VoterId, KnownVoter>,
 }
@@ -36,7 +36,7 @@ pub struct Promises {
 pub struct Round {
     pub number: u64,
     pub sent: MonotonicTime,
-    /// How long the promises were to last.
+    /// The requested duration of the promises.
     pub span: Duration,
     /// The newest mark of each voter that the node knew when it sent the round.
     pub marks: BTreeMap<VoterId, Mark>,
@@ -46,22 +46,22 @@ pub struct Round {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct KnownVoter {
-    /// The voter's last answer to a poll.
+    /// The voter's last poll response.
     pub shown: Option<Shown>,
     /// The newest round in which the voter has promised.
     pub promised: Option<u64>,
     /// The newest round in which the voter has refused.
     pub refused: Option<u64>,
-    /// The round of the voter's newest answer, and the mark in that answer.
+    /// The round of the voter's latest response, and the mark in that response.
     pub mark: Option<(u64, Mark)>,
     /// The voter's newest mark after which a majority has confirmed the holder.
     pub covered: Option<Mark>,
 }
 
-/// What a voter has shown in its answer to a poll.
+/// A voter's response to a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
-    /// When the answer arrived.
+    /// When the response arrived.
     pub at: MonotonicTime,
     /// The time from which the voter is free to support this node. It may be in the past.
     pub free_at: MonotonicTime,
@@ -78,20 +78,20 @@ impl KnownVoter {
 }
 
 impl Promises {
-    /// An empty record. `random` decides the number of the first round.
+    /// Creates an empty record. `random` determines the number of the first round.
     #[must_use]
     pub const fn new(random: u64) -> Self {
         Self { round: random >> 1, rounds: VecDeque::new(), voters: BTreeMap::new() }
     }
 
-    /// Notes what a voter has shown to this node.
+    /// Records a voter's poll response.
     pub(super) fn note_view(&mut self, from: VoterId, view: &VoterView, me: NodeId, now: MonotonicTime) {
         let known = self.voters.entry(from).or_default();
         // A promise to this node itself does not block it.
         let left = if view.holder == Some(me) { Duration::ZERO } else { view.left };
         let mut free_at = now.saturating_add(left);
-        // A free voter counts as free since the first answer that said so. A candidate waits for a while after that
-        // time, and the wait would never end if each poll moved it.
+        // A voter counts as free since the first response that reported it. A candidate waits for a while after that
+        // time, and the wait would never end if each poll moved the time forward.
         if left.is_zero()
             && let Some(earlier) = known.shown
         {
@@ -100,14 +100,14 @@ impl Promises {
         known.shown = Some(Shown { at: now, free_at, highest: view.highest });
     }
 
-    /// What a voter has shown, unless that is too old to count.
+    /// A voter's last poll response, unless it is stale.
     fn recently_shown(&self, voter: VoterId, now: MonotonicTime) -> Option<Shown> {
         let shown = self.voters.get(&voter)?.shown?;
         if now.duration_since(shown.at) <= VIEW_LASTS { Some(shown) } else { None }
     }
 
-    /// The epoch that a new one must exceed to get a majority. The highest epoch of all voters is not used, because a
-    /// single voter that named the highest possible epoch could then stop the workload for good.
+    /// The epoch that a new epoch must exceed to win a majority. This is not the maximum over all voters, because a
+    /// single voter could then stop the workload permanently by reporting the highest possible epoch.
     pub(super) fn highest(&self, policy: &LeasePolicy, now: MonotonicTime) -> Epoch {
         let mut epochs: Vec<Epoch> = Vec::new();
         for voter in &policy.voters {
@@ -119,8 +119,8 @@ impl Promises {
         epochs.get(policy.majority() - 1).copied().unwrap_or_default()
     }
 
-    /// When a majority of the voters will be free for this node. Returns `None` unless a majority has answered a recent
-    /// poll.
+    /// When a majority of the voters will be free for this node. Returns `None` unless a majority has responded to a
+    /// recent poll.
     pub(super) fn free_at(&self, policy: &LeasePolicy, now: MonotonicTime) -> Option<MonotonicTime> {
         let mut times: Vec<MonotonicTime> = Vec::new();
         for voter in &policy.voters {
@@ -132,7 +132,7 @@ impl Promises {
         times.get(policy.majority() - 1).copied()
     }
 
-    /// Notes a request to all voters, and returns the number of its round.
+    /// Records a request to all voters, and returns its round number.
     pub(super) fn begin_round(&mut self, policy: &LeasePolicy, now: MonotonicTime, span: Duration) -> u64 {
         self.forget_superseded_rounds(policy);
         self.round += 1;
@@ -151,8 +151,8 @@ impl Promises {
         self.round
     }
 
-    /// Forgets the rounds after which every voter has promised again, since no answer to them could count. The state is
-    /// copied whenever it is published.
+    /// Drops the rounds after which every voter has promised again, because responses to them no longer matter. This
+    /// keeps the state small, since it is cloned whenever it is published.
     fn forget_superseded_rounds(&mut self, policy: &LeasePolicy) {
         let promised = policy.voters.iter().map(|voter| self.voters.get(voter)?.promised);
         if let Some(oldest) = promised.min().flatten() {
@@ -160,7 +160,7 @@ impl Promises {
         }
     }
 
-    /// Notes a voter's answer to a request. Returns false, and notes nothing, if the answer belongs to no known round.
+    /// Records a voter's response to a request. Returns false and records nothing if the round is unknown.
     pub(super) fn note_answer(&mut self, from: VoterId, answer: &Answer) -> bool {
         if !self.rounds.iter().any(|round| round.number == answer.round) {
             return false;
@@ -174,12 +174,12 @@ impl Promises {
         {
             shown.highest = highest;
         }
-        // Answers may arrive out of order, so the higher round is kept.
+        // Responses may arrive out of order, so keep the higher round.
         let round = Some(answer.round);
         match answer.reply {
             Reply::Yes => voter.promised = voter.promised.max(round),
             Reply::Held { .. } | Reply::Closed | Reply::Lower { .. } => voter.refused = voter.refused.max(round),
-            // The node or the voter only lacks the newest policy, which is no refusal.
+            // The node or the voter is only missing the latest policy, which does not count as a refusal.
             Reply::Outdated | Reply::Behind => {}
         }
         true
@@ -213,15 +213,15 @@ impl Promises {
         self.rounds.iter().rfind(|round| round.number == number)
     }
 
-    /// Notes that a majority has promised in this round. That majority has confirmed the holder after each mark that
-    /// the round carries, and later requests tell each voter so.
+    /// Records that a majority promised in this round. That majority confirmed the holder after each mark in the round,
+    /// and later requests pass this information to each voter.
     pub(super) fn cover(&mut self, round: &Round) {
         for (voter, known) in &mut self.voters {
             known.covered = round.marks.get(voter).copied();
         }
     }
 
-    /// Forgets all rounds, promises and refusals, but not what the voters have shown.
+    /// Clears all rounds, promises and refusals, but keeps the poll responses.
     pub(super) fn forget(&mut self) {
         self.rounds.clear();
         for voter in self.voters.values_mut() {
@@ -231,7 +231,7 @@ impl Promises {
         }
     }
 
-    /// Forgets the voters that a new policy does not have.
+    /// Drops the voters that are not in a new policy.
     pub(super) fn retain_voters(&mut self, policy: &LeasePolicy) {
         self.voters.retain(|voter, _| policy.voters.contains(voter));
     }

@@ -1,4 +1,4 @@
-//! The lease step by step: each role as a table of events and effects. Its proof over random worlds is in the simulation.
+//! Table-driven tests of each lease role. The simulation tests the protocol as a whole with random faults.
 
 use core::time::Duration;
 
@@ -56,7 +56,7 @@ fn ask(node: NodeId, epoch: u64) -> Ask {
     }
 }
 
-/// The voter's decision; whatever it writes is on disk at once.
+/// Returns the voter's decision. Disk writes complete immediately.
 fn decide(voter: &mut Voter, ms: u64, ask: Ask) -> Reply {
     let mut effects = on(voter, ms, voter::Event::Asked { reply: ReplyId(0), ask });
     if let Some(voter::Effect::Store { number, .. }) = effects.first() {
@@ -90,10 +90,10 @@ fn a_voter_promises_one_node_at_a_time() {
     assert_eq!(decide(&mut voter, 9_999, ask(OTHER, 6)), Reply::Held { left: Duration::from_millis(1) });
     assert_eq!(decide(&mut voter, 10_000, ask(OTHER, 5)), Reply::Lower { highest: Epoch(5) });
     assert_eq!(decide(&mut voter, 10_000, ask(OTHER, 6)), Reply::Yes);
-    // The old holder comes back: its epoch was passed.
+    // The old holder returns, but its epoch has been superseded.
     assert_eq!(decide(&mut voter, 18_000, Ask { is_first: false, ..ask(ME, 5) }), Reply::Lower { highest: Epoch(6) });
 
-    // Only the end of the present replica frees the promise.
+    // Only the end of the current replica releases the promise.
     for (ended, expected) in
         [(Ended { node: OTHER, epoch: Epoch(5) }, false), (Ended { node: OTHER, epoch: Epoch(6) }, true)]
     {
@@ -110,7 +110,7 @@ fn a_promise_is_given_once_it_is_on_disk_and_survives_a_restart() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
     let effects = on(&mut voter, 0, voter::Event::Asked { reply: ReplyId(1), ask: ask(ME, 5) });
     let [voter::Effect::Store { number: 1, record }] = &effects[..] else { panic!("{effects:?}") };
-    // Whoever asks meanwhile gets what was decided.
+    // A request that arrives during the write sees the decision that was already made.
     let other = on(&mut voter, 1, voter::Event::Asked { reply: ReplyId(2), ask: ask(OTHER, 6) });
     assert!(matches!(&other[..], [voter::Effect::Answer { answer, .. }] if matches!(answer.reply, Reply::Held { .. })));
     let answered = on(&mut voter, 5, voter::Event::Stored { number: 1 });
@@ -123,7 +123,7 @@ fn a_promise_is_given_once_it_is_on_disk_and_survives_a_restart() {
     assert_eq!(decide(&mut again, 8_099, Ask { is_first: false, ..ask(ME, 5) }), Reply::Yes);
 }
 
-// A candidate that got one vote and no majority leaves its higher epoch there.
+// A candidate that won one vote but no majority leaves its higher epoch with that voter.
 #[test]
 fn a_mark_brings_a_voter_back_to_the_holder() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
@@ -160,7 +160,8 @@ fn a_stopped_workload_gets_no_new_promise() {
     assert_eq!(decide(&mut voter, 9_000, with(OTHER)), Reply::Yes);
 }
 
-// Whoever may not run the workload, or asks for more than a replica needs, could keep everybody else from running it.
+// A node that may not run the workload, or that requests more time than a replica needs, could lock out all other
+// nodes.
 #[test]
 fn a_voter_promises_no_more_than_a_replica_needs() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
@@ -185,7 +186,8 @@ fn one_voter_cannot_say_which_epoch_is_next() {
     assert_eq!(on(&mut node, 990, claimant::Event::Timer { number }), [claimant::Effect::Write { epoch }]);
 }
 
-// A node that no control node reaches keeps its replica, unless other relays vote now or it may not run it any more.
+// A node that is cut off from the control nodes keeps its replica, unless the voters have changed or the node may no
+// longer run it.
 #[test]
 fn a_replica_outlives_a_change_that_its_node_has_missed() {
     let epoch = Epoch::of_voters(1).next().0;
@@ -206,8 +208,8 @@ fn a_replica_outlives_a_change_that_its_node_has_missed() {
     }
 }
 
-// Each look shows again that the voters are free. A node that lets others go first counts its wait from the first of
-// them.
+// Each poll reports again that the voters are free. A node that lets others go first measures its wait from the first
+// such poll.
 #[test]
 fn the_last_candidate_gets_its_turn() {
     let mut node = Claimant::new(OTHER, policy(), Epoch(0), 0);
@@ -230,7 +232,7 @@ fn the_last_candidate_gets_its_turn() {
     panic!("it only looks");
 }
 
-/// A node that has asked for its first epoch at 1 s, and that epoch.
+/// Returns a node that requested its first epoch at 1 s, and that epoch.
 fn asking() -> (Claimant, Epoch) {
     let mut node = Claimant::new(ME, policy(), Epoch(0), 0);
     let looks = on(&mut node, 0, claimant::Event::Timer { number: 0 });
@@ -312,7 +314,7 @@ fn a_candidate_without_a_majority_gives_its_votes_back_and_uses_another_epoch() 
     let number = node.timer;
     let effects = on(&mut node, 1_500, claimant::Event::Timer { number });
     assert_eq!(effects[0], claimant::Effect::SayEnded { epoch });
-    // An answer that comes now is too late.
+    // A response that arrives now is too late.
     assert_eq!(answer(&mut node, 1_510, VOTERS[1], epoch, Reply::Yes), []);
     assert_eq!((node.phase, node.asked), (Phase::Looking, epoch));
 }
@@ -358,7 +360,7 @@ fn a_keeper_stops_its_replica_in_time_whoever_is_silent() {
     assert_eq!(on(&mut keeper, 100, keeper::Event::Extended { deadline: deadline(9_000) }), [wake(5_000)]);
     assert_eq!(on(&mut keeper, 200, keeper::Event::Extended { deadline: deadline(7_000) }), [wake(5_000)]);
     assert_eq!(on(&mut keeper, 5_000, keeper::Event::Timer), [keeper::Effect::Terminate, wake(7_000)]);
-    // What has begun is not taken back.
+    // A stop that has started cannot be undone.
     assert_eq!(on(&mut keeper, 5_100, keeper::Event::Extended { deadline: deadline(20_000) }), [wake(7_000)]);
     assert_eq!(on(&mut keeper, 7_000, keeper::Event::Timer), [keeper::Effect::Kill, wake(7_010)]);
     assert_eq!(on(&mut keeper, 7_010, keeper::Event::Timer), [keeper::Effect::Kill, wake(7_020)]);
@@ -384,7 +386,7 @@ fn a_node_serves_its_replica_only_while_no_other_can_have_started() {
     assert!(!restarted.may_serve(at(2_000)), "no majority has answered this start of the node");
 }
 
-// A relay alone leads nobody anywhere, whatever it says.
+// A single relay cannot redirect consumers, regardless of what it reports.
 #[test]
 fn only_a_majority_says_who_holds_the_lease() {
     let view = |holder, left| {

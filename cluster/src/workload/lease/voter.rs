@@ -1,7 +1,7 @@
 //! The voter: the behavior of a relay that votes on a workload's lease.
 //!
-//! A voter promises one node at a time that it will support no other, and never shortens a promise. It answers yes only
-//! once that promise is on disk.
+//! A voter promises to support only one node at a time, and never shortens a promise. It grants a request only after
+//! the promise has been written to disk.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, Ask, Ended, Epoch, LeasePolicy, Mark, Reply, Terms, VoterView, Wanted};
 use crate::id::NodeId;
 
-/// The most answers that wait for the disk. A candidate asks twice a second, and asks again if it gets no answer.
+/// The maximum number of responses waiting for the disk. A candidate asks twice a second, and retries if it gets no
+/// response.
 const WAITING_MAX: usize = 64;
 
-/// What a voter keeps on disk.
+/// A voter's persistent state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRecord {
     /// The newest policy that the voter knows.
@@ -30,7 +31,7 @@ pub struct VoteRecord {
     pub epoch: Epoch,
     /// The node that got the last promise.
     pub holder: Option<NodeId>,
-    /// The longest time that any promise so far may still last. After a restart the voter is bound for this long.
+    /// The maximum remaining duration of any promise given so far. After a restart, the voter is bound for this long.
     pub span: Duration,
 }
 
@@ -49,15 +50,15 @@ impl VoteRecord {
 /// The state of a voter for one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Voter {
-    /// A random number that tells this start of the voter from earlier ones.
+    /// A random number that distinguishes this start of the voter from earlier starts.
     pub start: u64,
-    /// What is on disk, or on its way there.
+    /// The record that is on disk or is being written.
     pub record: VoteRecord,
     /// When the promise ends.
     pub until: MonotonicTime,
-    /// When the promise last went to another node or epoch, or was given back.
+    /// When the promise last changed to another node or epoch, or was released.
     pub changed: MonotonicTime,
-    /// Whether the promised epoch is over, for example because its holder has said that the replica is gone.
+    /// Whether the promised epoch is over, for example because its holder reported that the replica is gone.
     pub is_ended: bool,
     /// The number of the newest write of the record. Writes are numbered from 1.
     pub written: u64,
@@ -67,38 +68,38 @@ pub struct Voter {
     pub policy_written: u64,
     /// The revision of the policy on disk.
     pub stored_revision: u64,
-    /// The answers that wait for the disk, each with the number of the write that it waits for.
+    /// The responses that are waiting for the disk, each with the number of the write that it depends on.
     pub waiting: VecDeque<(u64, ReplyId, Answer)>,
 }
 
-/// What happens.
+/// An input to the voter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Event {
     /// A node asks for the promise.
     Asked {
-        /// The request that waits for the answer.
+        /// Identifies the pending request.
         reply: ReplyId,
         /// The request.
         ask: Ask,
     },
     /// A node polls the voter's state, which changes nothing.
     Viewed {
-        /// The request that waits for the answer.
+        /// Identifies the pending request.
         reply: ReplyId,
     },
-    /// A node has said that its replica has stopped.
+    /// A node has reported that its replica has stopped.
     Ended {
         /// The statement, which came over that node's own session.
         ended: Ended,
     },
     /// The cluster has a newer policy.
     PolicyChanged { policy: Box<LeasePolicy> },
-    /// A write has arrived on disk.
+    /// A write has reached the disk.
     Stored { number: u64 },
 }
 
-/// What the actor is to do.
+/// An action for the actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Write the record to disk, then send [`Event::Stored`].
@@ -107,17 +108,17 @@ pub enum Effect {
         number: u64,
         record: Box<VoteRecord>,
     },
-    /// Answer a node.
+    /// Respond to a request for the promise.
     Answer {
-        /// The request that waits for the answer.
+        /// Identifies the pending request.
         reply: ReplyId,
         answer: Answer,
     },
-    /// Answer a poll.
+    /// Respond to a poll.
     Show {
-        /// The request that waits for the answer.
+        /// Identifies the pending request.
         reply: ReplyId,
-        /// The answer.
+        /// The response.
         view: VoterView,
     },
 }
@@ -143,8 +144,8 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl Voter {
-    /// A voter that starts from its stored record. It no longer knows when its promise expires, so the promise runs for
-    /// its full length again.
+    /// Creates a voter from its stored record. The expiry time of the last promise is not stored, so the promise runs
+    /// for its full duration again.
     #[must_use]
     pub fn new(record: VoteRecord, start: u64, now: MonotonicTime) -> Self {
         let revision = record.policy.revision;
@@ -191,15 +192,15 @@ impl Voter {
         self.record.holder == Some(ask.node) && self.record.epoch == ask.epoch && !self.is_ended
     }
 
-    /// Whether a node may renew its promise although it has missed a change of the policy, perhaps because it reaches
-    /// no control node. The node must know the present voters in any case, or two majorities might not overlap.
+    /// Whether a node may renew its promise although it has missed a policy change, perhaps because it cannot reach a
+    /// control node. The node must always know the current voters, or two majorities might not overlap.
     fn may_renew_with_old_policy(&self, ask: &Ask) -> bool {
         if ask.is_first || !self.has_promised(ask) {
             return false;
         }
         let policy = &self.record.policy;
         if ask.is_stopping() {
-            // A node that was removed from the candidates sees no later policy, and may finish its stop.
+            // A node that was removed from the candidates receives no later policy, but may finish its stop.
             ask.revision >= u64::from(policy.voters_version)
         } else {
             policy.admits(ask.node) && ask.epoch.voters_version() == policy.voters_version
@@ -216,14 +217,14 @@ impl Voter {
         if policy.admits(ask.node) {
             return true;
         }
-        // Any other node may only renew the promise that it has, while it stops its replica. An expired promise for a
+        // Any other node may only renew its existing promise while it stops its replica. An expired promise for a
         // stopped workload is never renewed, because its expiry proves the stop.
         let has_proved_stop = policy.wanted == Wanted::Stopped && now >= self.until;
         !ask.is_first && self.has_promised(ask) && !has_proved_stop
     }
 
-    /// An election needs a higher epoch than any that this voter has voted for. A renewal does not, if it has this
-    /// voter's promise already, or if a majority has confirmed it since.
+    /// An election needs a higher epoch than any that this voter has voted for. A renewal is exempt if it already has
+    /// this voter's promise, or if a majority has since confirmed it.
     fn is_epoch_too_low(&self, ask: &Ask) -> bool {
         if ask.epoch > self.record.highest {
             return false;
@@ -240,7 +241,7 @@ impl Voter {
         ask.covered.is_some_and(|mark| mark.start == self.start && mark.at > self.changed)
     }
 
-    /// Gives the promise to the node that asks, or extends the one that it has.
+    /// Grants the promise to the requesting node, or extends its existing promise.
     fn promise(&mut self, now: MonotonicTime, ask: &Ask) {
         if !self.has_promised(ask) {
             self.record.epoch = ask.epoch;
@@ -254,12 +255,12 @@ impl Voter {
             self.until = until;
             self.record.span = ask.span;
         } else {
-            // An earlier promise, such as the one for a reload, outlasts this one. So its span stays on disk.
+            // An earlier promise, such as one for a reload, outlasts this promise, so its span stays on disk.
             self.record.span = self.record.span.max(ask.span);
         }
     }
 
-    /// Frees the voter of its promise, if the holder says that the promised replica is gone.
+    /// Releases the voter from its promise when the holder reports that the promised replica is gone.
     fn end_promise(&mut self, now: MonotonicTime, ended: Ended) {
         if self.record.holder == Some(ended.node) && self.record.epoch == ended.epoch {
             self.until = now;
@@ -274,7 +275,7 @@ impl Voter {
         }
     }
 
-    /// What it shows to a node that polls.
+    /// The voter's response to a poll.
     #[doc(hidden)]
     #[must_use]
     pub fn view(&self, now: MonotonicTime) -> VoterView {
@@ -298,8 +299,8 @@ impl Voter {
         effects.push(Effect::Store { number: self.written, record: Box::new(self.record.clone()) });
     }
 
-    /// Sends an answer, but holds a yes back until the promise is on disk, because a restart would otherwise forget it.
-    /// The state in memory has changed already, so the vote cannot go to a second node meanwhile.
+    /// Sends a response, but holds back a yes until the promise is on disk, because a restart would otherwise lose it.
+    /// The in-memory state has already changed, so the vote cannot go to a second node in the meantime.
     fn send_or_hold(&mut self, reply: ReplyId, answer: Answer, effects: &mut Vec<Effect>) {
         let is_on_disk = self.stored == self.written;
         if answer.reply != Reply::Yes || is_on_disk {
@@ -309,7 +310,7 @@ impl Voter {
         }
     }
 
-    /// Notes that a write has reached the disk, and sends the answers that have waited for it.
+    /// Records that a write has reached the disk, and sends the responses that were waiting for it.
     fn on_stored(&mut self, number: u64, effects: &mut Vec<Effect>) {
         self.stored = self.stored.max(number);
         if self.stored >= self.policy_written {

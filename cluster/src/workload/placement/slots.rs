@@ -1,5 +1,7 @@
-//! The second slot of a deployment. An outdated replica goes on serving there until its successor is ready, and stands
-//! by until that has proved itself (AV-15, AV-16).
+//! The second slot of a deployment.
+//!
+//! An outdated replica keeps serving in this slot until its successor is ready, and stays on standby until the
+//! successor is proven (AV-15, AV-16).
 
 use core::time::Duration;
 
@@ -11,18 +13,19 @@ use crate::{
     workload::{lease::Epoch, view::PlacementView},
 };
 
-/// The replica that served before the present one.
+/// The replica that served before the current replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Former {
     pub epoch: Epoch,
     /// Log index of the program that this replica runs.
     pub version: Version,
-    /// Whether it gets the connections while the present replica does not. Otherwise it drains or stops.
+    /// Whether this replica receives connections whenever the current replica does not. If false, it is draining or
+    /// stopping.
     pub stands_by: bool,
 }
 
 impl PlacementView {
-    /// How long the replica in the other slot goes on serving its open connections.
+    /// How long the replica in the other slot keeps serving its open connections.
     #[must_use]
     pub fn drain_time(&self) -> Duration {
         Duration::from_secs(self.port.map_or(0, |_| self.drain_seconds).into())
@@ -34,13 +37,15 @@ impl Placement {
         self.former.filter(|former| former.stands_by)
     }
 
-    /// Replaces an outdated replica: beside it if there is a slot for that, and otherwise after it.
+    /// Replaces an outdated replica. The successor starts alongside it if a slot is available, and otherwise after it
+    /// has stopped.
     pub(super) fn replace(&mut self, running: Running, effects: &mut Vec<Effect>) {
-        // While the former replica stands by, the present one is unproven. So the present one makes room.
+        // While the former replica is on standby, the current replica is unproven, so the current replica gives up its
+        // slot.
         if !self.view.has_two_slots || !running.serves || self.standby().is_some() {
             return self.drain(running, effects);
         }
-        // A third replica never runs.
+        // Never run a third replica.
         if self.former.is_none() {
             self.former = Some(Former { epoch: running.epoch, version: running.version, stands_by: true });
             effects.push(Effect::SetAside { epoch: running.epoch });

@@ -1,4 +1,5 @@
-//! The placement of a spare. It is idle until the voters let it step in, and from then on runs its replica like any other.
+//! The placement of a spare. It is idle until the voters let it take over, and then runs its replica like any other
+//! placement.
 
 use postroad_core::time::MonotonicTime;
 
@@ -12,20 +13,20 @@ use crate::workload::{
 const EPOCHS_APART: u64 = 1 << 24;
 
 impl Placement {
-    /// Whether this node is a spare that has stepped in. The epoch on its disk shows that, also after a reboot: only a
-    /// replica that started after the node became a spare has so high an epoch.
+    /// Whether this node is a spare that has taken over. The epoch on disk shows this even after a reboot, because only
+    /// a replica that started after the node became a spare has an epoch that high.
     #[doc(hidden)]
     #[must_use]
     pub const fn stands_in(&self) -> bool {
         matches!(&self.view.spare, Some(spare) if self.last.voters_version() as u64 >= spare.named.0)
     }
 
-    /// Whether a replica is to run here.
+    /// Whether a replica should run on this node.
     pub(super) const fn is_wanted(&self) -> bool {
         self.view.is_wanted || self.stands_in()
     }
 
-    /// Puts a stand-in's epoch above that of the replica which it replaces (AV-52).
+    /// Raises a stand-in's epoch above the epoch of the replica that it replaces (AV-52).
     pub(super) fn raised(&self, lowest: Epoch) -> Epoch {
         let steps = self.view.spare.as_ref().map_or(0, |spare| spare.rank() as u64 + 1);
         Epoch(lowest.0 + steps * EPOCHS_APART)

@@ -1,4 +1,4 @@
-//! A node's part in a workload with several replicas, as tables of events and effects.
+//! Table-driven tests of a node's placement for a workload with several replicas.
 
 use postroad_core::time::MonotonicTime;
 
@@ -35,7 +35,7 @@ const fn write(epoch: Epoch, version: u64) -> Effect {
     Effect::Write { epoch, version: Version(version) }
 }
 
-/// A node whose replica serves since second 0.
+/// A node whose replica has been serving since second 0.
 fn serving() -> (Placement, Epoch) {
     let mut node = Placement::new(view(7), Epoch(3));
     let epoch = Epoch((7 << 32) + 1);
@@ -60,7 +60,7 @@ fn a_replica_that_accepts_nothing_is_replaced() {
     assert_eq!(on(&mut node, 61, Event::Gone { epoch }), [write(epoch.next(), 7)]);
 }
 
-// AV-20: it drains before it stops, and only what is proved gone is reported as such.
+// AV-20: a replica drains before it stops, and is reported as gone only once that is proven.
 #[test]
 fn av20_a_replica_drains_before_it_stops() {
     let (mut node, epoch) = serving();
@@ -106,7 +106,7 @@ fn a_program_that_cannot_run_is_tried_less_and_less_often() {
         on(&mut node, 10, Event::Written { epoch });
     }
     assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60, 60]);
-    // Another program gets its chance at once.
+    // A different program starts immediately.
     on(&mut node, 10, Event::Gone { epoch });
     assert_eq!(node.phase, Phase::Waiting);
     assert_eq!(on(&mut node, 11, changed(view(8))), [write(Epoch((8 << 32) + 1), 8)]);
@@ -124,7 +124,7 @@ fn a_restart_delay_holds_from_the_first_failure() {
     assert_eq!(on(&mut node, 501, changed(slow)), [], "an order to reload is no reason to start sooner");
 }
 
-// A restarted node goes on with its replica, whether or not it reaches anybody.
+// A restarted node keeps its replica, whether or not it can reach any other node.
 #[test]
 fn a_found_replica_goes_on() {
     let mut node = Placement::new(view(7), Epoch(0));
@@ -149,7 +149,7 @@ const fn prepared(version: u64) -> Event {
     Event::Prepared { version: Some(Version(version)) }
 }
 
-/// A deployment whose version 8 has started beside version 7, with the epochs of both.
+/// A deployment in which version 8 has started alongside version 7, with the epochs of both.
 fn overlapping() -> (Placement, Epoch, Epoch) {
     let ((mut node, old), new) = (serving(), Epoch((8 << 32) + 1));
     assert_eq!(on(&mut node, 10, changed(deployment(8, true))), [], "nothing happens before the image is there");

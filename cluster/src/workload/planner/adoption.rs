@@ -1,5 +1,7 @@
-//! The leader's part in taking an original over and in giving it back. Only the original's own node is believed about
-//! it, and no wait ends by itself: a silent node's original may well run, and has no keeper.
+//! Plans the takeover and the return of an adopted original.
+//!
+//! Only the original's own node is trusted to report on it. None of the waits has a timeout, because the original on an
+//! unreachable node may still be running without a keeper.
 
 use super::{answer::Answer, facts::Facts, reason::Reason};
 use crate::{
@@ -28,7 +30,7 @@ pub(super) fn continue_adoption(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Whether it is proved that no node but this one runs a replica, or could start one.
+/// Whether it is proven that no other node runs a replica or could start one.
 fn have_others_stopped(facts: Facts<'_>, node: NodeId) -> bool {
     let record = facts.record;
     if !record.has_lease() {

@@ -1,19 +1,19 @@
-//! What a concern answers, and the decision that the answers for one workload add up to.
+//! The result of each planner concern, and the decision that combines these results for one workload.
 
 use super::reason::Reason;
 use crate::workload::change::Change;
 
-/// What one concern wants for a workload.
+/// The result of evaluating one concern for a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Answer {
-    /// This change is proposed. Later concerns are not asked.
+    /// Propose this change. Later concerns are skipped.
     Change(Change),
-    /// Nothing may change for now. Later concerns are not asked.
+    /// Nothing may change for now. Later concerns are skipped.
     Wait(Reason),
-    /// The concern has work that cannot go on yet. The next concern is asked.
+    /// The concern has work that is blocked. The next concern is evaluated.
     NotYet(Reason),
-    /// The concern has no work. The next concern is asked.
+    /// The concern has no work. The next concern is evaluated.
     Nothing,
 }
 
@@ -32,7 +32,7 @@ impl From<Option<Change>> for Answer {
     }
 }
 
-/// The answer of a concern that has work.
+/// The result of a concern that has work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
@@ -57,7 +57,7 @@ impl Decision {
         !self.findings.is_empty()
     }
 
-    /// Whether a concern has answered with a change or a wait.
+    /// Whether a concern has returned a change or a wait.
     pub(super) fn is_final(&self) -> bool {
         self.findings.last().is_some_and(|finding| matches!(finding.answer, Answer::Change(_) | Answer::Wait(_)))
     }
@@ -78,7 +78,7 @@ impl Decision {
         }
     }
 
-    /// The findings with the change or the wait first, and each reason only once.
+    /// Returns the findings with the change or wait first, and without duplicate reasons.
     pub(super) fn into_ranked_findings(mut self) -> Vec<Finding> {
         if self.is_final() {
             self.findings.rotate_right(1);

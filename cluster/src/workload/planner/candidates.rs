@@ -1,5 +1,7 @@
-//! Which nodes may run the only replica of a workload with a lease. A node that is taken from them stops its replica,
-//! and gives its promises back once that is proved, so that the next one starts at once.
+//! Chooses the candidates for a lease, which are the nodes that may run the workload's only replica.
+//!
+//! A node that is removed from the candidates stops its replica. Once the stop is proven, it releases its promises so
+//! that the next replica can start immediately.
 
 use super::{answer::Answer, facts::Facts, node_choice::count_first_candidacies, reason::Reason};
 use crate::{
@@ -11,8 +13,8 @@ use crate::{
     },
 };
 
-/// After a start or a move, only the chosen node may take the lease. The others may again once it runs the replica, or
-/// has had its time.
+/// After a start or a move, only the chosen node may take the lease. The other candidates are allowed again once that
+/// node runs the replica or has timed out.
 pub(super) fn await_chosen_node(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     let Wanted::OnlyOn(node) = record.lease.wanted else { return Answer::Nothing };
@@ -29,8 +31,8 @@ pub(super) fn await_chosen_node(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// A holder that hears no control node cannot learn of a change, and its replica stops if other relays vote then. So
-/// the lease stays as it is while the holder is unreachable.
+/// Leaves the lease unchanged while its holder is unreachable. A holder that is cut off from the control nodes cannot
+/// learn of a change, and its replica would stop if the voters changed.
 pub(super) fn await_holder(facts: Facts<'_>) -> Answer {
     if !facts.is_lease_open() {
         return Answer::Nothing;
@@ -62,8 +64,8 @@ pub(super) fn choose_candidates(facts: Facts<'_>) -> Answer {
     if wanted.is_empty() || wanted == *present { Answer::Nothing } else { Answer::Change(Change::Candidates(wanted)) }
 }
 
-/// Changes that nobody has asked for are rate-limited, so that a node that keeps turning workloads on and off does not
-/// change every policy each time. The only candidate of a workload with data is the owner.
+/// Unrequested changes are rate-limited, so that a node that keeps turning workloads on and off does not change every
+/// policy each time. The only candidate of a workload with data is the owner.
 fn may_change_candidates(facts: Facts<'_>) -> bool {
     let record = facts.record;
     if record.ownership.is_some() {
@@ -75,8 +77,9 @@ fn may_change_candidates(facts: Facts<'_>) -> bool {
     is_asked_for || present.len() < 2 || facts.has_rested()
 }
 
-/// The candidates of a workload whose nodes have no order. They ask for the lease in turn, also without a leader, so
-/// the room for a takeover is chosen here. The present ranks stay while the first successor has room, or no node has.
+/// Ranks the candidates of a workload whose nodes are unordered. Candidates request the lease in rank order, even
+/// without a leader, so capacity for a takeover has to be considered here. The ranking stays unchanged while the first
+/// successor has enough capacity, or no node does.
 fn rank_by_room(facts: Facts<'_>) -> Vec<NodeId> {
     let Facts { planner, name, record, .. } = facts;
     let runner = facts.runner();
@@ -113,13 +116,13 @@ fn rank_by_room(facts: Facts<'_>) -> Vec<NodeId> {
     ranked
 }
 
-/// The nodes that the workload lists, or else all that could run it. None of them is drained.
+/// The nodes that the workload lists, or otherwise all nodes that could run it. Drained nodes are excluded.
 fn allowed_nodes(facts: Facts<'_>) -> Vec<NodeId> {
     let Facts { planner, record, .. } = facts;
     let mut nodes = record.spec.on.clone();
     if nodes.is_empty() {
         for (&node, known) in &planner.agreed.nodes {
-            // A node that has not reported to this leader stays what it is.
+            // A node that has not reported to this leader keeps its current status.
             let is_host = facts.is_host(node).unwrap_or_else(|| record.lease.candidates.contains(&node));
             if known.may_run && !facts.is_gone(node) && is_host {
                 nodes.push(node);
@@ -130,7 +133,8 @@ fn allowed_nodes(facts: Facts<'_>) -> Vec<NodeId> {
     nodes
 }
 
-/// Adds the node to which containers are to move, and keeps the node that runs them until another has the images.
+/// Adds the destination of a container move, and keeps the node that runs the containers until another node has the
+/// images.
 fn add_nodes_for_handover(facts: Facts<'_>, wanted: &mut Vec<NodeId>) {
     let record = facts.record;
     let present = &record.lease.candidates;

@@ -1,4 +1,4 @@
-//! Where and when the command before a rollout runs, and what the leader makes of its end.
+//! Decides where and when the `--before-rollout` command runs, and handles its outcome.
 
 use postroad_core::time::WallTime;
 
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Waits for the end of a command that runs. The rollout begins it, by [`begin_run`].
+/// Waits for a running command to finish. The rollout starts the command through [`begin_run`].
 pub(super) fn await_command(facts: Facts<'_>) -> Answer {
     let Some(run) = facts.record.history.command.run else { return Answer::Nothing };
     if let Some(end) = end_of_run(facts) {
@@ -40,7 +40,7 @@ pub(super) fn end_of_run(facts: Facts<'_>) -> Option<RolloutStep> {
     Some(RolloutStep::CommandEnded { id: run.id, outcome })
 }
 
-/// Gives the command to a node, unless it runs already or has failed.
+/// Assigns the command to a node, unless it is already running or has failed.
 pub(super) fn begin_run(facts: Facts<'_>) -> Option<RolloutStep> {
     let record = facts.record;
     if !record.may_run_command() || record.history.command.run.is_some() {
@@ -50,7 +50,7 @@ pub(super) fn begin_run(facts: Facts<'_>) -> Option<RolloutStep> {
         let started = facts.planner.last_report(node)?.started;
         return Some(RolloutStep::CommandBegun { node, started });
     }
-    // An update that mends a broken workload must not wait for a replica of it.
+    // An update that fixes a broken workload must not wait for one of its replicas.
     (record.history.held.is_some() && is_down_for_good(facts)).then_some(RolloutStep::Prepared)
 }
 
@@ -74,7 +74,7 @@ fn choose_node(facts: Facts<'_>) -> Option<NodeId> {
     record.lease.candidates.iter().copied().find(|node| can_run(*node))
 }
 
-/// Whether no replica of the revision that is held runs, and none is likely to.
+/// Whether no replica of the held revision is running, and none is likely to start.
 fn is_down_for_good(facts: Facts<'_>) -> bool {
     let record = facts.record;
     let images = facts.images(record.history.active());

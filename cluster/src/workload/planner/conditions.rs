@@ -1,5 +1,6 @@
-//! How healthy the replicas of a workload are. A node's word counts only for the replica that the log, or a majority of
-//! the voters, says it runs.
+//! The health of a workload's replicas, as seen by the planner.
+//!
+//! A node's report is trusted only for a replica that the log, or a majority of the voters, assigns to that node.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::{
     },
 };
 
-/// The reachable nodes that are to run a replica, with what they say of it.
+/// The reachable nodes that should run a replica, with their reports on it.
 pub(super) struct Conditions<'a> {
     record: &'a WorkloadRecord,
     by_node: BTreeMap<NodeId, &'a ReplicaCondition>,
@@ -36,7 +37,7 @@ impl<'a> Conditions<'a> {
         self.by_node.keys().copied()
     }
 
-    /// The last failure of each node that has had one.
+    /// The latest failure on each node that has had a failure.
     pub(super) fn failures(&self) -> Vec<(NodeId, &'a ReplicaFailure)> {
         let mut failures = Vec::new();
         for (&node, &condition) in &self.by_node {
@@ -65,7 +66,7 @@ fn has_majority(facts: Facts<'_>, node: NodeId) -> bool {
     votes.filter(|vote| vote.holder == Some(node)).count() > voters.len() / 2
 }
 
-/// The lowest version of a replica that has the revision of its node.
+/// The lowest replica version that runs the revision assigned to this node.
 pub(super) fn oldest_version(record: &WorkloadRecord, node: NodeId) -> Version {
     record.placements.get(&node).map_or(record.replica_version, |placement| placement.replica_version)
 }
@@ -76,8 +77,8 @@ pub(super) fn healthy_node_on_trial(facts: Facts<'_>, trial: &TrialView) -> Opti
     trial.nodes.iter().copied().find(|node| conditions.is_healthy(*node))
 }
 
-/// The failure of a replica on trial that answers clearly worse than the proven ones. Only the nodes that pass the
-/// workload's requests on are believed.
+/// Returns a failure if the replica on trial has a clearly higher error rate than the proven replicas. Only the nodes
+/// that forward the workload's requests are trusted to report this.
 pub(super) fn failure_by_answers(facts: Facts<'_>) -> Option<(NodeId, ReplicaFailure)> {
     let Facts { planner, name, record, .. } = facts;
     let (entry, healthy_since) = *planner.trials.get(name)?;

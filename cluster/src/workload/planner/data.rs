@@ -1,7 +1,8 @@
-//! The concerns of a workload's data: who gets copies, and when the owner changes by a move (`moves`), by a promotion
-//! (`promotions`), or by what the hosts show after a restore (`doubt`).
+//! The planner concerns for a workload's data: which nodes receive copies, and when the owner changes.
 //!
-//! They all work on the same facts (`owned`) and timers (`timers`). `orders` checks what an operator asks for.
+//! The owner changes through a move (`moves`), a promotion (`promotions`), or the hosts' reports after a restore
+//! (`doubt`). All of these share the same facts (`owned`) and timers (`timers`). `orders` validates an operator's
+//! requests.
 
 use self::owned::Owned;
 use super::{answer::Answer, command_steps, facts::Facts, lost_voters, reason::Reason};
@@ -21,7 +22,7 @@ pub(super) mod promotions;
 pub(super) mod restores;
 pub(super) mod timers;
 
-/// Notes in the log that the owner has recorded its role on its own disk.
+/// Records in the log that the owner has stored its role on its own disk.
 pub(super) fn record_owner(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
     let ownership = owned.ownership;
@@ -32,7 +33,7 @@ pub(super) fn record_owner(facts: Facts<'_>) -> Answer {
     Answer::Nothing
 }
 
-/// Notes in the log that a node has deleted its data, as it was told to.
+/// Records in the log that a node has deleted its data as ordered.
 pub(super) fn confirm_discard(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
     for &node in &owned.ownership.discarding {
@@ -43,11 +44,12 @@ pub(super) fn confirm_discard(facts: Facts<'_>) -> Answer {
     Answer::Nothing
 }
 
-/// A standby stays while it is fit. Otherwise it stays until another node has a copy that is as good.
+/// Keeps the standby while it is eligible. An ineligible standby is replaced once another node has an equally good
+/// copy.
 pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
     let Some(standby) = owned.ownership.standby else { return Answer::Nothing };
-    // Without the owner no new copy comes, and each existing one may be needed.
+    // Without the owner, no new copies arrive, and every existing copy may be needed.
     if !owned.is_owner_sound() {
         return Answer::Nothing;
     }
@@ -59,7 +61,8 @@ pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
         return Answer::NotYet(Reason::NoReport { node });
     }
     if owned.is_fit(standby) {
-        // The next standby stays until this one is heard. A new leader cannot know how long it has been silent.
+        // Keep the next standby until the current standby reports. A new leader cannot know how long it has been
+        // unreachable.
         if present_next.is_some() && facts.is_heard(standby) {
             return owned.propose(DataStep::Receivers { standby: Some(standby), next: None });
         }
@@ -76,7 +79,7 @@ pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Whether a node has a copy from the present owner that is recent, or the last one that was sent.
+/// Whether a node has a copy from the current owner that is recent, or is the last copy that was sent.
 fn has_current_copy(owned: Owned<'_>, node: NodeId) -> bool {
     let Some(copy) = owned.copy(node) else { return false };
     let is_recent = copy.age_seconds <= owned.facts.record.spec.data.copy_every().as_secs();
@@ -85,8 +88,8 @@ fn has_current_copy(owned: Owned<'_>, node: NodeId) -> bool {
     copy.generation.term >= owned.ownership.since && (is_recent || is_last)
 }
 
-/// While the owner is in question, the end of a command and new voters come before all later concerns. One of those
-/// could otherwise ask for a change that is vetoed, and these two would never have their turn.
+/// While ownership is undecided, handles the end of a command and the replacement of lost voters before all later
+/// concerns. Otherwise, a later concern could keep requesting a vetoed change, and these two would never run.
 pub(super) fn clear_way_for_owner(facts: Facts<'_>) -> Answer {
     if !facts.is_owner_in_question() {
         return Answer::Nothing;

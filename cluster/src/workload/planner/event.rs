@@ -12,13 +12,13 @@ use crate::{
     workload::{change::Step, view::WorkloadReport},
 };
 
-/// What happens.
+/// An input to the planner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "nearly every event is a report")]
 pub enum Event {
-    /// This node leads in a term, or does not lead.
+    /// This node has become the leader in a term, or is not the leader if the term is `None`.
     LeadershipChanged { term: Option<u64> },
-    /// Something that concerns the planning has changed in the agreed state.
+    /// The part of the cluster state that the planner uses has changed.
     StateChanged { agreed: Box<Agreed> },
     /// A node has reported.
     Reported {
@@ -28,16 +28,16 @@ pub enum Event {
     },
     /// It is time to plan.
     PlanTimer,
-    /// A proposal has ended, with or without an answer.
+    /// A proposal has completed, with or without a response.
     ProposalDone,
 }
 
-/// What the actor is to do.
+/// An action for the actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Propose what workloads need.
+    /// Propose changes to workloads.
     Propose {
-        /// The next step of each.
+        /// The next step for each workload.
         steps: BTreeMap<Name, Step>,
     },
     /// Send [`Event::PlanTimer`] later.

@@ -1,4 +1,4 @@
-//! What every concern is given: one workload and the leader's knowledge, at one moment.
+//! The input to every planner concern: one workload and the leader's state, at one point in time.
 
 use core::time::Duration;
 
@@ -35,17 +35,17 @@ impl<'a> Facts<'a> {
         self.now.duration_since(earlier)
     }
 
-    /// Whether this leader has known the workload's present policy for at least `age`.
+    /// Whether this leader has known the workload's current policy for at least `age`.
     pub(super) fn is_policy_as_old_as(self, age: Duration) -> bool {
         self.planner.progress.get(self.name).is_some_and(|progress| self.time_since(progress.since) >= age)
     }
 
-    /// Whether the workload's last change is so old that the leader may make another on its own initiative.
+    /// Whether the workload's last change is old enough that the leader may make another automatic change.
     pub(super) fn has_rested(self) -> bool {
         self.is_policy_as_old_as(CANDIDATES_INTERVAL)
     }
 
-    /// Whether the workload's present change is so recent that it still waits for optional nodes to get the images.
+    /// Whether the workload's current change is recent enough that it still waits for optional nodes to get the images.
     pub(super) fn is_patient(self) -> bool {
         let rollout = self.planner.rollouts.get(self.name).map(|seen| seen.since);
         let policy = self.planner.progress.get(self.name).map(|progress| progress.since);
@@ -80,7 +80,7 @@ impl<'a> Facts<'a> {
         self.planner.removed.get(&node).is_some_and(|since| self.time_since(*since) >= OUTLIVES_REMOVAL)
     }
 
-    /// Whether a node's host can run the workload at all; `None` if the node has not reported.
+    /// Whether a node's host is capable of running the workload, or `None` if the node has not reported.
     pub(super) fn is_host(self, node: NodeId) -> Option<bool> {
         let history = &self.record.history;
         let active = history.revision(history.active());
@@ -88,7 +88,7 @@ impl<'a> Facts<'a> {
         Some(self.planner.last_report(node)?.obstacle(program).is_none())
     }
 
-    /// Whether a node answers, and its host can run the workload.
+    /// Whether a node is reachable and its host can run the workload.
     pub(super) fn is_live_host(self, node: NodeId) -> bool {
         self.is_heard(node) && self.is_host(node) == Some(true)
     }
@@ -102,19 +102,19 @@ impl<'a> Facts<'a> {
         Images { planner: self.planner, now: self.now, name: self.name, record: self.record, revision }
     }
 
-    /// What the node of the workload's original has said of it last.
+    /// The last reported state of the workload's original.
     pub(super) fn original_state(self) -> Option<OriginalState> {
         let report = self.planner.last_report(self.record.adoption.as_ref()?.original.node)?;
         Some(report.original(self.name, self.record)?.state)
     }
 
-    /// Whether the data is about to change its owner or is being restored, or its owner is unknown after the restore of
-    /// the cluster.
+    /// Whether the data is about to change owners or is being restored, or its owner is unknown after a cluster
+    /// restore.
     pub(super) fn is_owner_in_question(self) -> bool {
         self.record.is_closed() || self.record.ownership.as_ref().is_some_and(|ownership| ownership.is_doubted)
     }
 
-    /// Whether an update or its command is under way, which neither a move nor a restore may interrupt.
+    /// Whether an update or its command is in progress. Neither a move nor a restore may interrupt it.
     pub(super) fn is_updating(self) -> bool {
         let history = &self.record.history;
         let is_open = history.is_updating() && history.rollout().is_some_and(|rollout| rollout.state.is_under_way());
@@ -124,7 +124,7 @@ impl<'a> Facts<'a> {
 
 // The lease.
 impl<'a> Facts<'a> {
-    /// Whether the workload has a lease, and its mode asks for one.
+    /// Whether the workload has a lease, and its mode requires a lease.
     pub(super) fn keeps_lease(self) -> bool {
         self.record.has_lease() && !self.record.is_switching_scheduling()
     }
@@ -142,7 +142,7 @@ impl<'a> Facts<'a> {
         self.planner.holder(self.name, self.record)
     }
 
-    /// Whether a node answers, and says that it runs a replica.
+    /// Whether a node is reachable and reports a running replica.
     pub(super) fn runs_on(self, node: NodeId) -> bool {
         let replica = self.planner.current_report(self.now, node).and_then(|report| report.replicas.get(self.name));
         replica.is_some_and(|replica| replica.running.is_some())
@@ -153,7 +153,7 @@ impl<'a> Facts<'a> {
         self.holder().filter(|node| self.runs_on(*node))
     }
 
-    /// The node that still has a voter's promise, and that the leader does not hear.
+    /// The node that still has a voter's promise but is not reporting to the leader.
     pub(super) fn silent_holder(self) -> Option<NodeId> {
         let has_promised = |voter: &VoterId| self.vote(*voter).is_some_and(|vote| !vote.left.is_zero());
         if !self.record.lease.voters.iter().any(has_promised) {
@@ -164,9 +164,9 @@ impl<'a> Facts<'a> {
 
     /// Whether a majority of the voters has stored the current policy and meets a condition.
     ///
-    /// That also covers promises from before the last change of voters. Voters change one at a time, so this majority
-    /// shares a voter with every majority of the former ones. Asking for a majority of those too would need every
-    /// remaining voter of four, since a removed voter reports no vote.
+    /// This also covers promises from before the last voter change. Voters change one at a time, so this majority
+    /// overlaps every majority of the previous voters. Also requiring a majority of the previous voters would need all
+    /// three remaining voters out of four, because a removed voter reports no vote.
     pub(super) fn does_majority_show(self, condition: impl Fn(&VoteReport) -> bool) -> bool {
         let lease = &self.record.lease;
         let counts =
@@ -174,8 +174,8 @@ impl<'a> Facts<'a> {
         lease.voters.iter().filter(|voter| counts(**voter)).count() > lease.voters.len() / 2
     }
 
-    /// Whether no candidate runs a replica, and a majority of the voters has no promise left. That proves a stop: a
-    /// replica starts only with new promises, and a voter that knows of the stop gives none.
+    /// Whether no candidate runs a replica, and a majority of the voters has no active promise. This proves a stop,
+    /// because a replica needs new promises to start, and a voter that knows about the stop gives none.
     pub(super) fn is_lease_vacant(self) -> bool {
         let runs = self.record.lease.candidates.iter().any(|node| self.runs_on(*node));
         !runs && self.does_majority_show(|vote| vote.left.is_zero())
@@ -193,12 +193,12 @@ impl<'a> Facts<'a> {
         !self.record.has_lease() && !self.record.spec.policy.mode().needs_lease()
     }
 
-    /// The nodes that are to keep their replicas.
+    /// The nodes that should keep their replicas.
     pub(super) fn staying(self) -> impl Iterator<Item = NodeId> + use<'a> {
         self.record.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| *node)
     }
 
-    /// The nodes that are to stop their replicas.
+    /// The nodes that should stop their replicas.
     pub(super) fn leaving(self) -> impl Iterator<Item = NodeId> + use<'a> {
         self.record.placements.iter().filter(|(_, placement)| placement.is_leaving).map(|(node, _)| *node)
     }
@@ -207,12 +207,12 @@ impl<'a> Facts<'a> {
         self.planner.may_stay(self.record, node)
     }
 
-    /// What a node has said last of its placement.
+    /// A node's last report on its placement.
     pub(super) fn placement_report(self, node: NodeId) -> Option<&'a PlacementReport> {
         self.planner.last_report(node)?.placements.get(self.name)
     }
 
-    /// Whether it is proved that a node runs no replica, and will not.
+    /// Whether it is proven that a node runs no replica and will not start one.
     pub(super) fn is_proved_empty(self, node: NodeId) -> bool {
         if self.is_long_removed(node) {
             return true;
@@ -226,14 +226,14 @@ impl<'a> Facts<'a> {
         has_left || runs_none
     }
 
-    /// Whether a node's replica gets connections, and runs what it is to run by now.
+    /// Whether a node's replica receives connections and is up to date with its placement.
     pub(super) fn serves(self, node: NodeId) -> bool {
         let oldest = self.record.placements.get(&node).map_or(Version(0), |placement| placement.replica_version);
         self.is_heard(node)
             && self.placement_report(node).is_some_and(|report| report.serves && report.version >= oldest)
     }
 
-    /// Whether a node's replicas have failed again and again, and none runs now.
+    /// Whether a node's replicas have failed repeatedly, and none is running now.
     pub(super) fn keeps_failing(self, node: NodeId) -> bool {
         let condition = self.planner.last_report(node).and_then(|report| report.conditions.get(self.name));
         let Some(condition) = condition else { return false };
@@ -241,12 +241,12 @@ impl<'a> Facts<'a> {
             && condition.failure.as_ref().is_some_and(|failure| failure.count >= UNSTARTABLE_FAILURES)
     }
 
-    /// Whether the present program has lately failed to come up on a node.
+    /// Whether the current program has recently failed to come up on a node.
     pub(super) fn has_failed_on(self, node: NodeId) -> bool {
         self.planner.replicas.get(self.name).is_some_and(|seen| seen.failed.contains_key(&node))
     }
 
-    /// Whether replicas of other revisions wait for the proof of the current one.
+    /// Whether replicas of other revisions are waiting for the current revision to be proven.
     pub(super) fn is_held_back(self) -> bool {
         self.record.history.awaits_proof() && self.staying().any(|node| !self.record.has_current(node))
     }

@@ -1,4 +1,4 @@
-//! Failback: a workload returns to a node that the operator ranks above a node that runs one of its replicas (AV-22).
+//! Failback: moves a replica back to a node that the operator ranks higher than the replica's current node (AV-22).
 
 use core::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) fn return_to_preferred_node(facts: Facts<'_>) -> Answer {
     let Some(&first) = preferred.first() else { return Answer::Nothing };
 
     let has_just_returned = planner.returned.get(name).is_some_and(|at| facts.time_since(*at) < FAILBACK_INTERVAL);
-    // A move during an update would begin the proof again (AV-23, AV-37).
+    // A move during an update would restart the trial (AV-23, AV-37).
     if has_just_returned || record.history.is_updating() {
         return Answer::NotYet(Reason::FailbackNotDue { node: first });
     }
@@ -41,7 +41,8 @@ pub(super) fn return_to_preferred_node(facts: Facts<'_>) -> Answer {
     Answer::NotYet(Reason::FailbackNotDue { node: first })
 }
 
-/// The nodes that run the replicas, and the moment from which the delay counts. `None` unless all replicas run.
+/// The nodes that run the replicas, and the time from which the delay is measured. `None` unless all replicas are
+/// running.
 fn settled_replicas(facts: Facts<'_>) -> Option<(Vec<NodeId>, MonotonicTime)> {
     if facts.is_lease_open() {
         let &(runner, since) = facts.planner.runners.get(facts.name)?;

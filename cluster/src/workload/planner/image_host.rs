@@ -1,6 +1,7 @@
-//! Which node backs up and restores the images of a workload without data.
+//! Chooses the node that backs up and restores the images of a workload without data.
 //!
-//! That node gets the credentials of the storage. So only one is chosen, and it stays for as long as it will do.
+//! That node receives the storage credentials, so the planner chooses only one node and keeps it for as long as it is
+//! suitable.
 
 use super::{answer::Answer, facts::Facts};
 use crate::{
@@ -29,7 +30,7 @@ fn is_available(facts: Facts<'_>, node: NodeId) -> bool {
     facts.planner.is_member(node) && facts.silence(node) < ERRAND_UNREPORTED_MAX && facts.may_be_host(node)
 }
 
-/// A node that is no host any more would not get the images of the next revision.
+/// Whether to replace the image host. A node that is no longer a host would not get the next revision's images.
 fn should_give_way(facts: Facts<'_>, node: NodeId) -> bool {
     let record = facts.record;
     let is_busy = record.backups.run.is_some() || record.restores.current.is_some();
@@ -37,7 +38,7 @@ fn should_give_way(facts: Facts<'_>, node: NodeId) -> bool {
     !is_busy && (has_failed(facts, node) || !is_host)
 }
 
-/// Whether the last backup has failed there, for a cause that another host need not share.
+/// Whether the last backup failed on this node for a reason that may not apply to other hosts.
 fn has_failed(facts: Facts<'_>, node: NodeId) -> bool {
     let Some(failure) = &facts.record.backups.log.failure else { return false };
     failure.node == node && matches!(failure.error.cause, BackupCause::Data | BackupCause::NoRestic)
@@ -51,8 +52,8 @@ fn host_with_images(facts: Facts<'_>) -> Option<NodeId> {
         .find(|node| facts.planner.is_member(*node) && images.are_on(*node) && !has_failed(facts, *node))
 }
 
-/// After the loss of every server, no node has the images, and the workload's hosts may be gone. Any node will do that
-/// may run it, since the others get the images from there.
+/// After all servers are lost, no node has the images, and the workload's hosts may be gone. Any node that may run the
+/// workload is suitable, because the other nodes get the images from it.
 fn node_for_restore(facts: Facts<'_>) -> Option<NodeId> {
     if !facts.could_all_report() {
         return None;

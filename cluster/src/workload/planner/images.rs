@@ -1,4 +1,4 @@
-//! Which nodes have the images of one revision of a workload, by their current reports.
+//! Determines from the current reports which nodes have the images of one workload revision.
 
 use postroad_core::time::MonotonicTime;
 
@@ -8,7 +8,7 @@ use crate::{
     workload::{container::preparation::Prepared, record::WorkloadRecord, view::WorkloadReport},
 };
 
-/// One revision of a workload, as the reachable nodes have prepared it.
+/// The preparation state of one workload revision on the reachable nodes.
 #[derive(Clone, Copy)]
 pub(super) struct Images<'a> {
     pub(super) planner: &'a Planner,
@@ -27,13 +27,13 @@ impl<'a> Images<'a> {
         self.report(node)?.prepared(self.name, self.record, self.revision)
     }
 
-    /// Whether a node could start the revision at once. A process needs no preparation.
+    /// Whether a node could start the revision immediately. A process needs no preparation.
     pub(super) fn are_on(self, node: NodeId) -> bool {
         !self.record.needs_preparation()
             || self.report(node).is_some_and(|report| report.can_start(self.name, self.record, self.revision))
     }
 
-    /// Whether a node is getting the images, and may be ready soon.
+    /// Whether a node is pulling the images, and may be ready soon.
     pub(super) fn are_coming_to(self, node: NodeId) -> bool {
         let Some(report) = self.report(node) else { return false };
         let has_working_engine = report.is_host && report.engine.is_some() && report.engine_problem().is_none();
@@ -41,12 +41,12 @@ impl<'a> Images<'a> {
         self.record.needs_preparation() && has_working_engine && !has_ended
     }
 
-    /// Why a node was refused the images.
+    /// Why a node's preparation was rejected.
     pub(super) fn failure(self, node: NodeId) -> Option<&'a str> {
         if let Prepared::Failed { reason } = self.state(node)? { Some(reason) } else { None }
     }
 
-    /// What is in a node's way, whether or not it will pass.
+    /// The problem that blocks a node, whether or not it is transient.
     pub(super) fn trouble(self, node: NodeId) -> Option<&'a str> {
         self.report(node)?.engine_problem().or_else(|| self.state(node)?.reason())
     }

@@ -1,4 +1,4 @@
-//! What the leader knows: the agreed state, the reports of the nodes, and what it has observed over time.
+//! The planner's state: the replicated cluster state, the nodes' reports, and the leader's observations over time.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,49 +22,51 @@ use crate::{
     },
 };
 
-/// What the leader knows. All but `agreed` is lost with an election.
+/// The leader's planning state. Everything except `agreed` is reset by an election.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Planner {
-    /// The term in which this node leads.
+    /// The term in which this node is the leader.
     pub term: Option<u64>,
-    /// Since when it leads.
+    /// When this node became the leader.
     pub since: MonotonicTime,
-    /// What the cluster has agreed on.
+    /// The replicated cluster state.
     pub agreed: Agreed,
-    /// What each node has reported last in this term.
+    /// Each node's latest report in this term.
     pub reports: BTreeMap<NodeId, Heard>,
-    /// How far the present policy of each workload has come.
+    /// The progress of each workload's current policy.
     pub progress: BTreeMap<Name, Progress>,
-    /// What the planner has observed of each workload that has several replicas.
+    /// The planner's observations of each workload that has several replicas.
     #[serde(rename = "copies")]
     pub replicas: BTreeMap<Name, SeenReplicas>,
     /// The node that runs the only replica of each workload, and since when.
     pub runners: BTreeMap<Name, (NodeId, MonotonicTime)>,
-    /// The nodes that were removed while they may have run one of several replicas, and since when that is known.
+    /// The nodes that were removed while they may have been running one of several replicas, and when this leader
+    /// learned of the removal.
     pub removed: BTreeMap<NodeId, MonotonicTime>,
-    /// When each workload has returned to a preferred node last.
+    /// When each workload last failed back to a preferred node.
     pub returned: BTreeMap<Name, MonotonicTime>,
-    /// Whether a proposal was not answered yet.
+    /// Whether a proposal is awaiting its response.
     pub is_proposing: bool,
-    /// How far each rollout that is under way has come.
+    /// The progress of each active rollout.
     #[serde(default, with = "Since::<2>")]
     pub rollouts: BTreeMap<Name, SeenRollout>,
-    /// The trials whose replica is healthy, each with its log entry, and since when this leader knows that.
+    /// The trials that have a healthy replica, each with its log entry and the time at which this leader first saw the
+    /// replica healthy.
     #[serde(default, with = "Since::<3>")]
     pub trials: BTreeMap<Name, (Version, MonotonicTime)>,
-    /// What this leader has seen of each workload whose data has an owner.
+    /// This leader's observations of each workload whose data has an owner.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub data: BTreeMap<Name, SeenData>,
-    /// The relays that lost their vote on each lease because its holder did not reach them, and when.
+    /// For each lease, the relays that were removed as voters because the holder could not reach them, and when.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub unreached_voters: BTreeMap<Name, BTreeMap<NodeId, MonotonicTime>>,
-    /// What is taken of each host. It follows from the rest, and lasts for one round of planning.
+    /// Each host's resource usage. It is derived from the other fields, and is valid for one planning round.
     #[doc(hidden)]
     #[serde(skip)]
     pub ledger: Ledger,
-    /// The best relays to vote on spares; none if there are too few. They also last for one round.
+    /// The best relays to vote on spares, or empty if there are too few. Also valid for one planning round.
     #[doc(hidden)]
     #[serde(skip)]
     pub spare_voters: BTreeSet<NodeId>,
@@ -75,12 +77,12 @@ pub struct Planner {
 pub struct Heard {
     /// Since when the node has reported without a pause.
     pub since: MonotonicTime,
-    /// When the report came.
+    /// When the report arrived.
     pub last: MonotonicTime,
     pub report: WorkloadReport,
 }
 
-/// What the planning needs of the agreed state.
+/// The part of the replicated state that the planner needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Agreed {
     pub workloads: BTreeMap<Name, WorkloadRecord>,
@@ -96,11 +98,11 @@ pub struct Agreed {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub pending: BTreeSet<NodeId>,
-    /// The relays that nodes no longer reach.
+    /// The relays that nodes can no longer reach.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub unreachable: BTreeSet<NodeId>,
-    /// The records that wait for a new host.
+    /// The node records that are waiting for a new host.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub vacant: BTreeSet<NodeId>,
@@ -108,80 +110,80 @@ pub struct Agreed {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub switched_off: BTreeSet<NodeId>,
-    /// Whether the format level lets a lease end that has lost its voters.
+    /// Whether the format level allows ending a lease that has lost its voters.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub allows_giving_up: bool,
 }
 
-/// A node, as far as it matters here.
+/// The properties of a node that matter for planning.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
-    /// The host, power supply and network with which it fails.
+    /// The node's failure domain: its host, power supply and network.
     pub domain: FailureDomain,
-    /// Whether it may get a replica: its role lets it, and it is not drained.
+    /// Whether the node may get a replica: its role allows it, and it is not drained.
     pub may_run: bool,
-    /// Whether its replicas are to go to other nodes.
+    /// Whether the node's replicas must move to other nodes.
     pub is_drained: bool,
     /// Whether it is a relay that stays in service.
     pub may_vote: bool,
 }
 
-/// How far a revision of a policy has come, as this leader has seen it.
+/// The progress of a policy revision, as observed by this leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub revision: u64,
-    /// Since when this leader has known the revision. For a move: since the last replica stopped.
+    /// When this leader first saw the revision. For a move, when the last replica stopped.
     pub since: MonotonicTime,
-    /// Since when a majority of the voters has it on disk.
+    /// When a majority of the voters first had the revision on disk.
     pub stored_since: Option<MonotonicTime>,
 }
 
-/// What the leader has seen of a workload's replicas.
+/// The leader's observations of a workload's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SeenReplicas {
-    /// Since when replicas that should serve do not.
+    /// The nodes whose replicas should be serving but are not, and since when.
     pub idle: BTreeMap<NodeId, MonotonicTime>,
-    /// Nodes on which the present program did not come up, and when that was seen last.
+    /// The nodes on which the current program failed to come up, and when that was last observed.
     pub failed: BTreeMap<NodeId, (MonotonicTime, Version)>,
-    /// When this leader has placed or replaced replicas last.
+    /// When this leader last placed or replaced replicas.
     pub changed: Option<MonotonicTime>,
 }
 
-/// How far a rollout has come, as this leader has seen it.
+/// The progress of a rollout, as observed by this leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeenRollout {
-    /// The log entry that began it.
+    /// The log entry that started the rollout.
     pub entry: Version,
     pub state: RolloutState,
-    /// The most placements that have had the current revision in that state. The arrival of images counts as one more,
-    /// and so do the start and the success of the command before the rollout.
+    /// The highest number of placements that have had the current revision in this state. The arrival of the images,
+    /// and the start and the success of the `--before-rollout` command, each add one to the count.
     pub replaced: usize,
-    /// Since when it has made no progress.
+    /// When the rollout last made progress.
     pub since: MonotonicTime,
 }
 
-/// What the leader has seen of a workload's data.
+/// The leader's observations of a workload's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeenData {
-    /// The term in which the present owner has begun. The other fields are about that owner.
+    /// The term in which the current owner became the owner. The other fields refer to that owner.
     pub(super) since: u64,
-    /// The last moment at which the owner may have shown a sign of life.
+    /// The latest time at which the owner may have been alive.
     pub(super) alive: MonotonicTime,
-    /// The last moment at which its replica may have written.
+    /// The latest time at which the owner's replica may have written data.
     pub(super) wrote: MonotonicTime,
-    /// The change that is under way, and how far its copy has come.
+    /// The owner change in progress, and the progress of its copy.
     pub(super) progress: Option<(Version, ChangeStep, Option<SendingReport>)>,
-    /// When `progress` has changed last.
+    /// When `progress` last changed.
     pub(super) progressed: MonotonicTime,
-    /// The last change that has failed, and since when this leader knows that.
+    /// The last failed change, and when this leader learned of the failure.
     pub(super) failed: Option<(Version, MonotonicTime)>,
     /// How many changes have failed with this owner.
     pub(super) failures: u32,
 }
 
 impl Agreed {
-    /// What the planning needs of the agreed state.
+    /// Extracts the part of the replicated state that the planner needs.
     #[must_use]
     pub fn of(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Self {
         let mut agreed = Self {
@@ -219,12 +221,12 @@ impl Planner {
         self.agreed.nodes.contains_key(&node)
     }
 
-    /// Whether a node belongs to the cluster, and is more than a record that waits for a host.
+    /// Whether a node belongs to the cluster, and is not just a record that is waiting for a host.
     pub(super) fn has_host(&self, node: NodeId) -> bool {
         self.is_member(node) && !self.agreed.vacant.contains(&node)
     }
 
-    /// Whether the replicas of a node are to go to others.
+    /// Whether a node's replicas must move to other nodes.
     #[must_use]
     pub fn is_drained(&self, node: NodeId) -> bool {
         self.agreed.nodes.get(&node).is_some_and(|facts| facts.is_drained)
@@ -240,7 +242,7 @@ impl Planner {
             || controls.any(|control| voters::share_a_host(&control.domain, &facts.domain))
     }
 
-    /// Whether a replica that a node has may stay there.
+    /// Whether a node may keep its existing replica.
     pub(super) fn may_stay(&self, record: &WorkloadRecord, node: NodeId) -> bool {
         let is_listed = record.spec.on.is_empty() || record.spec.on.contains(&node);
         // A drained owner keeps its replica until the data has moved.
@@ -263,17 +265,17 @@ impl Planner {
         self.current_report(now, node).is_some()
     }
 
-    /// For how long nothing was heard of a node, at most since this leader was elected.
+    /// The time since a node's last report, or since this leader's election if it has not reported.
     pub(super) fn silence(&self, now: MonotonicTime, node: NodeId) -> Duration {
         now.duration_since(self.reports.get(&node).map_or(self.since, |heard| heard.last))
     }
 
-    /// Whether a node has been unreachable for so long that others take its place as a voter or a candidate.
+    /// Whether a node has been unreachable for long enough to be replaced as a voter or a candidate.
     pub(super) fn is_gone(&self, now: MonotonicTime, node: NodeId) -> bool {
         self.silence(now, node) >= REPLACED_AFTER
     }
 
-    /// What a voter has reported last.
+    /// A voter's last reported vote.
     pub(super) fn vote(&self, name: &Name, voter: VoterId) -> Option<&VoteReport> {
         self.last_report(voter.relay())?.votes.get(name)
     }
@@ -305,8 +307,8 @@ impl Planner {
         self.agreed.nodes.get(&relay).is_some_and(|facts| !facts.may_vote)
     }
 
-    /// Whether nodes can connect to a relay. One behind a closed port reports to the leader, but no node could ask it
-    /// for its vote. It can still run replicas and be a spare, since a node dials out.
+    /// Whether nodes can connect to a relay. A relay behind a closed port still reports to the leader, but no node
+    /// could request its vote. It can still run replicas and be a spare, because nodes dial out.
     pub(super) fn is_reached_by_nodes(&self, relay: NodeId) -> bool {
         !self.agreed.pending.contains(&relay) && !self.agreed.unreachable.contains(&relay)
     }
@@ -315,8 +317,8 @@ impl Planner {
         self.is_heard(now, relay) && self.is_reached_by_nodes(relay)
     }
 
-    /// The relays from which a whole set of voters is chosen. Those that nodes do not reach are included only to fill
-    /// up the smallest set, whose other voters may still be a majority.
+    /// The relays from which a complete voter set is chosen. Relays that nodes cannot reach are included only to fill
+    /// the minimum set, whose other voters may still form a majority.
     pub(super) fn relays_for_new_voters(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<Relay<'_>> {
         let mut relays = self.relays_in_service(is_wanted);
         let reached = relays.iter().filter(|relay| self.is_reached_by_nodes(relay.id)).count();

@@ -1,5 +1,5 @@
-//! A workload gets a lease, or gives it up, because its mode, its nodes or the relays have changed. Where it can, the
-//! replica keeps running meanwhile.
+//! Adds or removes a workload's lease when its mode, its nodes or the relays change. The replica keeps running during
+//! the change where possible.
 
 use super::{answer::Answer, facts::Facts, node_choice, only_node, reason::Reason};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Gives a lease to a strict workload, once at most one replica of it can be running.
+/// Gives a strict workload a lease, once at most one of its replicas can be running.
 pub(super) fn begin_lease(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     if record.has_lease() || !record.spec.policy.mode().needs_lease() || only_node::chosen_node(facts).is_some() {
@@ -37,12 +37,12 @@ fn lease_after_stop(facts: Facts<'_>, node: NodeId) -> Answer {
     } else if facts.is_heard(node) {
         Answer::Wait(Reason::ReplicaMayStillRun { node })
     } else {
-        // The proof may take long, so the workload is planned as if it had several replicas.
+        // The proof may take a long time, so plan the workload as if it had several replicas.
         Answer::NotYet(Reason::ReplicaMayStillRun { node })
     }
 }
 
-/// The replica goes on serving under the lease, for which it needs its voters at once.
+/// The replica keeps serving under the new lease, so its voters must be reachable immediately.
 fn lease_in_place(facts: Facts<'_>, node: NodeId) -> Answer {
     let record = facts.record;
     let is_at_rest =
@@ -65,8 +65,8 @@ fn stop_last_replica(facts: Facts<'_>, node: NodeId) -> Answer {
     }
 }
 
-/// Whether the last replica of a workload that is getting a lease has to stay for now. Containers leave a node that is
-/// no longer listed only when another node has their images.
+/// Whether the last replica of a workload that is getting a lease must stay for now. Containers leave a node that is no
+/// longer listed only once another node has their images.
 pub(super) fn awaits_successor(facts: Facts<'_>) -> bool {
     let record = facts.record;
     let Some(node) = facts.staying().next() else { return false };
@@ -79,7 +79,8 @@ pub(super) fn awaits_successor(facts: Facts<'_>) -> bool {
         && node_choice::ready_nodes(facts, &[], 1).is_empty()
 }
 
-/// A replica that has got its lease while it ran may outlast that lease, until its node confirms the opposite.
+/// Waits for the node to confirm a lease that was added to a running replica. Until then, the replica may outlive the
+/// lease.
 pub(super) fn confirm_new_lease(facts: Facts<'_>) -> Answer {
     let Some(node) = facts.record.unconfirmed() else { return Answer::Nothing };
     let confirmed = facts.planner.last_report(node).and_then(|report| report.confirmed.get(facts.name));
@@ -92,9 +93,9 @@ pub(super) fn confirm_new_lease(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Ends the lease of a workload that names one node. A voter that knows the policy promises nothing to a node that is
-/// no candidate, but it renews the promise of one that is stopping. So an expired promise proves nothing, and a new one
-/// does.
+/// Ends the lease of a workload that lists a single node. A voter that knows the policy gives no new promise to a node
+/// that is not a candidate, but it does renew the promise of a node that is stopping. An expired promise therefore
+/// proves nothing, but a new promise does.
 pub(super) fn end_lease_on_only_node(facts: Facts<'_>) -> Answer {
     let Facts { planner, record, .. } = facts;
     if !record.has_lease() || !record.is_wanted() {
@@ -105,7 +106,8 @@ pub(super) fn end_lease_on_only_node(facts: Facts<'_>) -> Answer {
     let is_closed_to_others = record.lease.candidates == [only]
         && record.lease.admits(only)
         && facts.does_majority_show(|vote| vote.holder.is_none_or(is_own_replica));
-    // A node that hears no control node would lose its voters, and not learn that it needs none.
+    // A node that is cut off from the control nodes would lose its voters without learning that it no longer needs
+    // them.
     if facts.is_live_host(only) && is_closed_to_others {
         Answer::Change(Change::Placed(vec![only]))
     } else {
@@ -113,14 +115,14 @@ pub(super) fn end_lease_on_only_node(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// The only replica becomes one of several, on its node and without a pause (AV-10).
+/// Converts the only replica into one of several replicas, on the same node and without downtime (AV-10).
 pub(super) fn end_lease_for_placements(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     if !record.has_lease() || facts.keeps_lease() {
         return Answer::Nothing;
     }
     let runner = facts.runner();
-    // A workload that has run nowhere for a whole lease can start directly with several replicas.
+    // A workload that has not run anywhere for a full lease duration can start directly with several replicas.
     if runner.is_none() && !facts.is_policy_as_old_as(record.lease.terms.duration + ONLY_NODE_WAITS) {
         return Answer::NotYet(Reason::NoNodeForPlacements);
     }

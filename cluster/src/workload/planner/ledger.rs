@@ -1,5 +1,6 @@
-//! How much room each host has, and where a replica fits best (AV-21). Room only ranks hosts: it excludes none, and
-//! moves no replica that runs (AV-2).
+//! Tracks each host's free capacity, and finds the best fit for a replica (AV-21).
+//!
+//! Capacity is used only to rank hosts. It never excludes a host, and never causes a running replica to move (AV-2).
 
 use std::collections::BTreeMap;
 
@@ -8,16 +9,18 @@ use crate::{
     workload::capacity::{Amount, Capacity},
 };
 
-/// Hosts whose taken shares differ by no more percent are equally full, so that noise decides nothing.
+/// Hosts whose utilization differs by at most this many percentage points count as equally full, so that noise does not
+/// affect the choice.
 const EQUAL_WITHIN_PERCENT: u64 = 5;
 
-/// What each replica adds when hosts are compared. New replicas without limits would otherwise all go to one host.
+/// The weight that each replica adds when hosts are compared. Without it, new replicas that have no limits would all go
+/// to one host.
 const REPLICA_WEIGHT: Amount = Amount { memory_bytes: 128 << 20, cpu_percent: 10 };
 
-/// How full a host counts that reports no figures, so that it neither attracts all replicas nor gets none.
+/// The assumed utilization of a host that reports no figures, so that it gets neither all replicas nor none.
 const UNKNOWN_PERCENT: u64 = 50;
 
-/// What the replicas take of each host, including those that are about to start.
+/// The resources that replicas use on each host, including replicas that are about to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
     /// Each host's report, and the sum of the claims on it.
@@ -25,23 +28,23 @@ pub struct Ledger {
     bookings: BTreeMap<Name, Booking>,
 }
 
-/// What one workload takes.
+/// The resources that one workload uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Booking {
-    /// What one more replica would take.
+    /// The resources that one more replica would need.
     pub(super) need: Amount,
     pub(super) claims: BTreeMap<NodeId, Claim>,
-    /// The holder of its lease or its first replica, and the node that would take over without a leader.
+    /// The node that holds the lease or has the first replica, and the node that would take over without a leader.
     pub(super) takeover: Option<(NodeId, NodeId)>,
 }
 
-/// What one or more replicas take of a host.
+/// The resources that one or more replicas use on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) replicas: u64,
     pub(super) limit: Amount,
     pub(super) used: Amount,
-    /// What they may take beyond `used`, which the host's report does not show yet.
+    /// What the replicas may use beyond `used`, which the host's report does not show yet.
     pub(super) unused: Amount,
 }
 
@@ -50,7 +53,7 @@ struct Fit {
     lacks_room: bool,
     /// How full the host would be.
     percent: u64,
-    /// How many replicas of other workloads it has.
+    /// The number of replicas of other workloads on the host.
     replicas: u64,
 }
 
@@ -70,7 +73,7 @@ impl Ledger {
         self.hosts.insert(node, (reported, Claim::default()));
     }
 
-    /// Replaces what a workload takes.
+    /// Replaces a workload's booking.
     pub(super) fn book(&mut self, name: &Name, booking: Booking) {
         self.count_claims(&booking, u64::saturating_add);
         if let Some(before) = self.bookings.insert(name.clone(), booking) {
@@ -86,24 +89,25 @@ impl Ledger {
         }
     }
 
-    /// What a replica takes: its limit, or else the most that one of its kind uses.
+    /// The resources that a replica needs: its limit, or otherwise the highest usage among the workload's replicas.
     #[must_use]
     pub fn need(&self, name: &Name) -> Amount {
         self.bookings.get(name).map(|booking| booking.need).unwrap_or_default()
     }
 
-    /// A host as it would be without this workload, and how many other replicas it has.
+    /// A host's capacity without this workload, and the number of other replicas on it.
     #[must_use]
     pub fn host(&self, name: &Name, node: NodeId) -> Option<(Capacity, u64)> {
         let (reported, all) = self.hosts.get(&node)?;
         let own = self.bookings.get(name).and_then(|booking| booking.claims.get(&node)).copied().unwrap_or_default();
         let others = all.with(own, u64::saturating_sub);
-        // A replica's use includes its cached files, and the host's does not. So the limits are a lower bound.
+        // A replica's usage includes its cached files, but the host's usage does not. The limits are therefore used as
+        // a lower bound.
         let taken = reported.taken.minus(own.used).plus(others.unused).with(others.limit, u64::max);
         Some((Capacity { taken, ..*reported }, others.replicas))
     }
 
-    /// For a takeover from a `lost` node, the replicas that would come along count too, in the order of their names.
+    /// For a takeover from a `lost` node, this also counts the other replicas that would move here, in name order.
     fn fit(&self, name: &Name, node: NodeId, lost: Option<NodeId>) -> Fit {
         let Some((mut host, replicas)) = self.host(name, node) else {
             return Fit { lacks_room: false, percent: UNKNOWN_PERCENT, replicas: 0 };
@@ -124,7 +128,8 @@ impl Ledger {
         !self.fit(name, node, lost).lacks_room
     }
 
-    /// Takes the best node out of `nodes`. The lowest `rank` decides first, then room, and the lowest `tie` last.
+    /// Removes and returns the best node in `nodes`. Nodes are compared by lowest `rank`, then by free capacity, and
+    /// finally by lowest `tie`.
     pub(super) fn take_best<R: Ord + Copy, T: Ord>(
         &self,
         name: &Name,

@@ -1,5 +1,7 @@
-//! A lease most of whose voters have left the cluster, as after a restore. Voters are otherwise changed one at a time,
-//! which needs a majority of them. The lease gets new voters, or ends if there are too few relays.
+//! Recovers a lease when most of its voters have left the cluster, for example after a restore.
+//!
+//! Voters normally change one at a time, which requires a majority of them. Here the lease instead gets an entirely new
+//! voter set, or ends if there are too few relays.
 
 use super::{answer::Answer, facts::Facts, reason::Reason};
 use crate::{
@@ -12,8 +14,8 @@ use crate::{
     },
 };
 
-/// Nobody can hold such a lease once the last promise has ended. A candidate must have reported for as long, since
-/// after a restore it may know other voters.
+/// No node can hold such a lease once the last promise has expired. A candidate must also have been reporting for that
+/// long, because after a restore it may know a different voter set.
 pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     let Facts { planner, record, .. } = facts;
     let voters_left = record.lease.voters.iter().filter(|voter| planner.is_member(voter.relay())).count();
@@ -42,19 +44,19 @@ pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     if planner.has_relays_for_lease() || !planner.agreed.allows_giving_up {
         return Answer::NotYet(Reason::TooFewRelays);
     }
-    // A silent candidate needs no proof, since its keeper has stopped the replica by now.
+    // An unreachable candidate needs no proof, because its keeper has stopped the replica by now.
     give_up_lease(facts, candidates.into_iter().filter(|node| facts.is_heard(*node)).collect())
 }
 
-/// Whether the operator's word shows that no majority gives another promise.
+/// Whether the operator has declared so many voters off that no majority can give another promise.
 fn is_majority_switched_off(facts: Facts<'_>) -> bool {
     let lease = &facts.record.lease;
     let switched_off = &facts.planner.agreed.switched_off;
     lease.voters.iter().filter(|voter| !switched_off.contains(&voter.relay())).count() < lease.majority()
 }
 
-/// Whether only candidates that answer can still run a replica on old promises. Their own proofs then replace the wait.
-/// Any other node may have been a candidate when it last heard a control node, so it must have reported since.
+/// Whether only reachable candidates can still run a replica on old promises. If so, their own proofs replace the wait.
+/// Any other node may have been a candidate when it last contacted a control node, so it must have reported since.
 fn is_every_host_accounted_for(facts: Facts<'_>) -> bool {
     let Facts { planner, name, record, .. } = facts;
     let Some(progress) = planner.progress.get(name) else { return false };

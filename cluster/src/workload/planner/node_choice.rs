@@ -1,4 +1,4 @@
-//! Which nodes are the best for another replica.
+//! Chooses the best nodes for additional replicas.
 
 use super::{facts::Facts, knowledge::Planner};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     workload::{record::WorkloadRecord, voters::shared_with},
 };
 
-/// Whether the agreed state and earlier failures allow a new replica on a node.
+/// Whether the cluster state and earlier failures allow a new replica on a node.
 pub(super) fn may_get_replica(facts: Facts<'_>, node: NodeId) -> bool {
     let record = facts.record;
     (record.spec.on.is_empty() || record.spec.on.contains(&node))
@@ -17,14 +17,14 @@ pub(super) fn may_get_replica(facts: Facts<'_>, node: NodeId) -> bool {
         && !facts.has_failed_on(node)
 }
 
-/// The best nodes that could start another replica at once.
+/// The best nodes that could start another replica immediately.
 pub(super) fn ready_nodes(facts: Facts<'_>, taken: &[NodeId], count: usize) -> Vec<NodeId> {
     let images = facts.images(facts.record.revision_to_place());
     best_nodes(facts, taken, count, |node| images.are_on(node))
 }
 
-/// Accepted nodes that could run another replica, in the operator's order if there is one. Otherwise the first are
-/// those that share a failure domain with the fewest replicas, then those with the most room.
+/// The accepted nodes that could run another replica, in the operator's order if there is one. Otherwise, nodes are
+/// ranked by how few replicas share their failure domain, and then by free capacity.
 pub(super) fn best_nodes(
     facts: Facts<'_>,
     taken: &[NodeId],
@@ -78,7 +78,8 @@ pub(super) fn failure_domains(planner: &Planner, nodes: impl Iterator<Item = Nod
     nodes.filter_map(|node| planner.agreed.nodes.get(&node)).map(|known| &known.domain).collect()
 }
 
-/// For how many other workloads a node stands by. Workloads that are added together would choose the same nodes.
+/// The number of other workloads for which a node is a standby. Without this tie-breaker, workloads that are added
+/// together would choose the same nodes.
 fn count_standbys(facts: Facts<'_>, node: NodeId) -> usize {
     let stands_by = |record: &WorkloadRecord| record.standbys.contains(&node) || record.spare(node).is_some();
     let workloads = facts.planner.agreed.workloads.iter();
@@ -90,7 +91,7 @@ fn count_replicas(planner: &Planner, node: NodeId) -> usize {
     placed.count() + count_first_candidacies(planner, node)
 }
 
-/// Of how many leases a node is the first candidate.
+/// The number of leases for which a node is the first candidate.
 pub(super) fn count_first_candidacies(planner: &Planner, node: NodeId) -> usize {
     planner.agreed.workloads.values().filter(|record| record.lease.candidates.first() == Some(&node)).count()
 }

@@ -1,5 +1,6 @@
-//! Keeps the leader's timers: since when each state of a workload has lasted. They begin anew with an election, which
-//! can delay a step and never causes one.
+//! Maintains the leader's timers, which measure how long each workload has been in a given state.
+//!
+//! An election restarts the timers, which can delay a step but never triggers one.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -32,8 +33,8 @@ pub(super) fn observe_all(planner: &mut Planner, now: MonotonicTime) {
     planner.data = observe_each(planner, now, data::timers::observe_data);
 }
 
-/// Observes the trials that a node has just reported on. The first answers of a replica would be lost while its report
-/// waited for the next round.
+/// Updates the trials that a node has just reported on. If this waited for the next round, a replica's first responses
+/// would not be counted.
 pub(super) fn observe_reported_trials(planner: &mut Planner, now: MonotonicTime, reporter: NodeId) {
     let Some(heard) = planner.reports.get(&reporter) else { return };
     for name in heard.report.conditions.keys() {
@@ -63,7 +64,7 @@ fn observe_policy(facts: Facts<'_>) -> Progress {
         Some(known) if known.revision == revision => *known,
         _ => Progress { revision, since: now, stored_since: None },
     };
-    // The chosen node cannot start before the last replica has stopped, which may take its whole stop timeout.
+    // The chosen node cannot start until the last replica has stopped, which may take its full stop timeout.
     if let Wanted::OnlyOn(chosen) = record.lease.wanted
         && record.spec.policy.mode().needs_lease()
         && facts.runner().is_some_and(|runner| runner != chosen)
@@ -95,7 +96,7 @@ fn has_stopped_service(facts: Facts<'_>, node: NodeId) -> bool {
     health.is_some_and(|health| health.services.iter().any(ServiceReport::was_stopped_by_hand))
 }
 
-/// Which replicas do not serve although they should, and on which nodes the program has failed to come up.
+/// Tracks which replicas should be serving but are not, and on which nodes the program has failed to come up.
 fn observe_replicas(facts: Facts<'_>) -> Option<SeenReplicas> {
     let Facts { planner, now, name, record } = facts;
     if !record.is_wanted() {
@@ -105,14 +106,14 @@ fn observe_replicas(facts: Facts<'_>) -> Option<SeenReplicas> {
     let mut idle = BTreeMap::new();
     for node in record.placements.keys() {
         if !facts.serves(*node) && !record.starts_after_command() {
-            // A replica has not failed while somebody keeps one of its services stopped.
+            // A replica does not count as failed while one of its services is manually stopped.
             let since = if has_stopped_service(facts, *node) { None } else { before.idle.get(node).copied() };
             idle.insert(*node, since.unwrap_or(now));
         }
     }
 
     let is_down = facts.staying().all(|node| idle.contains_key(&node));
-    // Where none serves, the program may have been to blame, and any node is better than none.
+    // If no replica is serving, the program itself may have been at fault, and any node is better than none.
     let avoided_for = if !is_down {
         FAILED_FOR
     } else if facts.staying().all(|node| facts.is_lost(node)) {
@@ -148,7 +149,7 @@ fn observe_runner(facts: Facts<'_>) -> Option<(NodeId, MonotonicTime)> {
     }
 }
 
-/// Since when a rollout has made no progress. The rollout of a stopped workload waits for its start.
+/// Tracks when a rollout last made progress. The rollout of a stopped workload waits until the workload starts.
 fn observe_rollout(facts: Facts<'_>) -> Option<SeenRollout> {
     let record = facts.record;
     let rollout = record.history.rollout()?;
@@ -163,14 +164,14 @@ fn observe_rollout(facts: Facts<'_>) -> Option<SeenRollout> {
         && known.state == rollout.state
         && known.replaced >= replaced
     {
-        // A rollout may not go on while the owner of the data is in question, so that wait is no stall.
+        // A rollout cannot continue while the data's owner is undecided, so that wait does not count as a stall.
         let since = if facts.is_owner_in_question() { facts.now } else { known.since };
         return Some(SeenRollout { since, ..*known });
     }
     Some(SeenRollout { entry: rollout.entry, state: rollout.state, replaced, since: facts.now })
 }
 
-/// The start of the command before the rollout counts as one step of progress, and its success as another.
+/// Counts the start and the success of the `--before-rollout` command as one step of progress each.
 fn count_command_steps(record: &WorkloadRecord) -> usize {
     if record.spec.before_rollout.is_empty() {
         0
@@ -181,7 +182,7 @@ fn count_command_steps(record: &WorkloadRecord) -> usize {
     }
 }
 
-/// The log entry of the trial whose replica is healthy, and since when this leader knows that.
+/// The log entry of a trial that has a healthy replica, and when this leader first saw the replica healthy.
 fn observe_trial(facts: Facts<'_>) -> Option<(Version, MonotonicTime)> {
     let trial = facts.record.trial()?;
     healthy_node_on_trial(facts, &trial)?;

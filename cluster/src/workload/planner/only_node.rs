@@ -1,6 +1,8 @@
-//! A strict workload that names one node. No other node could start it, so it needs no lease: it is placed like a
-//! replica among several, but only once it is proved that no other replica runs. The same goes for any other strict
-//! workload that has no lease, while there are too few relays for a lease.
+//! Plans strict workloads that run on a single node without a lease.
+//!
+//! If a strict workload lists only one node, no other node could start it, so it needs no lease. It is placed like one
+//! of several replicas, but only after it is proven that no other replica is running. The same applies to any other
+//! strict workload without a lease while there are too few relays for a lease.
 
 use super::{answer::Answer, facts::Facts, knowledge::Planner, node_choice, reason::Reason};
 use crate::{
@@ -8,7 +10,7 @@ use crate::{
     workload::{change::Change, record::WorkloadRecord},
 };
 
-/// Places the replica on its only node, once every other placement has been forgotten with a proof.
+/// Places the replica on its only node, once every other placement has been proven empty and removed.
 pub(super) fn keep_on_only_node(facts: Facts<'_>) -> Answer {
     if facts.record.has_lease() {
         return Answer::Nothing;
@@ -25,7 +27,7 @@ pub(super) fn keep_on_only_node(facts: Facts<'_>) -> Answer {
     facts.staying().find(|node| *node != only).map(Change::Leaving).into()
 }
 
-/// The node on which a strict workload runs without a lease, or will once it has left its lease.
+/// The node on which a strict workload runs without a lease, or will run once it has given up its lease.
 pub(super) fn settled_node(planner: &Planner, record: &WorkloadRecord) -> Option<NodeId> {
     let node = match record.spec.only_node() {
         Some(named) if planner.agreed.allows_strict_placement => named,
@@ -34,7 +36,8 @@ pub(super) fn settled_node(planner: &Planner, record: &WorkloadRecord) -> Option
     record.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(node)).then_some(node)
 }
 
-/// The same, or else the best node for a workload that awaits its relays. A node that has a replica comes first.
+/// Like [`settled_node`], but falls back to the best node for a workload that is waiting for relays. A node that
+/// already has a replica is preferred.
 pub(super) fn chosen_node(facts: Facts<'_>) -> Option<NodeId> {
     let Facts { planner, record, .. } = facts;
     if let Some(node) = settled_node(planner, record) {
@@ -61,7 +64,7 @@ fn stays_on(planner: &Planner, record: &WorkloadRecord, node: NodeId) -> bool {
 fn awaits_relays(planner: &Planner, record: &WorkloadRecord) -> bool {
     let agreed = &planner.agreed;
     let is_free = record.spec.is_strict_anywhere() && record.ownership.is_none();
-    // A workload that lists several nodes is added only with a lease, and may lose that with its relays.
+    // A workload that lists several nodes can only be added with a lease, but may lose the lease along with its relays.
     let lists_nodes = record.spec.policy.mode().needs_lease() && record.spec.on.len() > 1;
     let may_go_without = is_free && agreed.allows_strict_placement || lists_nodes && agreed.allows_giving_up;
     may_go_without && !record.has_lease() && !planner.has_relays_for_lease()

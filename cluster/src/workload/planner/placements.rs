@@ -1,7 +1,7 @@
-//! Workloads without a lease: which nodes run their replicas, as nodes fail and return.
+//! Places the replicas of workloads without a lease as nodes fail and return.
 //!
-//! A lost node's replica may go on without anybody knowing, and does no harm: two replicas are the normal state here.
-//! So another one is placed first, and one that serves stops only once enough others do.
+//! A lost node's replica may keep running unnoticed, which is harmless because multiple replicas are normal here. The
+//! planner therefore places a replacement first, and stops a serving replica only once enough others are serving.
 
 use super::{
     answer::Answer,
@@ -15,7 +15,7 @@ use crate::{
     workload::{change::Change, lease::Wanted, limits::REPLACED_AFTER, rollout::RestartState, voters::shared_with},
 };
 
-/// Forgets a node that was to stop its replica, once it has proved that.
+/// Removes the placement of a node that was told to stop its replica, once the node has proven the stop.
 pub(super) fn forget_stopped_replica(facts: Facts<'_>) -> Answer {
     if let Some(node) = facts.leaving().find(|node| facts.is_proved_empty(*node)) {
         return Answer::Change(Change::Vacated(node));
@@ -26,7 +26,7 @@ pub(super) fn forget_stopped_replica(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Stops a replica if there are too many. A move to another node ends when none is left over.
+/// Stops a replica if there are too many. A move to another node ends when no surplus replica remains.
 pub(super) fn stop_surplus_replica(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     if record.has_lease() || only_node::chosen_node(facts).is_some() || lease_changes::awaits_successor(facts) {
@@ -46,7 +46,7 @@ pub(super) fn stop_surplus_replica(facts: Facts<'_>) -> Answer {
     if has_surplus { Answer::NotYet(Reason::SurplusStillNeeded) } else { Answer::Nothing }
 }
 
-/// A strict workload gets no further replica this way: it waits until none of its others can be running.
+/// Does not apply to a strict workload, which gets a new replica only once none of its other replicas can be running.
 pub(super) fn place_missing_replicas(facts: Facts<'_>) -> Answer {
     if !facts.may_overlap() {
         return Answer::Nothing;
@@ -81,12 +81,12 @@ fn awaits_best_nodes(facts: Facts<'_>) -> bool {
     best.into_iter().any(|node| images.are_coming_to(node))
 }
 
-/// Of the replicas that could stop now, the one that the workload needs least.
+/// The least needed of the replicas that could stop now.
 fn least_needed_replica(facts: Facts<'_>) -> Option<NodeId> {
     let record = facts.record;
     let wanted = facts.wanted_replicas();
     let replicas = Replicas::new(facts);
-    // An extra replica takes the place of no other until it has proven its revision or its restart.
+    // A surge replica does not replace another replica until it has proven its revision or its restart.
     let is_held_back = facts.is_held_back();
     let is_extra = |node: NodeId| {
         let is_on_trial = is_held_back && record.has_current(node) || is_unproven_restart(facts, node);
@@ -96,7 +96,7 @@ fn least_needed_replica(facts: Facts<'_>) -> Option<NodeId> {
     let could_stop = |node: &NodeId| {
         let is_fit = replicas.fit.contains(node);
         if !replicas.serving.contains(node) {
-            // A fit replica that is starting is meant to replace another, unless its revision was given up.
+            // An eligible replica that is starting is meant to replace another, unless its revision was abandoned.
             let is_abandoned = record.history.is_abandoned(record.revision_on(*node));
             !is_fit || is_abandoned && facts.is_heard(*node)
         } else if is_extra(*node) {
@@ -117,7 +117,7 @@ fn is_unproven_restart(facts: Facts<'_>, node: NodeId) -> bool {
         && facts.staying().any(|other| record.awaits_restart(other))
 }
 
-/// What speaks against a replica. The greatest stops first, and the fields are in their order of precedence.
+/// The reasons to stop a replica, in order of precedence. The replica with the greatest value stops first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Drawbacks {
     does_not_serve: bool,
@@ -127,9 +127,9 @@ struct Drawbacks {
     is_outdated: bool,
     /// The node's place in the operator's list, for a workload that fails back.
     position: Option<usize>,
-    /// A node that was away lately may be so again soon.
+    /// A node that was recently unreachable may soon become unreachable again.
     was_away_lately: bool,
-    /// How much its failure domain has in common with those of the other replicas.
+    /// How much the node's failure domain overlaps with the failure domains of the other replicas.
     shared: Option<usize>,
     node: NodeId,
 }

@@ -1,7 +1,7 @@
-//! What the leader does first with a workload: its concerns, in their order of precedence.
+//! The planner's concerns for a workload, in order of precedence.
 //!
-//! The first concern that answers with a change or with a wait decides, and the later ones are not asked. A concern
-//! that has nothing to do, or nothing yet, lets the next one answer. [`veto`] may turn the change into a wait.
+//! The first concern that returns a change or a wait decides, and later concerns are skipped. If a concern has no work,
+//! or its work is blocked, the next concern is evaluated. [`veto`] may turn a change into a wait.
 
 use super::{
     adoption,
@@ -19,7 +19,7 @@ type Concern = fn(Facts<'_>) -> Answer;
 
 /// Each concern, with the name under which `postroad explain` shows it.
 const CONCERNS: &[(&str, Concern)] = &[
-    // Who owns the data. A change of the owner is carried through before another one begins.
+    // Data ownership. An owner change is completed before another one starts.
     ("data-owner", data::record_owner),
     ("data-move", moves::continue_move),
     ("data-promotion", promotions::continue_promotion),
@@ -30,13 +30,13 @@ const CONCERNS: &[(&str, Concern)] = &[
     ("data-failover", promotions::begin_automatic_promotion),
     ("data-standby", data::choose_standby),
     ("data-blockers", data::clear_way_for_owner),
-    // Who makes the backups without data. A workload that lacks its images waits in the later concerns.
+    // The backup host for a workload without data. A workload that is missing its images waits in the later concerns.
     ("image-host", image_host::choose_image_host),
-    // Replicas that may run although the log does not say so.
+    // Replicas that may be running although the log does not list them.
     ("stand-ins", spares::settle_spares),
     ("new-lease", lease_changes::confirm_new_lease),
     ("adoption", adoption::continue_adoption),
-    // Whether a revision or a restart has succeeded. Its replicas are replaced further down.
+    // Whether a revision or a restart has succeeded. The replicas are replaced by later concerns.
     ("before-rollout", command_steps::await_command),
     ("restart", restart_steps::judge_restart),
     ("rollout", rollout_steps::judge_rollout),
@@ -44,7 +44,7 @@ const CONCERNS: &[(&str, Concern)] = &[
     ("move", preparation::begin_move),
     ("lease-end", lease_changes::end_lease_on_only_node),
     ("stop", stop::prove_stop),
-    // With a lease: which nodes may ask for it.
+    // With a lease: which nodes may request it.
     ("mode-change", lease_changes::end_lease_for_placements),
     ("chosen-node", candidates::await_chosen_node),
     ("holder", candidates::await_holder),
@@ -57,7 +57,7 @@ const CONCERNS: &[(&str, Concern)] = &[
     ("missing-replicas", placements::place_missing_replicas),
     ("images", preparation::choose_image_nodes),
     ("outdated-replicas", renewal::replace_outdated_replica),
-    // What can wait until nothing else is left to do.
+    // Low-priority work, which runs only when nothing else is pending.
     ("failback", failback::return_to_preferred_node),
     ("voters", voter_changes::improve_voters),
     ("rollout-end", rollout_steps::finish_rollout),
@@ -78,9 +78,9 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
     decision
 }
 
-/// Why a change may not be made now, whichever concern asks for it.
+/// Why a change may not be made now, regardless of which concern requested it.
 fn veto(facts: Facts<'_>, change: &Change) -> Option<Reason> {
-    // While the owner of the data is in question, nothing is begun that would run a program.
+    // While the data's owner is undecided, start nothing that would run a program.
     let runs_no_program = matches!(
         change,
         Change::Data { .. }

@@ -1,5 +1,6 @@
-//! Images come first: which nodes get them beforehand, and which changes wait for them. A replica is never stopped in
-//! favour of one that could not start at once (AV-5, AV-12).
+//! Decides which nodes pull images in advance, and which changes wait for them.
+//!
+//! A replica is never stopped in favor of a replica that could not start immediately (AV-5, AV-12).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-/// Begins a move once its node has the images, or gives the move up.
+/// Starts a move once its destination has the images, or aborts the move.
 pub(super) fn begin_move(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     let Some(node) = record.moves_to else { return Answer::Nothing };
@@ -40,13 +41,13 @@ pub(super) fn begin_move(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Chooses the nodes that get the images of a workload without a lease beforehand. The record calls them `standbys`.
+/// Chooses the nodes that pull the images of a workload without a lease in advance. The record calls them `standbys`.
 pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
     let Facts { planner, name, record, .. } = facts;
     if record.has_lease() || !record.needs_preparation() {
         return Answer::Nothing;
     }
-    // A strict workload that is on its way to a lease needs them only to leave an unlisted node.
+    // A strict workload that is getting a lease needs standbys only in order to leave an unlisted node.
     if !facts.may_overlap() && only_node::chosen_node(facts).is_none() && !lease_changes::awaits_successor(facts) {
         return Answer::Nothing;
     }
@@ -78,7 +79,7 @@ pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
         wanted.extend(node_choice::best_nodes(facts, &taken, to_add, is_usable));
     }
 
-    // The nodes may have filled up since they were chosen. The last one gives way in the next round.
+    // The nodes may have filled up since they were chosen. The last node is dropped in the next round.
     let has_room = |node: NodeId| is_usable(node) && planner.ledger.has_room(name, node, None);
     if record.spec.order().is_empty()
         && wanted.len() < most
@@ -101,7 +102,7 @@ fn preferred_nodes(facts: Facts<'_>) -> &[NodeId] {
     &spec.on[..last.unwrap_or(0)]
 }
 
-/// Lets a rollout begin once the images are there, or ends it because they are refused.
+/// Lets a rollout start once the images are present, or ends it if their preparation was rejected.
 pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     let record = facts.record;
     let is_held = record.history.held.is_some();
@@ -113,10 +114,10 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     let updated = updated_nodes(facts);
     let is_there = |node: &NodeId| facts.silence(*node) < REPORT_LASTS && facts.may_be_host(*node);
     let hosts: BTreeSet<NodeId> = record.hosts().filter(is_there).collect_set();
-    // A node that only has a copy of the data cannot stand in.
+    // A node that only has a copy of the data cannot run the replica.
     let able: Vec<NodeId> = hosts.iter().copied().filter(|node| record.may_use_data_on(*node)).collect();
 
-    // Where no replica runs, any one node would do. Otherwise each node with a replica needs the images.
+    // If no replica is running, any single node is enough. Otherwise, each node with a replica needs the images.
     let is_refused = |node: &NodeId| images.failure(*node).is_some();
     let refused = if updated.is_empty() && able.iter().all(is_refused) {
         able.first().copied()
@@ -133,7 +134,7 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     }
 
     let can_begin = if updated.is_empty() {
-        // A new leader may not have heard of the replica that runs.
+        // A new leader may not know about the running replica yet.
         facts.could_all_report() && facts.silent_holder().is_none() && able.iter().any(|node| images.are_on(*node))
     } else {
         updated.iter().all(|node| images.are_on(*node))
@@ -142,7 +143,7 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
     (is_held && can_begin && !awaits_other_host).then_some(RolloutStep::Prepared)
 }
 
-/// The node for whose images or engine a rollout waits (AV-36).
+/// The node whose images or engine a rollout is waiting for (AV-36).
 pub(super) fn unprepared_node(facts: Facts<'_>) -> Option<NodeId> {
     let record = facts.record;
     let images = facts.images(record.history.current);

@@ -1,4 +1,4 @@
-//! Why the leader waits. `wording.rs` has the sentence for each reason.
+//! The reasons why the planner waits. `wording.rs` has the message for each reason.
 
 use core::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::id::NodeId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
-    // Of several concerns
+    // Shared by several concerns
     NoReport { node: NodeId },
     NoImages { node: NodeId },
     TooFewRelays,

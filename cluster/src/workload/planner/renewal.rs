@@ -1,4 +1,5 @@
-//! Replaces the replicas without a lease that an update or a restart has outdated (AV-15, AV-20).
+//! Replaces the replicas of a workload without a lease when an update or a restart has made them outdated (AV-15,
+//! AV-20).
 
 use core::cmp::Reverse;
 
@@ -23,7 +24,7 @@ pub(super) fn replace_outdated_replica(facts: Facts<'_>) -> Answer {
     let replicas = Replicas::new(facts);
     let due = count_due_replicas(facts);
     let surge = record.spec.surge() as usize;
-    // A strict workload that is on its way to a lease is only renewed in place.
+    // A strict workload that is getting a lease is only replaced in place.
     let may_surge = surge > 0 && (facts.may_overlap() || only_node::chosen_node(facts).is_some());
     if may_surge && due > 0 {
         let room = (facts.wanted_replicas() + surge).saturating_sub(replicas.staying.len());
@@ -52,7 +53,7 @@ fn count_due_replicas(facts: Facts<'_>) -> usize {
     of_other_revisions + to_restart.min(restart_room(facts))
 }
 
-/// How many more replicas the restart may take now.
+/// How many more replicas may be restarted now.
 fn restart_room(facts: Facts<'_>) -> usize {
     match facts.record.restart_state() {
         None | Some(RestartState::Replacing) => usize::MAX,
@@ -66,14 +67,14 @@ fn has_replica_on_trial(facts: Facts<'_>) -> bool {
     facts.staying().any(|node| facts.record.has_current(node))
 }
 
-/// Whether an update waits for another node rather than replace a replica in place.
+/// Whether an update should wait for another node instead of replacing a replica in place.
 fn awaits_free_node(facts: Facts<'_>) -> bool {
     let record = facts.record;
     let is_node_becoming_free =
         facts.leaving().any(|node| facts.is_heard(node)) || facts.staying().count() > facts.wanted_replicas();
     let images = facts.images(record.history.current);
     let is_node_pulling = facts.is_patient() && record.standbys.iter().any(|node| images.are_coming_to(*node));
-    // An original that is the only replica keeps running for as long as another node may come (AV-11).
+    // An original that is the only replica keeps running as long as another node may become available (AV-11).
     let keeps_original = record.spec.policy.replicas == 1
         && record.spec.on.len() != 1
         && record.unleased.is_none()
@@ -82,7 +83,8 @@ fn awaits_free_node(facts: Facts<'_>) -> bool {
     is_node_becoming_free || is_node_pulling || keeps_original
 }
 
-/// Whether the new program has failed somewhere and come up nowhere. It must then not replace the working replicas.
+/// Whether the new program has failed on some node and is not serving on any. If so, it must not replace the working
+/// replicas.
 fn has_only_failed(facts: Facts<'_>, replicas: &Replicas) -> bool {
     let record = facts.record;
     let Some(seen) = facts.planner.replicas.get(facts.name) else { return false };
@@ -106,7 +108,7 @@ fn choose_replica_to_renew(facts: Facts<'_>, replicas: &Replicas) -> Option<Node
 
     let mut renewable = Vec::new();
     for &node in &replicas.staying {
-        // A node that has not reported, as after an election, may well serve.
+        // A node that has not reported yet, for example after an election, may still be serving.
         if !record.is_outdated(node) || !facts.is_heard(node) || !images.are_on(node) {
             continue;
         }
@@ -118,7 +120,7 @@ fn choose_replica_to_renew(facts: Facts<'_>, replicas: &Replicas) -> Option<Node
         }
     }
     renewable.into_iter().max_by_key(|&node| {
-        // A repeated restart begins with a replica that the last one has already restarted, so the others stay
+        // A repeated restart begins with a replica that the previous restart already replaced, so the others stay
         // untouched.
         let last_restart = if record.restart_state().is_some() { Some(oldest_version(record, node)) } else { None };
         (has_restarted(node), is_abandoned(node), !serves(node), last_restart, Reverse(node))

@@ -1,4 +1,4 @@
-//! The placed replicas of a workload: which of them serve, and which are worth keeping.
+//! Classifies a workload's placed replicas by whether they are serving and whether they are worth keeping.
 
 use super::facts::Facts;
 use crate::{
@@ -7,11 +7,12 @@ use crate::{
 };
 
 pub(super) struct Replicas {
-    /// The nodes that are to keep their replicas.
+    /// The nodes that should keep their replicas.
     pub(super) staying: Vec<NodeId>,
-    /// Those whose replicas get connections.
+    /// The staying nodes whose replicas receive connections.
     pub(super) serving: Vec<NodeId>,
-    /// Those that are reachable and allowed, and whose replicas do not fail. The others are to be replaced.
+    /// The staying nodes that are reachable and allowed, and whose replicas are not failing. The others must be
+    /// replaced.
     pub(super) fit: Vec<NodeId>,
 }
 
@@ -22,8 +23,8 @@ impl Replicas {
         let is_only = staying.len() == 1 && facts.wanted_replicas() == 1;
         let has_surplus = staying.len() > facts.wanted_replicas();
         let is_fit = |node: NodeId| {
-            // If no replica serves, one that runs may only be slow, so it stays fit. A sole replica gets a second one
-            // beside it, and both stay until one of them serves.
+            // If no replica is serving, a running replica may just be slow, so it stays fit. A sole replica gets a
+            // second replica alongside it, and both stay until one of them serves.
             let fails = facts.has_failed_on(node) && (!serving.is_empty() || is_only || facts.keeps_failing(node));
             let is_needless = has_surplus && has_halted_restart(facts.record, node);
             facts.may_stay(node) && !facts.is_lost(node) && !is_stranded(facts, node) && !fails && !is_needless
@@ -33,7 +34,7 @@ impl Replicas {
     }
 }
 
-/// Whether a replica does not serve, and its node has been unable to start another for too long.
+/// Whether a replica is not serving, and its node has been unable to start another for too long.
 fn is_stranded(facts: Facts<'_>, node: NodeId) -> bool {
     let idle_since = facts.planner.replicas.get(facts.name).and_then(|seen| seen.idle.get(&node));
     idle_since.is_some_and(|since| facts.time_since(*since) >= ENGINE_WAIT)

@@ -1,4 +1,5 @@
-//! The next step of a restart without a lease. Its first replica is on trial, and the first failure halts it.
+//! Plans the next step of a rolling restart for a workload without a lease. The first restarted replica is on trial,
+//! and any failure halts the restart.
 
 use core::time::Duration;
 
@@ -41,7 +42,7 @@ pub(super) fn judge_restart(facts: Facts<'_>) -> Answer {
         RestartState::Proving => Answer::NotYet(Reason::RestartOnTrial),
         RestartState::Replacing if all_are_healthy => enter(None),
         RestartState::Replacing => Answer::NotYet(Reason::RestartSpreading),
-        // It ends by itself only when no replica is left to spare, and the failure has passed.
+        // A halted restart ends automatically only when every replica has restarted and the failure has cleared.
         RestartState::Halted(_) if all_have_proved => enter(None),
         RestartState::Halted(_) => Answer::NotYet(Reason::RestartHalted),
     }

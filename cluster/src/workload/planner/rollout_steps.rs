@@ -1,7 +1,7 @@
-//! The next step of a rollout: when a revision may begin, is proven, has failed, or runs everywhere.
+//! Plans the next step of a rollout: starting it, proving its revision, failing it, or finishing it.
 //!
-//! The rollout itself is in the log, and each node times the proof of its own replica. The leader remembers only how
-//! long it has made no progress, so an election can delay the end of a rollout and never causes it (AV-25).
+//! The rollout itself is stored in the log, and each node times the trial of its own replica. The leader tracks only
+//! how long the rollout has made no progress, so an election can delay the end of a rollout but never cause it (AV-25).
 
 use core::time::Duration;
 
@@ -41,7 +41,7 @@ pub(super) fn judge_rollout(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Ends a rollout whose revision is proven, and healthy on every node that can be reached. A lost node's replica is
+/// Finishes a rollout whose revision is proven and is healthy on every reachable node. A lost node's replica is
 /// replaced when the node returns.
 pub(super) fn finish_rollout(facts: Facts<'_>) -> Answer {
     let history = &facts.record.history;
@@ -54,14 +54,15 @@ pub(super) fn finish_rollout(facts: Facts<'_>) -> Answer {
     if is_healthy_everywhere(facts) { Answer::Change(Change::Rollout(RolloutStep::Finished)) } else { Answer::Nothing }
 }
 
-/// The latest rollout, unless it has come to a good end. The rollout of a stopped workload waits for its start.
+/// The latest rollout, unless it has completed or rolled back. The rollout of a stopped workload waits until the
+/// workload starts.
 fn open_rollout(record: &WorkloadRecord) -> Option<&Rollout> {
     let rollout = record.history.rollout()?;
     let has_ended = matches!(rollout.state, RolloutState::Done | RolloutState::RolledBack);
     (record.is_wanted() && !has_ended).then_some(rollout)
 }
 
-/// A failure that the rollout has not counted yet, of a replica that it has started.
+/// Finds an uncounted failure of a replica that the rollout started.
 fn find_failed_replica(record: &WorkloadRecord, rollout: &Rollout, conditions: &Conditions<'_>) -> Option<RolloutStep> {
     if !rollout.state.is_under_way() {
         return None;
@@ -77,7 +78,7 @@ fn find_failed_replica(record: &WorkloadRecord, rollout: &Rollout, conditions: &
     Some(RolloutStep::ReplicaFailed { node, failure: Box::new(failure.clone().bounded()) })
 }
 
-/// Answers fail a revision only during its trial, and only if there is a proven one to return to.
+/// The error rate can fail a revision only during its trial, and only if there is a proven revision to roll back to.
 fn find_bad_answers(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     if rollout.state != RolloutState::Proving || rollout.fallback.is_none() {
         return None;
@@ -86,7 +87,8 @@ fn find_bad_answers(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> 
     Some(RolloutStep::ReplicaFailed { node, failure: Box::new(failure) })
 }
 
-/// The revision that a replica has proven: the current one, or an earlier one while there is none to return to.
+/// Finds a revision that a replica has proven: the current revision, or an earlier revision if there is no rollback
+/// target yet.
 fn find_proven_revision(record: &WorkloadRecord, conditions: &Conditions<'_>) -> Option<RolloutStep> {
     let history = &record.history;
     if !history.awaits_proof() {
@@ -97,11 +99,12 @@ fn find_proven_revision(record: &WorkloadRecord, conditions: &Conditions<'_>) ->
         if *revision == history.current { !record.is_command_due() } else { history.last_proven().is_none() }
     };
     let revisions = conditions.nodes().filter(has_proved).map(|node| record.revision_on(node));
-    // The earlier one comes first, so that the current one has a way back while its other replicas follow.
+    // Prove the earlier revision first, so that the current revision has a rollback target while its other replicas
+    // follow.
     revisions.filter(needs_proof).min().map(RolloutStep::Proven)
 }
 
-/// Gives up on the node that is to prove a revision once it counts as lost, so that another node tries.
+/// Abandons the trial on a node that counts as lost, so that another node can try.
 fn find_lost_trial(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     if !rollout.state.is_under_way() || !facts.is_held_back() {
         return None;
@@ -109,7 +112,7 @@ fn find_lost_trial(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     facts.staying().find(|node| facts.record.has_current(*node) && facts.is_lost(*node)).map(RolloutStep::NodeLost)
 }
 
-/// What comes before the first replica: the images, and then the command of `--before-rollout`.
+/// The steps before the first replica starts: the images, and then the `--before-rollout` command.
 fn prepare(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     let record = facts.record;
     let image_step = preparation::judge_images(facts, rollout);
@@ -120,7 +123,7 @@ fn prepare(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     if lacks_images { None } else { command_steps::begin_run(facts) }
 }
 
-/// Ends a rollout that has made no progress for too long, and says what to look at (AV-24, AV-36).
+/// Ends a rollout that has made no progress for too long, and reports what to investigate (AV-24, AV-36).
 fn find_stall(facts: Facts<'_>, conditions: &Conditions<'_>) -> Option<RolloutStep> {
     let waited = facts.time_since(facts.planner.rollouts.get(facts.name)?.since);
     if waited < ROLLOUT_STALLS_AFTER + time_for_one_step(facts.record) {
@@ -130,7 +133,7 @@ fn find_stall(facts: Facts<'_>, conditions: &Conditions<'_>) -> Option<RolloutSt
     Some(RolloutStep::Stalled { node, reason: format!("no progress for {} min: {why}", waited.as_secs() / 60) })
 }
 
-/// How long the workload's own settings allow for replacing and proving one replica, and for a command that runs.
+/// The time that the workload's own settings allow for replacing and proving one replica, plus any running command.
 fn time_for_one_step(record: &WorkloadRecord) -> Duration {
     let spec = &record.spec;
     let start = spec.check.as_ref().and_then(|check| check.start_period_seconds).unwrap_or(START_PERIOD_SECONDS);

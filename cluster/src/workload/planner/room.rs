@@ -1,4 +1,4 @@
-//! What each workload takes of its hosts, for the ledger of one round.
+//! Computes each workload's resource usage on its hosts, to build the ledger for one planning round.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub(super) fn new_ledger(planner: &Planner, now: MonotonicTime) -> Ledger {
     ledger
 }
 
-/// What a workload takes, once this change is made.
+/// The resources that a workload will use once this change is made.
 pub(super) fn booking(facts: Facts<'_>, change: Option<&Change>) -> Booking {
     let record = facts.record;
     let limits = record.spec.program.limits;
@@ -82,7 +82,7 @@ fn expected_holder(facts: Facts<'_>, candidates: &[NodeId]) -> Option<NodeId> {
     runner.or_else(|| candidates.iter().copied().find(|node| facts.is_heard(*node)))
 }
 
-/// The most that a replica of the workload uses.
+/// The highest usage among the workload's replicas.
 fn highest_use(facts: Facts<'_>) -> Amount {
     let mut highest = Amount::default();
     for node in facts.record.placements.keys().copied().chain(facts.holder()) {
@@ -93,7 +93,7 @@ fn highest_use(facts: Facts<'_>) -> Amount {
     highest
 }
 
-/// What the replica on a node uses. It counts as no more than its whole host uses.
+/// The usage of the replica on a node, capped at the usage of the entire host.
 fn reported_use(facts: Facts<'_>, node: NodeId) -> Option<Amount> {
     let report = facts.planner.last_report(node)?;
     let usage = report.usage.get(facts.name)?;

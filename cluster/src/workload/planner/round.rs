@@ -1,4 +1,4 @@
-//! One round of planning: a decision for each workload, within the limits that hold for all of them together.
+//! One planning round: makes a decision for each workload, and applies the limits that span all workloads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,8 @@ pub(super) fn decide_all(planner: &mut Planner, now: MonotonicTime) -> BTreeMap<
         let facts = Facts { planner: &*planner, now, name, record };
         let decision = precedence::decide(facts);
         if let Some(change) = decision.change() {
-            // Workloads that are planned together would all count on the same room.
+            // Book the change now, because workloads in the same round would otherwise all rely on the same free
+            // capacity.
             let booking = room::booking(facts, Some(change));
             planner.ledger.book(name, booking);
         }
@@ -78,7 +79,7 @@ pub(super) fn remember_steps(planner: &mut Planner, now: MonotonicTime, steps: &
     }
 }
 
-/// Postpones the changes that would start the replicas of too many workloads at once (AV-62).
+/// Postpones changes that would start the replicas of too many workloads at the same time (AV-62).
 fn limit_starts(planner: &mut Planner, now: MonotonicTime, decisions: &mut BTreeMap<Name, Decision>) {
     let starting = planner.agreed.workloads.keys().filter(|name| is_starting(planner, now, name)).count();
     let mut free_turns = CHANGING_MAX.saturating_sub(starting);
@@ -123,7 +124,7 @@ fn is_starting(planner: &Planner, now: MonotonicTime, name: &Name) -> bool {
     is_recent && seen.idle.keys().any(|node| planner.is_heard(now, *node))
 }
 
-/// Leaves the failures that do not fit into one proposal for the next.
+/// Postpones the failures that do not fit into this proposal until the next proposal.
 fn limit_failures(decisions: &mut BTreeMap<Name, Decision>) {
     let failures = decisions.values_mut().filter(|decision| decision.change().is_some_and(is_failure));
     for decision in failures.skip(FAILURES_PROPOSED_MAX) {

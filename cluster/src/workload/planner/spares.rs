@@ -1,7 +1,8 @@
-//! Which nodes stand by to replace a lost replica without a leader, and what becomes of those that have done so.
+//! Chooses the spares, which replace lost replicas while there is no leader, and handles spares that have taken over.
 //!
-//! A spare may have stepped in without the leader's knowledge. So it is forgotten only with a proof: its own word, or
-//! that of a majority of its voters. Any other becomes a placement, and is kept or stopped like every replica.
+//! A spare may have taken over without the leader's knowledge. It is therefore removed only with proof that it runs
+//! nothing, either from its own report or from a majority of its voters. Any other spare becomes a placement, and is
+//! kept or stopped like any replica.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::{
     },
 };
 
-/// Forgets the spares that have left, and places one that runs a replica or may do so.
+/// Removes the spares that have left, and converts a spare that is or may be running a replica into a placement.
 pub(super) fn settle_spares(facts: Facts<'_>) -> Answer {
     let record = facts.record;
     let spares = &record.spares.nodes;
@@ -38,7 +39,7 @@ pub(super) fn settle_spares(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Whether a spare has to count as a replica, because it runs one or has not proved the opposite in time.
+/// Whether a spare must count as a replica, because it runs a replica or has not proven otherwise in time.
 fn may_run_replica(facts: Facts<'_>, spare: &SpareRecord) -> bool {
     let Facts { planner, now, name, record } = facts;
     let node = spare.node;
@@ -49,7 +50,8 @@ fn may_run_replica(facts: Facts<'_>, spare: &SpareRecord) -> bool {
         }
         return facts.silence(node) >= REPORT_LASTS && do_most_voters_show(facts, |votes| votes.voted.contains(&node));
     }
-    // Voters that return can still prove that a silent spare runs nothing. Once it is a placement, nobody could.
+    // Returning voters can still prove that an unreachable spare runs nothing. That is no longer possible once it is a
+    // placement.
     let awaits_voters = planner.is_member(node)
         && !facts.is_heard(node)
         && !do_most_voters_show(facts, |votes| votes.revision >= revision);
@@ -63,12 +65,12 @@ fn do_most_voters_show(facts: Facts<'_>, condition: impl Fn(&SpareVotes) -> bool
     reports.filter(|votes| condition(votes)).count() > voters.len() / 2
 }
 
-/// Whether a majority of the voters knows the present policy, and has never voted for this spare.
+/// Whether a majority of the voters knows the current policy, and has never voted for this spare.
 fn was_never_elected(facts: Facts<'_>, node: NodeId) -> bool {
     do_most_voters_show(facts, |votes| votes.revision >= facts.record.lease.revision && !votes.voted.contains(&node))
 }
 
-/// Names the spares, if they or their revision have to change. Other voters come once all spares have left.
+/// Assigns the spares, if they or their revision must change. The voters change only after all spares have left.
 pub(super) fn name_spares(facts: Facts<'_>) -> Answer {
     let Facts { planner, record, .. } = facts;
     if !record.may_have_spares() || facts.staying().next().is_none() {
@@ -79,7 +81,7 @@ pub(super) fn name_spares(facts: Facts<'_>) -> Answer {
     let present: Vec<NodeId> = active.iter().map(|spare| spare.node).collect();
     let mut doubtful = Vec::new();
     for node in present.iter().copied().filter(|node| !facts.is_heard(*node)) {
-        // A new leader may not have heard a stand-in yet.
+        // A new leader may not have heard from a stand-in yet.
         if facts.silence(node) < REPORT_LASTS {
             return Answer::NotYet(Reason::NoReport { node });
         }
@@ -103,7 +105,7 @@ pub(super) fn name_spares(facts: Facts<'_>) -> Answer {
     Answer::Change(Change::Spares(SpareStep::Named { nodes, voters: voters.clone() }))
 }
 
-/// The best relays to vote on spares; none if there are too few.
+/// The best relays to vote on spares, or an empty set if there are too few.
 pub(super) fn best_voters(planner: &Planner, now: MonotonicTime) -> BTreeSet<NodeId> {
     let relays = planner.relays_for_new_voters(|relay| !planner.is_gone(now, relay));
     if !planner.agreed.allows_strict_placement || relays.len() < VOTERS_MIN {
@@ -112,21 +114,23 @@ pub(super) fn best_voters(planner: &Planner, now: MonotonicTime) -> BTreeSet<Nod
     voters::choose(&relays).iter().map(|relay| relay.id).collect_set()
 }
 
-/// Whether the present voters are as good as the best. Where too few relays are fit, they stay while they exist.
+/// Whether the current voters are as good as the best set. If too few relays are eligible, the voters stay as long as
+/// they are members.
 fn are_voters_good_enough(facts: Facts<'_>) -> bool {
     let planner = facts.planner;
     let present = &facts.record.spares.voters;
     if planner.spare_voters.is_empty() {
         return present.iter().all(|voter| planner.is_member(*voter));
     }
-    // A voter that nodes do not reach may stay only if the best voters need it to fill up.
+    // A voter that nodes cannot reach may stay only if it is needed to fill the best set.
     let may_stay = |relay: NodeId| planner.is_reached_by_nodes(relay) || planner.spare_voters.contains(&relay);
     let fit = planner.relays_in_service(|relay| present.contains(&relay) && !facts.is_gone(relay) && may_stay(relay));
     let best = planner.relays_in_service(|relay| planner.spare_voters.contains(&relay));
     fit.len() == present.len() && voters::are_as_good(&fit, &best)
 }
 
-/// The first free nodes of an ordered list. Without an order the present spares stay, unless the first has filled up.
+/// If the nodes are ordered, returns the first free nodes. Otherwise, keeps the current spares unless the first spare
+/// has filled up.
 fn best_spares(facts: Facts<'_>, present: &[NodeId], count: usize) -> Vec<NodeId> {
     let Facts { planner, name, record, .. } = facts;
     let images = facts.images(record.spare_revision());
@@ -144,7 +148,8 @@ fn best_spares(facts: Facts<'_>, present: &[NodeId], count: usize) -> Vec<NodeId
 
     let mut nodes: Vec<NodeId> = present.iter().copied().filter(|node| is_ready(*node)).take(count).collect();
     let mut taken: Vec<NodeId> = facts.staying().collect();
-    // The first spare steps in first, so it needs room beside the others that would come from the same host.
+    // The first spare takes over first, so it needs capacity in addition to the other replicas that would come from the
+    // same host.
     let lost = taken.first().copied();
     let has_room = |node: NodeId| is_ready(node) && planner.ledger.has_room(name, node, lost);
     let needs_new_first = nodes.first().is_none_or(|first| !has_room(*first) && facts.has_rested());

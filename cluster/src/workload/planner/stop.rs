@@ -1,9 +1,10 @@
-//! A workload that is to be stopped: the proof that no replica runs, and the little that changes afterwards.
+//! Plans a workload that should be stopped: proves that no replica is running, and makes the few changes allowed
+//! afterward.
 
 use super::{answer::Answer, facts::Facts, only_node, reason::Reason, voter_changes};
 use crate::workload::{change::Change, spec::mode::Scheduling};
 
-/// Always decides for such a workload, so the later concerns only see workloads that are to run.
+/// Always decides for a stopped workload, so later concerns see only workloads that should run.
 pub(super) fn prove_stop(facts: Facts<'_>) -> Answer {
     if facts.record.is_wanted() {
         return Answer::Nothing;
@@ -22,7 +23,7 @@ fn stop_with_lease(facts: Facts<'_>) -> Answer {
         }
         return Answer::Wait(Reason::PromisesStillRun);
     }
-    // A relay that is to become a plain node waits until it has lost its vote.
+    // A relay that is being demoted to a plain node waits until it is no longer a voter.
     if record.lease.voters.iter().any(|voter| facts.planner.is_retiring(voter.relay())) {
         return match voter_changes::change_one_voter(facts) {
             Answer::Change(change) => Answer::Change(change),

@@ -1,4 +1,4 @@
-//! The planning as a table: what nodes report, and what the cluster is to change.
+//! Table-driven tests of the planner: given the nodes' reports, which changes it proposes.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ mod voter_moves;
 struct Fleet {
     planner: Planner,
     now: u64,
-    /// The relays that report, and that the holder does not reach.
+    /// The relays that report to the leader but that the holder cannot reach.
     unreached: Vec<u64>,
 }
 
@@ -94,7 +94,8 @@ impl Fleet {
         self.planner.agreed.workloads.get_mut(&api()).unwrap()
     }
 
-    /// All nodes but these report: relays that they support `holder`, who runs the replica.
+    /// Sends a report from every node except `silent`. Relays report that they support `holder`, which runs the
+    /// replica.
     fn report(&mut self, silent: &[u64], holder: u64, left: Duration) {
         let revision = self.record().lease.revision;
         for node in self.planner.agreed.nodes.keys().copied().collect::<Vec<_>>() {
@@ -115,7 +116,7 @@ impl Fleet {
         }
     }
 
-    /// What is proposed in the next turn.
+    /// Returns the change proposed in the next round.
     fn plan(&mut self) -> Option<Change> {
         let effects = self.on(Event::PlanTimer);
         self.on(Event::ProposalDone);
@@ -123,7 +124,7 @@ impl Fleet {
         steps.get(&api()).map(|step| step.change.clone())
     }
 
-    /// What is proposed after so many seconds, in which all but these report.
+    /// Returns the change proposed after `seconds`, during which every node except `silent` reports.
     fn after(&mut self, seconds: u64, silent: &[u64], holder: u64, left: Duration) -> Option<Change> {
         for _ in 0..seconds {
             self.now += 1;
@@ -157,7 +158,7 @@ fn voters_change_one_by_one_and_late_enough() {
     assert_eq!(fleet.after(41, &[3], 1, HELD), None, "promises of before may still run");
     assert_eq!(fleet.after(2, &[3], 1, HELD), Some(Change::VoterRemoved(VoterId(3))));
 
-    // One that drains is replaced at once, and with five relays all vote.
+    // A draining relay is replaced immediately, and with five relays, all of them vote.
     let mut fleet = Fleet::new(4, 4, workload(1..=3));
     fleet.planner.agreed.nodes.get_mut(&NodeId(1)).unwrap().may_vote = false;
     assert_eq!(fleet.after(60, &[], 2, HELD), Some(Change::VoterAdded(VoterId(4))));
@@ -171,7 +172,7 @@ fn nothing_changes_while_the_holder_hears_no_control_node() {
     assert_eq!(fleet.after(2_000, &[2], 2, HELD), None);
 }
 
-// It returns to the first node once that has been healthy for long enough, and not again soon.
+// The workload fails back once the first node has been healthy for long enough, and does not fail back again soon.
 #[test]
 fn a_workload_returns_to_the_node_that_is_preferred() {
     let mut record = workload(1..=3);
@@ -184,7 +185,7 @@ fn a_workload_returns_to_the_node_that_is_preferred() {
     assert_eq!(fleet.after(1_700, &[], 2, HELD), None, "a node that fails again and again moves it rarely");
     assert_eq!(fleet.after(101, &[], 2, HELD), Some(Change::Returned(NodeId(1))));
 
-    // One that has just died is not taken for healthy.
+    // A node that has just died is not considered healthy.
     record.spec.policy.failback_delay_seconds = Some(0);
     let mut fleet = Fleet::new(3, 3, record.clone());
     assert_eq!(fleet.after(100, &[], 1, HELD), None);
@@ -192,7 +193,7 @@ fn a_workload_returns_to_the_node_that_is_preferred() {
     assert_eq!(fleet.after(17, &[], 2, HELD), Some(Change::Returned(NodeId(1))));
     record.spec.policy.failback_delay_seconds = Some(300);
 
-    // A node that flaps is never healthy for that long, however soon it is back.
+    // A flapping node is never healthy for long enough, no matter how quickly it returns.
     for away in [8, 16] {
         let mut fleet = Fleet::new(3, 3, record.clone());
         for _ in 0..50 {
@@ -202,7 +203,7 @@ fn a_workload_returns_to_the_node_that_is_preferred() {
     }
 }
 
-// A new leader waits from the start, and a return that has failed is tried again as soon as the operator says so.
+// A new leader restarts the delay, and a failed failback is retried as soon as the operator requests it.
 #[test]
 fn a_failed_return_is_retried() {
     let mut fleet = Fleet::new(3, 3, workload(1..=3));
@@ -230,7 +231,7 @@ fn any_node_may_run_what_names_none() {
     fleet.record().lease.candidates = all();
     assert_eq!(fleet.after(590, &[4], 1, HELD), None);
     assert_eq!(fleet.after(20, &[4], 1, HELD), Some(Change::Candidates(all()[..3].to_vec())));
-    // One that has just got its lease does not wait for others.
+    // A workload that has just received its lease does not wait for more candidates.
     fleet.record().lease.candidates.truncate(1);
     assert!(matches!(fleet.after(2, &[], 1, HELD), Some(Change::Candidates(candidates)) if candidates.len() == 4));
 }

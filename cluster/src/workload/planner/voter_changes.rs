@@ -1,4 +1,4 @@
-//! The voters of a lease move towards the best ones, one at a time, as relays come and go.
+//! Moves a lease's voters toward the best set, one voter at a time, as relays join and leave.
 
 use super::{answer::Answer, facts::Facts, reason::Reason};
 use crate::{
@@ -30,12 +30,12 @@ pub(super) fn change_one_voter(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// The voters of a lease as they are, and as they should be.
+/// The current and the desired voters of a lease.
 struct Voters<'a> {
     present: Vec<NodeId>,
-    /// The present ones that are in service and reachable.
+    /// The current voters that are in service and reachable.
     fit: Vec<Relay<'a>>,
-    /// The present ones that report, and that support the replica if one runs.
+    /// The current voters that are reporting, and that support the replica if one is running.
     working: Vec<NodeId>,
     best: Vec<Relay<'a>>,
 }
@@ -61,7 +61,7 @@ fn choose_voter_change(facts: Facts<'_>) -> Answer {
 
     let has_other_relay = usable.iter().any(|relay| !present.contains(&relay.id));
     let lease = Voters { present, fit, working: working_voters(facts), best };
-    // An even number of voters needs one more vote than the odd number below it, and is only a step on the way.
+    // An even number of voters needs one more vote than the odd number below it, so it is only an intermediate step.
     if lease.present.len().is_multiple_of(2)
         && let Some(idle) = idle_voter(&lease, has_other_relay)
     {
@@ -70,8 +70,8 @@ fn choose_voter_change(facts: Facts<'_>) -> Answer {
     if lease.present.len() <= lease.best.len().max(VOTERS_MIN) { add_voter(&lease) } else { remove_voter(&lease) }
 }
 
-/// A voter that does not work. One that is fit would count as a repair, so it goes first while another relay can be
-/// tried in its place.
+/// Chooses a voter that is not working. Replacing a fit voter would count as a repair, so a fit voter is removed first
+/// as long as another relay can be tried in its place.
 fn idle_voter(lease: &Voters<'_>, has_other_relay: bool) -> Option<NodeId> {
     let idle: Vec<NodeId> = lease.present.iter().copied().filter(|relay| !lease.working.contains(relay)).collect();
     let first_choice = idle.iter().find(|relay| voters::contains(&lease.fit, **relay) == has_other_relay);
@@ -82,7 +82,7 @@ fn add_voter(lease: &Voters<'_>) -> Answer {
     let Some(next) = lease.best.iter().find(|relay| !lease.present.contains(&relay.id)) else {
         return if lease.need_repair() { Answer::NotYet(Reason::NoRelayToVote) } else { Answer::Nothing };
     };
-    // A mere improvement must not depend on a relay that the holder has never asked.
+    // An optional improvement must not depend on a relay that the holder has never contacted.
     if lease.need_repair() || lease.working.len() >= voters::majority(lease.present.len() + 1) {
         Answer::Change(Change::VoterAdded(VoterId::of(next.id)))
     } else {
@@ -97,7 +97,7 @@ fn remove_voter(lease: &Voters<'_>) -> Answer {
         (voters::contains(&lease.fit, *relay), lease.working.contains(relay), voters::rank(&others))
     });
     let Some(leaving) = least_useful else { return Answer::Nothing };
-    // A mere improvement gives up a working voter only when all others work.
+    // An optional improvement removes a working voter only if all other voters are working.
     let left = lease.present.len() - 1;
     let needed = if lease.need_repair() { voters::majority(left) } else { left };
     if lease.working.contains(&leaving) && lease.working.len() <= needed {
@@ -109,7 +109,7 @@ fn remove_voter(lease: &Voters<'_>) -> Answer {
 /// A majority must know the last change, and every earlier promise must have expired. The holder must not have missed a
 /// report, since it loses its replica if it does not learn of the new voters.
 fn has_last_change_settled(facts: Facts<'_>) -> bool {
-    // The terms may have been longer a moment ago.
+    // The lease duration may have been longer until recently.
     let promises_last = Terms::SLOW.duration + VOTERS_WAIT;
     let stored_since = facts.planner.progress.get(facts.name).and_then(|progress| progress.stored_since);
     stored_since.is_some_and(|since| facts.time_since(since) >= promises_last)
@@ -129,7 +129,7 @@ fn working_voters(facts: Facts<'_>) -> Vec<NodeId> {
     working
 }
 
-/// Whether a voter reports to the leader, and yet does not support the holder.
+/// Whether a voter reports to the leader but does not support the holder.
 pub(super) fn is_unreached_by_holder(facts: Facts<'_>, relay: NodeId) -> bool {
     facts.is_heard(relay) && !working_voters(facts).contains(&relay)
 }

@@ -1,4 +1,4 @@
-//! The sentences in which `postroad explain` says what the leader does, and what it waits for.
+//! The messages that `postroad explain` shows for the leader's planned changes and waits.
 
 use core::{fmt, time::Duration};
 
@@ -22,7 +22,7 @@ use crate::{
 type NameOf<'a> = &'a dyn Fn(NodeId) -> String;
 
 impl Finding {
-    /// The answer in words, with each node under the name that `name_of` gives it.
+    /// Formats the result as a sentence, using `name_of` for node names.
     #[must_use]
     pub fn display<'a>(&'a self, name_of: &'a dyn Fn(NodeId) -> String) -> impl fmt::Display {
         Sentence { answer: &self.answer, name_of }
@@ -270,7 +270,7 @@ fn list_nodes(nodes: &[NodeId], name: NameOf<'_>) -> String {
     some(nodes.iter().map(|node| name(*node)))
 }
 
-/// Continues a sentence that begins with "The leader". So do the functions below.
+/// Returns text that completes a sentence starting with "The leader", as do the functions below.
 fn describe_change(change: &Change, name: NameOf<'_>) -> String {
     match change {
         Change::Candidates(nodes) => format!("lets {} ask for the lease", list_nodes(nodes, name)),

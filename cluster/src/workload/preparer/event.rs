@@ -1,4 +1,4 @@
-//! What happens to the preparer of a host, and what it does.
+//! The events, effects and jobs of the preparer, which keeps a host ready to start containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,23 +17,23 @@ use crate::{
     },
 };
 
-/// What the cluster wants of a host's engine.
+/// The desired state of a host's engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Duties {
     pub workloads: BTreeMap<Name, Duty>,
-    /// The digests of the images that are to be kept.
+    /// The digests of the images to keep.
     pub images: BTreeSet<String>,
-    /// The volumes that are to be kept from being pruned.
+    /// The volumes to protect from pruning.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub volumes: VolumeClaims,
-    /// The last restore of each workload. One that is new may have brought the images that this host has failed to get.
+    /// The last restore of each workload. A new restore may have provided images that this host failed to get.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub restored: BTreeMap<Name, Version>,
 }
 
-/// What the cluster wants for one workload.
+/// The desired state for one workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Duty {
     /// The log entry that added the workload.
@@ -45,7 +45,7 @@ pub struct Duty {
 }
 
 impl Duties {
-    /// A host that runs no workloads any more prepares nothing, and still looks after its originals.
+    /// A host that no longer runs workloads prepares nothing, but still manages its originals.
     #[must_use]
     pub fn of(view: &WorkloadView, is_host: bool) -> Self {
         let mut duties =
@@ -79,18 +79,18 @@ impl Duties {
     }
 }
 
-/// Something that is done again and again.
+/// A recurring job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Job {
-    /// Ask the engine what it is.
+    /// Query the engine's version and platform.
     Engine,
     /// Carry out the order for an original.
     Original { workload: Name, added: Version },
-    /// Make sure that a revision could start at once.
+    /// Ensure that a revision could start immediately.
     Revision { workload: Name, added: Version, number: u32 },
     /// Remove the images and seals that no workload needs, and release the volumes if none needs any.
     CleanUp,
-    /// Make sure that no prune can delete the volumes of workloads.
+    /// Ensure that pruning cannot delete the workloads' volumes.
     #[doc(hidden)]
     HoldVolumes,
 }
@@ -104,33 +104,33 @@ impl Job {
     }
 }
 
-/// How a job has ended.
+/// The result of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The revision is ready, the volumes are held, or the clean-up is done.
+    /// The revision is ready, the volumes are held, or the cleanup is done.
     Done,
     Engine(EngineReport),
     Original(OriginalReport),
-    /// An image is not there, and the job was not allowed to pull it.
+    /// An image is missing, and the job was not allowed to pull it.
     Lacking,
-    /// The job has met something that may pass.
+    /// The job hit an error that may be transient.
     Delayed {
         reason: String,
     },
-    /// The job was refused.
+    /// The job was rejected.
     Failed {
         reason: String,
     },
 }
 
-/// What happens.
+/// An input to the preparer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The node has a new snapshot.
     Changed { duties: Box<Duties> },
-    /// A container has started or stopped, or the engine has come or gone.
+    /// A container or the engine has started or stopped.
     EngineChanged,
-    /// A replica that consists of containers is starting, nothing is left of it, or its data is changing hands.
+    /// A container replica is starting or has stopped completely, or its data is changing owners.
     ReplicaChanged { workload: Name },
     /// A job has ended.
     Ended { job: Job, outcome: Outcome },
@@ -138,14 +138,14 @@ pub enum Event {
     Timer,
 }
 
-/// What the actor is to do.
+/// An action for the actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Carry out a job, and send [`Event::Ended`].
+    /// Run a job, and send [`Event::Ended`].
     Begin { job: Job, may_pull: bool },
-    /// Start replicas by these findings from now on, and report them at once.
+    /// Use these findings for starting replicas from now on, and report them immediately.
     Report { findings: Box<Findings> },
-    /// Send [`Event::Timer`] at this time, in place of any earlier request.
+    /// Send [`Event::Timer`] at this time. Replaces any earlier timer.
     WakeAt { at: MonotonicTime },
 }
 

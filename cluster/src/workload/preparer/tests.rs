@@ -1,4 +1,4 @@
-//! The preparer against an engine whose answers each test decides.
+//! Tests of the preparer, using a fake engine whose responses each test controls.
 
 use super::*;
 use crate::{
@@ -52,7 +52,7 @@ fn found(state: OriginalState) -> Outcome {
     Outcome::Original(OriginalReport { added: ADDED, state, problem: None })
 }
 
-/// The answer of an engine that has everything.
+/// The response of an engine that has everything.
 fn well(job: &Job) -> Outcome {
     match job {
         Job::Engine => Outcome::Engine(EngineReport { version: "Docker".to_owned(), ..EngineReport::default() }),
@@ -61,7 +61,7 @@ fn well(job: &Job) -> Outcome {
     }
 }
 
-/// A preparer with a clock, in seconds. A job that gets no answer stays under way.
+/// A preparer with a clock, in seconds. A job that gets no response keeps running.
 #[derive(Default)]
 struct Bench {
     preparer: Preparer,
@@ -124,7 +124,7 @@ impl Bench {
     }
 }
 
-/// An engine that lacks every image, and answers pulls so.
+/// An engine that has no images, and responds to pulls with `pull`.
 fn lacking(pull: Option<Outcome>) -> impl Fn(&Job, bool) -> Option<Outcome> {
     move |job, pulls| match job {
         Job::Revision { .. } if pulls => pull.clone(),

@@ -1,7 +1,7 @@
-//! Decides which volumes a host keeps from being pruned.
+//! Decides which volumes a host protects from pruning.
 //!
-//! A standby that was taken off a workload's list keeps its copy, but its view has no names of that workload. So a host
-//! remembers the volumes that earlier views have named, until the workload is removed.
+//! A standby that was removed from a workload's node list keeps its copy, but its view no longer lists that workload's
+//! volumes. A host therefore remembers the volumes from earlier views until the workload is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +19,12 @@ use crate::{
 pub struct VolumeClaims {
     /// The volumes that the revisions in use mount, whether or not a replica runs.
     pub mounted: BTreeSet<MountedVolume>,
-    /// The volumes with the data of each workload, as far as the view names them.
+    /// Each workload's data volumes that the view lists.
     pub named: BTreeMap<Version, BTreeSet<String>>,
-    /// The workloads that may have data in further volumes.
+    /// The workloads that may have data in additional volumes.
     pub incomplete: BTreeSet<Version>,
-    /// The volumes that earlier views have named for those workloads. Such a volume is held only while it has files,
-    /// since the host may have discarded its copy.
+    /// The volumes that earlier views listed for those workloads. Such a volume is held only while it contains files,
+    /// because the host may have discarded its copy.
     pub remembered: BTreeMap<Version, BTreeSet<String>>,
 }
 
@@ -37,7 +37,7 @@ pub struct MountedVolume {
 }
 
 impl VolumeClaims {
-    /// What a view alone says. Nothing is remembered yet.
+    /// Builds the claims from a single view, with no remembered volumes.
     #[must_use]
     pub fn from_view(view: &WorkloadView) -> Self {
         let mut claims = Self::default();
@@ -47,12 +47,12 @@ impl VolumeClaims {
                 claims.add_roots(preparation.added, &program.data_roots());
             }
         }
-        // A former owner prepares nothing, and keeps its data until that is discarded.
+        // A former owner prepares nothing, but keeps its data until the data is discarded.
         for data in view.data.values() {
             claims.add_roots(data.added, &data.roots);
         }
 
-        // Below format level 4, a view names only the volumes that are in use.
+        // Below format level 4, a view lists only the volumes that are in use.
         claims.incomplete.extend(claims.named.keys().copied());
         for (added, volumes) in &view.volumes {
             if volumes.is_empty() {
@@ -86,7 +86,7 @@ impl VolumeClaims {
         }
     }
 
-    /// Takes over from the previous claims the volumes of those workloads that this view describes incompletely.
+    /// Carries over the volumes from the previous claims for workloads that this view describes incompletely.
     pub fn remember(&mut self, previous: &Self) {
         for added in &self.incomplete {
             for volumes in [previous.named.get(added), previous.remembered.get(added)].into_iter().flatten() {
@@ -101,14 +101,14 @@ impl VolumeClaims {
         self.mounted.is_empty() && self.named.is_empty() && self.incomplete.is_empty()
     }
 
-    /// Whether the present view names this volume.
+    /// Whether the current view lists this volume.
     #[must_use]
     pub fn names(&self, volume: &str) -> bool {
         self.mounted.iter().any(|mounted| mounted.volume == volume)
             || self.named.values().any(|volumes| volumes.contains(volume))
     }
 
-    /// Whether an earlier view has named this volume, for a workload that still exists.
+    /// Whether an earlier view listed this volume for a workload that still exists.
     #[must_use]
     pub fn remembers(&self, volume: &str) -> bool {
         self.remembered.values().any(|volumes| volumes.contains(volume))

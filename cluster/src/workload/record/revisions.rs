@@ -1,4 +1,4 @@
-//! What follows from the history of a workload: which revision each node runs, and what a rollout still waits for.
+//! Queries on a workload's history: which revision each node runs, and what a rollout is still waiting for.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,8 @@ use crate::{
 };
 
 impl WorkloadRecord {
-    /// Its revisions and rollouts. What a record of format level 1 runs counts as its first revision, and as proven.
+    /// The workload's revisions and rollouts. For a format level 1 record, the running program counts as the first
+    /// revision, and as proven.
     #[must_use]
     pub fn history(&self) -> Cow<'_, History> {
         if !self.history.revisions.is_empty() {
@@ -49,8 +50,8 @@ impl WorkloadRecord {
         self.placement_on(node).map_or(self.history.active(), |placement| placement.revision).max(1)
     }
 
-    /// The revision that a new placement gets. While another replica is proving the current one, or its images are on
-    /// their way, that is the last proven one.
+    /// The revision that a new placement gets. This is the last proven revision while another replica is proving the
+    /// current revision, or while its images are being pulled.
     #[must_use]
     pub fn revision_to_place(&self) -> u32 {
         let history = &self.history;
@@ -69,7 +70,7 @@ impl WorkloadRecord {
         revision.map_or_else(|| Cow::Owned(Template::of(&self.spec)), |revision| Cow::Borrowed(&revision.template))
     }
 
-    /// Whether connections to the containers of one of its programs come from another address than 127.0.0.1.
+    /// Whether connections to a program's containers come from an address other than 127.0.0.1.
     #[doc(hidden)]
     #[must_use]
     pub fn avoids_loopback(&self, program: &ProgramSpec) -> bool {
@@ -106,8 +107,8 @@ impl WorkloadRecord {
         self.has_current(node) && self.is_outdated(node)
     }
 
-    /// The state of a restart that has begun and not ended. Returns `None` in strict mode, where no other replica could
-    /// be saved by halting the restart.
+    /// The state of a restart in progress. Returns `None` in strict mode, where halting the restart could not save any
+    /// other replica.
     #[doc(hidden)]
     #[must_use]
     pub fn restart_state(&self) -> Option<&RestartState> {
@@ -115,8 +116,8 @@ impl WorkloadRecord {
         if has_begun { self.history.restart.as_ref() } else { None }
     }
 
-    /// Whether the command before the rollout has yet to succeed for the current revision. A revision that has run
-    /// before needs no command: the target of a rollback, and an original.
+    /// Whether the `--before-rollout` command has yet to succeed for the current revision. A revision that has run
+    /// before, such as a rollback target or an original, needs no command.
     #[doc(hidden)]
     #[must_use]
     pub fn is_command_due(&self) -> bool {
@@ -124,7 +125,7 @@ impl WorkloadRecord {
         history.command.is_due && history.awaits_proof() && self.adoption_under_way().is_none()
     }
 
-    /// Whether that command runs or is about to. After a failure it waits for a person.
+    /// Whether the `--before-rollout` command is running or about to run. After a failure, it waits for an operator.
     #[doc(hidden)]
     #[must_use]
     pub fn may_run_command(&self) -> bool {
@@ -134,13 +135,13 @@ impl WorkloadRecord {
             && failures.iter().all(|failure| failure.kind != FailureKind::BeforeRollout)
     }
 
-    /// Whether nothing serves before that command has succeeded, because there is no earlier revision to go on.
+    /// Whether nothing serves until the `--before-rollout` command succeeds, because no earlier revision is running.
     pub(in crate::workload) fn serves_after_command(&self) -> bool {
         self.is_command_due() && self.history.held.is_none()
     }
 
-    /// Whether no replica may run until then. A project starts without its main service, since its command needs the
-    /// others.
+    /// Whether no replica may run until the `--before-rollout` command succeeds. A Compose project instead starts
+    /// without its main service, because the command needs the other services.
     #[doc(hidden)]
     #[must_use]
     pub fn starts_after_command(&self) -> bool {
@@ -151,7 +152,7 @@ impl WorkloadRecord {
         self.spec.program.workload_kind().has_services() || self.has_lease() && !self.starts_after_command()
     }
 
-    /// The run of that command, if it is on this node.
+    /// The run of the `--before-rollout` command, if it is assigned to this node.
     pub(in crate::workload) fn command_on(&self, node: NodeId) -> Option<CommandView> {
         let run = self.history.command.run.filter(|run| run.node == node)?;
         let order = (!run.is_cancelled && self.may_run_command()).then(|| CommandOrder {
@@ -163,7 +164,7 @@ impl WorkloadRecord {
         Some(CommandView { id: run.id, started: run.started, order })
     }
 
-    /// The replicas that are on trial in place of proven ones: the first of an update, or of a restart.
+    /// The replicas that are on trial in place of proven replicas: the first replica of an update or of a restart.
     pub(in crate::workload) fn trial(&self) -> Option<TrialView> {
         let is_tried = |rollout: &&Rollout| rollout.state == RolloutState::Proving && rollout.fallback.is_some();
         let (entry, is_restart) = match self.history.rollout().filter(is_tried) {
@@ -177,7 +178,7 @@ impl WorkloadRecord {
         Some(TrialView { entry, nodes: nodes.filter(is_new).collect_set() })
     }
 
-    /// Whether a replica of this version, as its node reports it, is what the workload is to run now.
+    /// Whether a replica with this reported version is what the workload should be running now.
     #[must_use]
     pub fn runs_current(&self, node: NodeId, version: Version) -> bool {
         match self.placements.get(&node) {
@@ -186,8 +187,8 @@ impl WorkloadRecord {
         }
     }
 
-    /// The revisions that must be kept: the current one, those of the placements and spares, and the target of an
-    /// automatic rollback. A number may come more than once.
+    /// The revisions that must be kept: the current revision, the revisions of placements and spares, and the target of
+    /// an automatic rollback. May contain duplicates.
     pub fn revisions_in_use(&self) -> impl Iterator<Item = u32> {
         let staying = self.placements.iter().filter(|(_, placement)| !placement.is_leaving);
         let under_way = self.history.rollout().filter(|rollout| rollout.state.is_under_way());

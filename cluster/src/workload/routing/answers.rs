@@ -1,7 +1,8 @@
-//! Whether a replica on trial answers its visitors worse than the proven ones do. A health check sees only one path.
+//! Detects whether a replica on trial has a higher error rate than the proven replicas. A health check covers only one
+//! path, so it can miss such errors.
 //!
-//! An ingress counts the answers, and the leader judges them. Only the leader knows since when the new replica serves on
-//! its node, so the ingress says how old the answers are.
+//! An ingress counts the responses, and the leader evaluates them. Only the leader knows when the new replica started
+//! serving on its node, so the ingress reports the age of the responses.
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
@@ -11,66 +12,67 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, Version};
 
-/// The fewest errors that fail a trial. Fewer may be one visitor's bad luck.
+/// The minimum number of errors that fail a trial. Fewer errors could all come from one unlucky client.
 const ERRORS_MIN: u32 = 5;
 
-/// A trial fails only if its share of errors is higher by at least one in this many answers. With much traffic, even a
+/// A trial fails only if its error rate is higher by at least one in this many responses. With heavy traffic, even a
 /// difference that nobody would notice is statistically significant.
 const GROWTH_ONE_IN: u128 = 20;
 
-/// The lowest chi-squared that is not taken for chance: four standard deviations, since a trial is judged every second.
+/// The chi-squared threshold for significance. It corresponds to four standard deviations, because a trial is evaluated
+/// every second.
 const CHI_SQUARED_MIN: u128 = 16;
 
-/// Proven replicas without an error count as having given at least this many answers. So a trial that fails nearly
-/// every request fails even if the ingress has seen no other answers.
+/// Proven replicas without errors are assumed to have sent at least this many responses. A trial that fails nearly
+/// every request therefore fails even if the ingress has seen no other responses.
 const ANSWERS_ASSUMED: u32 = 10;
 
-/// Once proven replicas have given this many answers during a trial, their earlier answers are ignored. A fault such as
-/// a failing database then shows on both sides of the comparison.
+/// Once proven replicas have sent this many responses during a trial, their earlier responses are ignored. A shared
+/// fault, such as a failing database, then appears on both sides of the comparison.
 const BESIDE_MIN: u32 = 5;
 
-/// A tally of proven replicas is halved when it reaches this many answers, so that it describes the recent ones.
+/// The tally for proven replicas is halved when it reaches this many responses, so that it reflects recent traffic.
 const ANSWERS_MAX: u32 = 512;
 
-/// A trial's answers are counted in spans of this length, of which the newest [`SPANS_MAX`] are kept: 13 s of heavy
-/// traffic, which covers two reports.
+/// A trial's responses are counted in time buckets of this length, and the newest [`SPANS_MAX`] buckets are kept. That
+/// is 13 s of heavy traffic, which covers two reports.
 const SPAN: Duration = Duration::from_millis(100);
 const SPANS_MAX: usize = 128;
 
-/// The shortest time between two reports that errors bring forward.
+/// The minimum interval between early reports that are triggered by errors.
 const NEWS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The replicas of a workload that are on trial.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialView {
-    /// The log entry that began the trial.
+    /// The log entry that started the trial.
     pub entry: Version,
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// Answers, and how many of them had a status of 5xx or never came.
+/// A count of requests, and of those that got a 5xx status or no response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     pub all: u32,
     pub errors: u32,
 }
 
-/// What an ingress has seen of a trial.
+/// An ingress's report on a trial.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialReport {
     pub entry: Version,
     /// The time of the report, by the ingress's clock.
     pub at: WallTime,
-    /// The answers of proven replicas.
+    /// The responses of proven replicas.
     pub proven: Tally,
-    /// The answers from the nodes of the trial, each span with its age in milliseconds.
+    /// The responses from the trial's nodes, in time buckets with their age in milliseconds.
     pub spans: Vec<(u32, Tally)>,
 }
 
-/// What an ingress remembers of one workload's answers.
+/// An ingress's response statistics for one workload.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
-    /// Those outside trials.
+    /// The responses outside of trials.
     before: Tally,
     trial: Option<Trial>,
 }
@@ -78,7 +80,7 @@ pub struct Answers {
 #[derive(Clone, Debug, Default)]
 struct Trial {
     view: TrialView,
-    /// The answers of the other replicas.
+    /// The responses of the other replicas.
     beside: Tally,
     spans: VecDeque<(MonotonicTime, Tally)>,
     quiet_until: MonotonicTime,
@@ -103,8 +105,7 @@ impl Tally {
         self.add(is_error);
     }
 
-    /// By how much this tally's share of errors exceeds the other's, multiplied by both numbers of answers to stay an
-    /// integer.
+    /// How much this tally's error rate exceeds the other's, multiplied by both response counts to keep it an integer.
     fn excess(self, other: Self) -> u128 {
         (u128::from(self.errors) * u128::from(other.all))
             .saturating_sub(u128::from(other.errors) * u128::from(self.all))
@@ -126,7 +127,8 @@ impl Tally {
 }
 
 impl TrialReport {
-    /// Why the trial has failed, if it has. `serves_for` is for how long its replica had served at the time of the report.
+    /// Why the trial has failed, if it has. `serves_for` is how long its replica had been serving at the time of the
+    /// report.
     pub(in crate::workload) fn verdict(&self, serves_for: Duration) -> Option<String> {
         let own = self.spans.iter().filter(|(age, _)| Duration::from_millis((*age).into()) <= serves_for);
         let tried = Tally::sum(own.map(|(_, tally)| *tally));
@@ -140,7 +142,7 @@ impl TrialReport {
         })
     }
 
-    /// Its share of errors, in hundredths.
+    /// The trial's error rate, in percent.
     #[must_use]
     pub fn error_percent(&self) -> u64 {
         let tried = Tally::sum(self.spans.iter().map(|(_, tally)| *tally));
@@ -155,11 +157,11 @@ impl Trial {
 }
 
 impl Answers {
-    /// Begins or ends a trial, as the node's snapshot says.
+    /// Starts or ends a trial according to the node's snapshot.
     pub fn follow(&mut self, view: Option<&TrialView>) {
         let ended = self.trial.take_if(|trial| view.is_none_or(|view| view.entry != trial.view.entry));
-        // A trial that had fewer errors becomes the baseline, or errors that one update has mended would excuse those
-        // of the next. A trial without answers may have mended them too.
+        // A trial with fewer errors becomes the new baseline. Otherwise, errors that one update fixed would excuse
+        // errors in the next update. A trial without responses may also have fixed them.
         if let Some(tried) = ended.map(|trial| trial.tried())
             && (tried.all == 0 || self.before.excess(tried) > 0)
         {
@@ -170,7 +172,7 @@ impl Answers {
         }
     }
 
-    /// Counts an answer from a node. Returns whether the leader should hear of it before the next report is due.
+    /// Counts a response from a node. Returns whether to report to the leader before the next report is due.
     pub fn count(&mut self, now: MonotonicTime, node: NodeId, is_error: bool) -> bool {
         let Some(trial) = &mut self.trial else {
             self.before.add_recent(is_error);
@@ -194,7 +196,7 @@ impl Answers {
         is_news
     }
 
-    /// What the leader needs to judge the trial; nothing while that could not fail.
+    /// The data that the leader needs to evaluate the trial, or `None` while the trial has too few errors to fail.
     #[must_use]
     pub fn report(&self, now: MonotonicTime, at: WallTime) -> Option<TrialReport> {
         let trial = self.trial.as_ref().filter(|trial| trial.tried().errors >= ERRORS_MIN)?;
@@ -213,7 +215,7 @@ mod tests {
     const TRIED: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
 
-    /// An ingress that gets one answer a second.
+    /// An ingress that sees one response per second.
     #[derive(Default)]
     struct Ingress {
         answers: Answers,

@@ -1,4 +1,4 @@
-//! The service and the port of a replica that get the requests of an address.
+//! The backend of an HTTP address: the service and port of a replica that receive its requests.
 
 use core::fmt;
 
@@ -11,15 +11,16 @@ use crate::id::BackendId;
 pub struct Backend {
     /// Empty for the workload's own service.
     pub service: String,
-    /// Nothing for the workload's own port.
+    /// `None` for the workload's own port.
     pub port: Option<u16>,
 }
 
 impl Backend {
-    /// The number by which an ingress asks for it. The replica's node looks that number up among the workload's
-    /// backends, so no node can ask for another service or port.
+    /// The ID that an ingress uses to request this backend. The replica's node looks the ID up among the workload's
+    /// backends, so no node can request any other service or port.
     ///
-    /// It is the FNV-1a hash of the name and the port. Nodes send it to each other, so no release may change it.
+    /// The ID is the FNV-1a hash of the service name and the port. Nodes exchange it, so it must not change between
+    /// releases.
     #[must_use]
     pub fn id(&self) -> BackendId {
         if self.service.is_empty() && self.port.is_none() {
@@ -33,7 +34,7 @@ impl Backend {
     }
 }
 
-/// As the options of an address.
+/// Formats the backend as address options.
 impl fmt::Display for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.service.is_empty() {

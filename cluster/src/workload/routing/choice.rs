@@ -1,4 +1,5 @@
-//! Which of several replicas gets a new connection, and when the connections to a lost one end (AV-40, AV-42).
+//! Load balancing: chooses the replica for each new connection, and decides when to close connections to a lost replica
+//! (AV-40, AV-42).
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,50 +11,50 @@ use postroad_core::{
 
 use crate::{id::NodeId, workload::view::TargetsView};
 
-/// For how long others are tried before a replica that has refused a connection. It doubles with each further refusal, up to
-/// [`AVOIDED_MAX`]: a replica that ends its connections at once has the fewest of all, and would get every new one.
+/// How long a replica is deprioritized after it refuses a connection. The time doubles with each further refusal, up to
+/// [`AVOIDED_MAX`], because a replica that closes connections immediately has the fewest and would otherwise get every
+/// new connection.
 const AVOIDED_FOR: Duration = Duration::from_secs(1);
 const AVOIDED_MAX: Duration = Duration::from_mins(1);
 
-/// A replica that has requests and answers none of them for this long may hang, so other replicas come first.
+/// A replica that responds to none of its pending requests for this long may be hung, so other replicas are preferred.
 pub const SILENT_AFTER: Duration = Duration::from_secs(1);
 
-/// For how long other replicas come first after a silent replica has left a request unanswered. It doubles each time, up
-/// to [`AVOIDED_MAX`].
+/// How long an unresponsive replica is deprioritized after a request to it ends without a response. The time doubles on
+/// each occurrence, up to [`AVOIDED_MAX`].
 const STALLED_FOR: Duration = Duration::from_secs(5);
 
-/// How often a consumer checks where the replicas are. A waiting connection learns of a takeover at most this much
-/// later.
+/// How often a consumer checks where the replicas are. This bounds how late a waiting connection learns of a takeover.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Checks in a row that must find a node unreachable through every relay before its connections are closed, so that
-/// their clients reconnect to another replica. A restarting relay is back sooner.
+/// The number of consecutive checks that must find a node unreachable through every relay before its connections are
+/// closed, so that clients reconnect to another replica. A restarting relay comes back sooner than that.
 const LOST_AFTER_CHECKS: u32 = 8;
 
-/// How much longer than its drain a replica may take to end its last connections, when it gets no new ones.
+/// The time beyond its drain period that a replica has to finish its last connections, once it receives no new ones.
 const DRAIN_MARGIN: Duration = Duration::from_secs(15);
 
-/// What one consumer has seen of a replica.
+/// One consumer's statistics for a replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplicaLoad {
-    /// How many connections of the consumer it has, apart from the idle ones of the ingress.
+    /// The number of open connections from this consumer, excluding the ingress's idle connections.
     pub open: usize,
-    /// How many connections in a row it has refused, or closed without an answer.
+    /// The number of consecutive connections that the replica refused or closed without a response.
     refusals: u32,
     avoided_until: MonotonicTime,
-    /// How many HTTP requests wait for its answer.
+    /// The number of HTTP requests that are waiting for a response.
     waiting: usize,
-    /// When it got the first request since its last answer.
+    /// When the replica received the first request since its last response.
     asked_at: Option<MonotonicTime>,
-    /// How often it was found stalled since its last answer.
+    /// The number of times that the replica was found stalled since its last response.
     stalls: u32,
     stalled_until: MonotonicTime,
 }
 
 impl ReplicaLoad {
-    /// Notes a connection that it has not accepted in time, or has closed without an answer.
+    /// Records a connection that the replica did not accept in time, or closed without a response.
     pub fn refused(&mut self, now: MonotonicTime) {
-        // Connections that were under way together count as one refusal.
+        // Concurrent connections count as a single refusal.
         if self.is_avoided(now) {
             return;
         }
@@ -61,24 +62,25 @@ impl ReplicaLoad {
         self.refusals = self.refusals.saturating_add(1);
     }
 
-    /// Notes a request that it has failed, or a connection that its node has declined at once. Others are tried before it
-    /// for a moment only: trying again costs little, and a replica on trial must get work soon after its start.
+    /// Records a failed request, or a connection that the replica's node declined immediately. The replica is
+    /// deprioritized only briefly, because a retry is cheap and a replica on trial must get traffic soon after it
+    /// starts.
     pub fn failed(&mut self, now: MonotonicTime) {
         self.avoided_until = self.avoided_until.max(now.saturating_add(AVOIDED_FOR));
     }
 
-    /// Notes a connection that it has served, after which a refusal counts as the first again.
+    /// Records a successfully served connection, which resets the refusal backoff.
     pub const fn served(&mut self) {
         self.refusals = 0;
     }
 
-    /// Notes an HTTP request that it gets.
+    /// Records an HTTP request that is sent to the replica.
     pub fn asked(&mut self, now: MonotonicTime) {
         self.waiting += 1;
         self.asked_at.get_or_insert(now);
     }
 
-    /// Notes that a request no longer waits. Any answer proves that the replica does not hang.
+    /// Records that a request is no longer pending. Any response proves that the replica is not hung.
     pub fn request_ended(&mut self, now: MonotonicTime, is_answered: bool) {
         if is_answered {
             self.asked_at = None;
@@ -91,8 +93,8 @@ impl ReplicaLoad {
         self.waiting = self.waiting.saturating_sub(1);
     }
 
-    /// Whether requests wait for it, and it has answered none for [`SILENT_AFTER`]. A replica that was found stalled is
-    /// silent from its next request on, so it gets only one request until it answers.
+    /// Whether requests are pending and the replica has responded to none for [`SILENT_AFTER`]. A stalled replica
+    /// counts as silent as soon as it gets its next request, so it gets only one request until it responds.
     #[must_use]
     pub fn is_silent(&self, now: MonotonicTime) -> bool {
         self.waiting > 0 && self.asked_at.is_some_and(|at| now.duration_since(at) >= SILENT_AFTER)
@@ -112,22 +114,24 @@ impl ReplicaLoad {
 pub struct Replica {
     /// The node on which it runs.
     pub node: NodeId,
-    /// On another node, whether a relay carries a circuit there. On the consumer's own node, whether it may serve.
+    /// For a remote node, whether a relay carries a circuit to it. For the consumer's own node, whether the replica may
+    /// serve.
     pub is_reachable: bool,
-    /// What the consumer has seen of it.
+    /// The consumer's statistics for the replica.
     pub load: ReplicaLoad,
     /// Whether it has already failed the request that the connection is for.
     pub was_tried: bool,
     /// A random tie-breaker, so that consumers do not all begin with the same replica.
     pub chance: u64,
-    /// Whether one of the workload's replicas is on trial. Chance then decides among those that work, so that the trial
-    /// gets its share: on the consumer's own node it would get everything or nothing, and quick errors look like no load.
+    /// Whether one of the workload's replicas is on trial. If so, a working replica is chosen at random, so that the
+    /// trial gets its share of traffic. Otherwise, a local replica would take all traffic or none, and fast errors
+    /// would look like low load.
     pub has_trial: bool,
 }
 
-/// The order in which the consumer `me` tries the replicas: its own first, then those with the fewest of its connections. One
-/// without a circuit is still tried, since the circuit may be about to open. A replica that may hang comes last, also on
-/// the consumer's own node.
+/// The order in which the consumer `me` tries the replicas: its local replica first, followed by the replicas with the
+/// fewest of its connections. A replica without a circuit is still tried, because the circuit may be about to open. A
+/// replica that may be hung comes last, even if it is local.
 #[must_use]
 pub fn order(me: NodeId, now: MonotonicTime, mut replicas: Vec<Replica>) -> Vec<NodeId> {
     replicas.retain(|replica| replica.node != me || replica.is_reachable);
@@ -136,7 +140,7 @@ pub fn order(me: NodeId, now: MonotonicTime, mut replicas: Vec<Replica>) -> Vec<
 }
 
 impl Replica {
-    /// Its place in [`order`]: the lowest comes first.
+    /// The sort key for [`order`]. The lowest value comes first.
     #[must_use]
     pub fn rank(&self, me: NodeId, now: MonotonicTime) -> impl Ord + use<> {
         let Self { node, is_reachable, load, was_tried, chance, has_trial } = *self;
@@ -147,14 +151,14 @@ impl Replica {
     }
 }
 
-/// For each node, how many checks in a row have found it unreachable, or no longer among the replicas.
+/// For each node, the number of consecutive checks that found it unreachable or no longer among the replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Absences(BTreeMap<NodeId, u32>);
 
 impl Absences {
-    /// Counts one check, and returns the nodes whose connections end now. `used` has the other nodes that have
-    /// connections, each with whether it is reachable. `has_other` says whether any replica is reachable. If none is,
-    /// clients gain nothing by reconnecting.
+    /// Counts one check, and returns the nodes whose connections should be closed now. `used` maps each remote node
+    /// that has connections to whether it is reachable. `has_other` is whether any replica is reachable, because
+    /// clients otherwise gain nothing by reconnecting.
     pub fn look(&mut self, used: &BTreeMap<NodeId, bool>, replicas: &TargetsView, has_other: bool) -> Vec<NodeId> {
         let has_left = |node: &NodeId| !replicas.nodes.contains(node);
         let absent = used.iter().filter(|(node, is_reachable)| !**is_reachable || has_left(node));
@@ -239,7 +243,7 @@ mod tests {
         assert_eq!([(); 8].map(|()| refuse(&mut load, 1_000)), [1; 8], "these were under way together");
     }
 
-    // A client that gives up does not clear the suspicion, and an answer does.
+    // A client that aborts does not clear the suspicion, but a response does.
     #[test]
     fn a_hung_replica_gets_a_single_request_now_and_then() {
         let (mut load, mut asked) = (ReplicaLoad::default(), Vec::new());
@@ -261,7 +265,8 @@ mod tests {
     #[test]
     fn connections_end_where_their_replica_is_lost_or_has_drained() {
         let node = NodeId(2);
-        // Whether the node is reachable, is still a replica, and another is there; the look at which its connections end.
+        // Each case lists whether the node is reachable, whether it is still a replica, whether another replica exists,
+        // and the check at which its connections are closed.
         for (is_reachable, is_replica, has_other, expected) in [
             (true, true, true, None),
             (false, true, true, Some(8)),

@@ -1,13 +1,13 @@
-//! The HSTS policy of an address (RFC 6797).
+//! Parses and formats the HSTS policy of an HTTP address (RFC 6797).
 
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The default, and the least that the browsers' preload list accepts.
+/// The default max-age, which is also the minimum that the browsers' preload list accepts.
 const YEAR_SECONDS: u32 = 365 * 86_400;
 
-/// For how long, and for which names, browsers are to use nothing but TLS.
+/// How long, and for which names, browsers must use only TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hsts {
     seconds: u32,
@@ -16,7 +16,7 @@ pub struct Hsts {
 }
 
 impl Hsts {
-    /// Reads what follows `#hsts=`. The error completes a sentence about the address.
+    /// Parses the value after `#hsts=`. The error completes a sentence about the address.
     pub(super) fn parse(value: Option<&str>) -> Result<Self, &'static str> {
         let mut seconds = None;
         let mut subdomains = false;
@@ -44,7 +44,7 @@ impl Hsts {
     }
 }
 
-/// The option as an address has it.
+/// Formats the policy as an address option.
 impl fmt::Display for Hsts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let subdomains = if self.subdomains { ",subdomains" } else { "" };

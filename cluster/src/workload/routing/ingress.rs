@@ -1,4 +1,4 @@
-//! Where a node accepts the traffic of a workload: connections at a port, or HTTP requests by their address.
+//! Ingress addresses, at which a node accepts a workload's traffic: either a TCP port or a set of HTTP addresses.
 
 use core::{fmt, net::SocketAddr};
 
@@ -21,19 +21,19 @@ use crate::{
 pub enum Ingress {
     /// Connections at this address.
     Port(SocketAddr),
-    /// HTTP requests to these addresses, at the ports that the node's host has for HTTP.
+    /// HTTP requests for these addresses, on the host's configured HTTP ports.
     Http(Vec<HttpAddress>),
 }
 
-/// A prefix of URLs, such as `https://example.org/shop`.
+/// A URL prefix, such as `https://example.org/shop`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpAddress {
     /// Whether requests without TLS are redirected to HTTPS.
     pub is_secure: bool,
-    /// The host name in lower case; `None` matches every host. In `*.example.org` the star stands for exactly one label, as in a
-    /// certificate.
+    /// The lowercase host name, or `None` to match every host. In `*.example.org`, the wildcard matches exactly one
+    /// label, as in a certificate.
     pub host: Option<String>,
-    /// The beginning of the path, without a slash at its end.
+    /// The path prefix, without a trailing slash.
     pub path: String,
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
@@ -46,13 +46,13 @@ pub struct HttpAddress {
     pub backend: Backend,
 }
 
-/// Where the requests of an address are redirected to.
+/// The target of an address's redirect.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redirect {
     pub is_secure: bool,
     pub host: String,
-    /// It replaces the path of the address.
+    /// Replaces the address's path prefix.
     pub path: String,
 }
 
@@ -71,7 +71,7 @@ fn invalid(address: &str, why: &str, hint: &str) -> Refusal {
     Refusal::new(code::ADDRESS_INVALID, format!("the address is {shown:?}, {why}"), hint)
 }
 
-/// Refuses a redirect that leads to a redirect. Browsers would remember a loop even after it was corrected.
+/// Rejects a redirect that leads to another redirect. Browsers would cache a loop even after it was fixed.
 fn check_redirects(addresses: &[HttpAddress]) -> Result<(), Refusal> {
     for address in addresses {
         let Some(to) = &address.redirect else { continue };
@@ -87,15 +87,15 @@ fn check_redirects(addresses: &[HttpAddress]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The HTTP addresses of one consumer as the cluster stores them: one text, with spaces between the addresses.
+/// The stored form of one consumer's HTTP addresses: a single space-separated string.
 ///
-/// Only this type knows that form. The addresses may be invalid until [`Self::parse`] has accepted them.
+/// Only this type knows that format. The addresses may be invalid until [`Self::parse`] has accepted them.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpAddresses<'a>(&'a str);
 
 impl<'a> HttpAddresses<'a> {
-    /// Returns nothing if the text means a port.
+    /// Returns `None` if the text specifies a port.
     #[must_use]
     pub fn new(text: &'a str) -> Option<Self> {
         text.contains("://").then_some(Self(text))
@@ -106,18 +106,23 @@ impl<'a> HttpAddresses<'a> {
         self.0.split_whitespace()
     }
 
+    /// Parses and validates all addresses.
+    ///
     /// # Errors
-    /// `ADDRESS_INVALID` with what is wrong.
+    ///
+    /// `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse(self) -> Result<Vec<HttpAddress>, Refusal> {
         let addresses = self.parse_each()?;
         check_redirects(&addresses)?;
         Ok(addresses)
     }
 
-    /// The same for a part of a consumer's addresses, whose redirects may lead to the others.
+    /// Like [`Self::parse`], but for a subset of a consumer's addresses, whose redirects may point to the other
+    /// addresses.
     ///
     /// # Errors
-    /// `ADDRESS_INVALID` with what is wrong.
+    ///
+    /// `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse_each(self) -> Result<Vec<HttpAddress>, Refusal> {
         let mut addresses = Vec::new();
         for text in self.texts() {
@@ -137,7 +142,7 @@ impl<'a> HttpAddresses<'a> {
         self.0.contains('#')
     }
 
-    /// Whether any of them names a service or a port.
+    /// Whether any address specifies a service or a port.
     pub(crate) fn have_backends(self) -> bool {
         self.0.contains("#service=") || self.0.contains("#port=")
     }
@@ -157,7 +162,7 @@ impl fmt::Display for HttpAddresses<'_> {
     }
 }
 
-/// The port on which a consumer with this stored text listens; nothing if the text has HTTP addresses, or is invalid.
+/// The listen port in a consumer's stored text, or `None` if the text contains HTTP addresses or is invalid.
 pub(crate) fn listen_port(text: &str) -> Option<u16> {
     match HttpAddresses::new(text) {
         Some(_) => None,
@@ -165,7 +170,7 @@ pub(crate) fn listen_port(text: &str) -> Option<u16> {
     }
 }
 
-/// Refuses an HTTP address whose requests `node` sends elsewhere.
+/// Rejects an HTTP address that `node` already routes elsewhere.
 pub(crate) fn http_free<'a>(
     node: &str,
     addresses: &[HttpAddress],
@@ -185,16 +190,17 @@ pub(crate) fn http_free<'a>(
 }
 
 impl Ingress {
-    /// Whether a text means HTTP addresses and no port, valid or not.
+    /// Whether the text specifies HTTP addresses instead of a port, regardless of whether it is valid.
     #[must_use]
     pub fn is_http(text: &str) -> bool {
         HttpAddresses::new(text).is_some()
     }
 
-    /// Reads `ip:port`, or addresses such as `https://example.org/shop` with spaces between them.
+    /// Parses `ip:port`, or space-separated addresses such as `https://example.org/shop`.
     ///
     /// # Errors
-    /// `ADDRESS_INVALID` with what is wrong.
+    ///
+    /// `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         match HttpAddresses::new(text) {
             Some(addresses) => addresses.parse().map(Self::Http),
@@ -202,7 +208,7 @@ impl Ingress {
         }
     }
 
-    /// Its port, where it has one of its own.
+    /// The listen address, if the ingress has its own port.
     #[must_use]
     pub const fn port(&self) -> Option<SocketAddr> {
         match self {
@@ -211,7 +217,7 @@ impl Ingress {
         }
     }
 
-    /// Its HTTP addresses.
+    /// The HTTP addresses, if any.
     #[must_use]
     pub fn http(&self) -> &[HttpAddress] {
         match self {
@@ -229,7 +235,7 @@ impl fmt::Display for HttpAddress {
     }
 }
 
-/// The HTTP requests that a node passes on to one workload.
+/// The HTTP requests that a node forwards to one workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesView {
     /// The node's link with itself, on which the requests count as flows.
@@ -242,14 +248,14 @@ pub struct RoutesView {
 }
 
 impl RoutesView {
-    /// The routes of a consumer's ingress; nothing if that is a port.
+    /// The routes of a consumer's ingress, or `None` if the ingress is a port.
     pub(crate) fn of(own: LinkId, ingress: &str) -> Option<Self> {
         let addresses = HttpAddresses::new(ingress)?.parse().ok()?;
         Some(Self { own, addresses, protocol: ReplicaProtocol::Auto, request_buffer_bytes: None })
     }
 }
 
-/// The addresses as [`Ingress::parse`] reads them.
+/// Formats the addresses in the syntax that [`Ingress::parse`] accepts.
 impl fmt::Display for RoutesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
@@ -257,7 +263,7 @@ impl fmt::Display for RoutesView {
 }
 
 impl HttpAddress {
-    /// Reads a URL with its options. Each begins with `#`, which no request can have.
+    /// Parses a URL with its options. Each option starts with `#`, which cannot appear in a request.
     fn parse(text: &str) -> Result<Self, Refusal> {
         let hint = "Write for example https://example.org#hsts, https://example.org#hsts=86400,subdomains, \
                     https://api.example.org#service=api#port=8000 or \
@@ -387,8 +393,8 @@ impl HttpAddress {
         })
     }
 
-    /// Of the addresses that match a request, the one with the highest value gets it: an exact name before a wildcard
-    /// name before `*`, and then the deepest path.
+    /// The priority of this address when several match a request. The highest value wins: an exact name beats a
+    /// wildcard name, which beats `*`, and the deepest path breaks ties.
     #[must_use]
     pub fn precedence(&self) -> (bool, bool, usize, usize) {
         let (has_host, path_bytes) = self.specificity();
@@ -417,7 +423,7 @@ mod tests {
         Ingress::parse(text).unwrap().http().to_vec()
     }
 
-    // The address that describes a request best gets it.
+    // The most specific matching address gets the request.
     #[test]
     fn a_request_goes_where_its_address_says() {
         let addresses = http(

@@ -1,8 +1,9 @@
-//! The links of workloads. Each consumer of a workload has a link to every node that may run a replica, and uses the
-//! links to the nodes that run one now.
+//! Derives the links for workloads. Each consumer of a workload has a link to every node that may run a replica, and
+//! uses the links to the nodes that currently run one.
 //!
-//! Containers add two things, which are derived here and stored nowhere. Their hosts are consumers of every link and
-//! workload that the containers reach by name (AV-47), and have links to the nodes that may give them images.
+//! Containers add two more kinds of links, which are derived here and never stored. A container's host is a consumer of
+//! every link and workload that the container reaches by name (AV-47). The host also has links to the nodes that can
+//! provide its images.
 
 use core::net::Ipv4Addr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ pub(crate) mod rules;
 /// The nodes whose containers reach each name.
 pub(crate) type LinkedHosts<'a> = BTreeMap<&'a Name, BTreeSet<NodeId>>;
 
-/// The link to one node that may run a replica, may give its images, or gets copies of its data.
+/// The link to a node that may run a replica, can provide images, or receives copies of the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaLink<'a> {
     pub(crate) link: LinkId,
@@ -32,26 +33,28 @@ pub(crate) struct ReplicaLink<'a> {
     /// The nodes that connect over it.
     pub(crate) consumers: BTreeSet<NodeId>,
     pub(crate) target: NodeId,
-    /// Where the replica accepts connections on its own host. It is empty where the node itself answers.
+    /// The address at which the replica accepts connections on its own host. Empty if the node itself handles the
+    /// connections.
     pub(crate) address: String,
     pub(crate) made: WallTime,
     pub(crate) is_reserved: bool,
 }
 
-/// The address of a link inside containers, in 127.77.0.0/16. It depends on the name alone, so it is the same on every
-/// host. Running containers have it in their `/etc/hosts`, so no release may compute it differently.
+/// The address of a link inside containers, in 127.77.0.0/16. It depends only on the name, so it is the same on every
+/// host. Running containers have it in their `/etc/hosts`, so the computation must not change between releases.
 #[must_use]
 pub fn address(link: &Name) -> Ipv4Addr {
     address_of(link.as_str())
 }
 
-/// The same for a name that may be an alias. An alias that passes to another link keeps its address.
+/// Like [`address`], but for a name that may be an alias. An alias keeps its address when it is reassigned to another
+/// link.
 #[doc(hidden)]
 #[must_use]
 pub fn address_of(name: &str) -> Ipv4Addr {
     let bytes = name.bytes().map(|byte| byte.to_ascii_lowercase());
     let hash = bytes.fold(0_u32, |hash, byte| (hash * 40_503 + u32::from(byte)) % 64_499);
-    // Some programs refuse an address that ends in 0 or 255.
+    // Some programs reject an address that ends in 0 or 255.
     Ipv4Addr::new(127, 77, (hash / 254) as u8, (hash % 254) as u8 + 1)
 }
 
@@ -94,8 +97,8 @@ pub(crate) fn to_replicas<'a>(records: &'a WorkloadRecords, linked: &LinkedHosts
     links
 }
 
-/// The links over which the hosts of containers get images: to the nodes that have pinned the newest ones, and to the
-/// first hosts. Links between all hosts would cost a circuit for each pair.
+/// The links over which container hosts get images. They lead to the nodes that pinned the newest images, and to the
+/// first hosts. A full mesh would need a circuit for each pair of hosts.
 pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
     let mut links = Vec::new();
     for (workload, record) in records.workloads.iter().filter(|(_, record)| record.needs_preparation()) {
@@ -120,7 +123,7 @@ pub(crate) fn to_data(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
     links
 }
 
-/// A link whose ends are the nodes themselves, without consumers yet.
+/// Creates a link whose endpoints are the nodes themselves, with no consumers yet.
 fn for_transfers<'a>(link: LinkId, workload: &'a Name, record: &WorkloadRecord, target: NodeId) -> ReplicaLink<'a> {
     ReplicaLink {
         link,
@@ -130,7 +133,7 @@ fn for_transfers<'a>(link: LinkId, workload: &'a Name, record: &WorkloadRecord, 
         target,
         address: String::new(),
         made: record.made,
-        // A transfer is large and can wait, so it must not use up the share of databases.
+        // A transfer is large and not urgent, so it must not use the share that is reserved for databases.
         is_reserved: false,
     }
 }
@@ -140,8 +143,8 @@ fn first_sources(nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
     nodes.filter(|node| seen.insert(*node)).take(IMAGE_SOURCES_MAX).collect_set()
 }
 
-/// The links of this consumer with itself, each with the port at which it accepts connections for all others too. It
-/// has no port if it gets HTTP requests by [`routes`], or connections only from containers.
+/// This consumer's links to itself, each with the port at which it also accepts connections for all other links of the
+/// workload. There is no port if it receives HTTP requests through [`routes`], or connections only from containers.
 pub(crate) fn accepting(records: &WorkloadRecords, consumer: NodeId) -> Vec<(ReplicaLink<'_>, Option<&String>)> {
     let linked = linked_from(records, consumer);
     let own = records.workloads.iter().filter_map(|(workload, record)| {
@@ -154,7 +157,7 @@ pub(crate) fn accepting(records: &WorkloadRecords, consumer: NodeId) -> Vec<(Rep
     own.collect()
 }
 
-/// The HTTP requests that this consumer passes on, by workload.
+/// The HTTP routes of this consumer, by workload.
 pub(in crate::workload) fn routes(records: &WorkloadRecords, consumer: NodeId) -> BTreeMap<Name, RoutesView> {
     let routes = records.workloads.iter().filter_map(|(workload, record)| {
         let ingress = record.spec.consumers.get(&consumer)?;
@@ -181,7 +184,8 @@ fn link<'a>(workload: &'a Name, record: &'a WorkloadRecord, target: NodeId) -> O
 }
 
 impl ReplicaLink<'_> {
-    /// The link with these consumers, unless only its target is among them: within one host nothing needs a link.
+    /// Returns the link with these consumers, or `None` if its target is the only consumer, because local connections
+    /// need no link.
     fn used_by(self, consumers: &BTreeSet<NodeId>) -> Option<Self> {
         let consumers: BTreeSet<NodeId> = consumers.iter().copied().filter(|node| *node != self.target).collect_set();
         (!consumers.is_empty()).then_some(Self { consumers, ..self })

@@ -1,4 +1,5 @@
-//! When the ingress opens its ports, whether it counts as accepting requests, and when it looks for new certificates.
+//! The ingress's listener state machine. It opens the ports, reports whether the node accepts requests, and schedules
+//! certificate reloads.
 
 use core::{net::SocketAddr, time::Duration};
 
@@ -10,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::workload::secret::limits::KEY_RETRY_MAX;
 
-/// The pause before a port is tried again, and before the files are read again while they keep it closed.
+/// The delay before retrying a port, and before rereading certificate files that are keeping the port closed.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// How often the files are read otherwise. Certificates are renewed days before they end.
+/// The normal interval for rereading the certificate files. Certificates are renewed days before they expire.
 const READ_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A port for HTTP requests. A node has at most one with TLS and one without.
@@ -26,7 +27,7 @@ pub struct Port {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listeners {
     ports: Vec<(Port, PortState)>,
-    /// A mistake in the configuration that no port reports. With it the node never counts as accepting.
+    /// A configuration error that no port reports. While it is set, the node never counts as accepting requests.
     mistake: Option<String>,
     files: Files,
 }
@@ -38,13 +39,14 @@ enum PortState {
     Closed { reason: String },
 }
 
-/// The files with certificates.
+/// The state of reading the certificate files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Files {
     Read {
         at: MonotonicTime,
     },
-    /// Only one reading runs, so that none piles up behind a slow disk. If a reload overtakes it, another follows.
+    /// Only one read runs at a time, so that reads do not pile up behind a slow disk. If a reload happens during a
+    /// read, another read follows.
     Reading {
         is_outdated: bool,
     },
@@ -55,9 +57,10 @@ enum Files {
 pub struct Served {
     /// Whether a file keeps the TLS port closed.
     pub is_blocked: bool,
-    /// Whether the key to one of the cluster's certificates has yet to arrive.
+    /// Whether the key for one of the cluster's certificates has not arrived yet.
     pub lacks_key: bool,
-    /// When the next one expires. Clients get the next best from then on, and the node's report must say so.
+    /// The time until the next certificate expires. Clients then get the next best certificate, which the node's report
+    /// must reflect.
     pub expires_in: Option<Duration>,
 }
 
@@ -84,7 +87,7 @@ pub enum Effect {
         port: Port,
         after: Duration,
     },
-    /// Let the node's status say whether it accepts requests, or why not.
+    /// Update the node's status with whether it accepts requests, or why not.
     Report {
         accepts: Result<(), String>,
     },
@@ -95,7 +98,7 @@ pub enum Effect {
         reason: String,
     },
     ReadFiles,
-    /// Give clients the certificates of the last reading and of the present snapshot.
+    /// Serve the certificates from the last read and from the current snapshot.
     ServeCertificates,
     ReadAt {
         at: MonotonicTime,
@@ -134,13 +137,13 @@ impl Listeners {
         Self { ports, mistake, files: Files::Read { at: MonotonicTime::ZERO } }
     }
 
-    /// Returns whether the state is news.
+    /// Returns whether the state changed.
     fn set(&mut self, port: Port, state: PortState) -> bool {
         let known = self.ports.iter_mut().find(|(known, before)| *known == port && *before != state);
         known.map(|(_, before)| *before = state).is_some()
     }
 
-    /// The node accepts requests once all its ports are open. Without a port there is nothing to say.
+    /// The node accepts requests once all of its ports are open. If it has no ports, there is nothing to report.
     fn report(&self) -> Option<Effect> {
         let closed = self.ports.iter().find_map(|(_, state)| match state {
             PortState::Closed { reason } => Some(reason),

@@ -1,6 +1,6 @@
-//! Whether an HTTP address is online, by a request that takes the path of its visitors (AV-44).
+//! Checks whether an HTTP address is online, using a request that follows the same route as client requests (AV-44).
 //!
-//! An address is checked only while somebody asks for its state, or while it moves from a link to a workload.
+//! An address is checked only while its status is being queried, or while it is moving from a link to a workload.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,16 +10,17 @@ use postroad_core::time::MonotonicTime;
 use super::ingress::{HttpAddress, scheme};
 use crate::id::LinkId;
 
-/// The pause between two checks of an address, so that many askers cost its program no more than a single one.
+/// The minimum interval between checks of an address, so that many status queries load the program no more than one
+/// does.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
-/// A verdict that is older when the next check begins is not shown meanwhile.
+/// A result that is older than this when the next check starts is hidden until that check ends.
 const VERDICT_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// How long it takes at most to reach a service that runs (AV-43).
+/// The maximum time that it takes to reach a running service (AV-43).
 pub const REACHED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a check waits for the answer. Few visitors would wait for longer.
+/// How long a check waits for the response. Few clients would wait longer.
 pub const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
 /// After this long without a failed request, the service may have been back in between.
@@ -37,7 +38,7 @@ pub struct AddressCheck {
 }
 
 impl AddressCheck {
-    /// Somebody asks for the state. Returns whether a check is to begin.
+    /// Handles a status query. Returns whether a check should start.
     pub fn ask(&mut self, now: MonotonicTime) -> bool {
         let is_recent = self.last.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < CHECK_PAUSE);
         if self.running_since.is_some() || is_recent {
@@ -58,8 +59,9 @@ impl AddressCheck {
         self.last.as_ref().map(|(_, verdict)| verdict)
     }
 
-    /// For an address that a link has too: whether the workload gets a request. Returns `None` while the first check
-    /// may still end soon. Requests never return to the link, whose service lacks what the workload has stored since.
+    /// For an address that a link also has, returns whether a request goes to the workload. Returns `None` while the
+    /// first check may still finish soon. Requests never switch back to the link, because its service does not have the
+    /// data that the workload has stored since.
     pub fn decide_move(&mut self, now: MonotonicTime) -> Option<bool> {
         self.has_moved |= self.verdict().is_some_and(Result::is_ok);
         let is_young = self.running_since.is_some_and(|since| now.duration_since(since) < REACHED_WITHIN);
@@ -71,13 +73,13 @@ impl AddressCheck {
         self.has_moved
     }
 
-    /// No link has the address any more.
+    /// Resets the move once no link has the address anymore.
     pub const fn forget_move(&mut self) {
         self.has_moved = false;
     }
 }
 
-/// The request of a check.
+/// Builds the request for a check.
 #[must_use]
 pub fn request(address: &HttpAddress) -> String {
     let host = address.host.as_deref().unwrap_or("localhost").replace('*', "www");
@@ -89,10 +91,10 @@ pub fn request(address: &HttpAddress) -> String {
     )
 }
 
-/// The verdict on the beginning of an answer; nothing if that needs more of it.
+/// Evaluates the start of a response. Returns `None` if more bytes are needed.
 #[must_use]
 pub fn judge(mut answer: &[u8]) -> Option<Verdict> {
-    // A gRPC server knows no HTTP/1.1, and greets with its SETTINGS (RFC 9113, 3.4).
+    // A gRPC server does not speak HTTP/1.1, and opens with its SETTINGS frame (RFC 9113, 3.4).
     if let [0, _, _, 4, 0, 0, 0, 0, 0, ..] = answer {
         return Some(Ok(()));
     }
@@ -104,14 +106,14 @@ pub fn judge(mut answer: &[u8]) -> Option<Verdict> {
         answer = &answer[answer.windows(4).position(|bytes| bytes == b"\r\n\r\n")? + 4..];
         match status {
             100..200 => {}
-            // A program that does not know HEAD says 501.
+            // A program that does not support HEAD returns 501.
             200..=499 | 501 => return Some(Ok(())),
             _ => return Some(Err(format!("it answers with status {status}"))),
         }
     }
 }
 
-/// The services for which a request has waited in vain. Further visitors get the operator's page without that wait.
+/// The services for which a request has timed out. Later clients get the operator's page without the full wait.
 #[derive(Debug, Default)]
 pub struct Outages(BTreeMap<LinkId, MonotonicTime>);
 
@@ -139,7 +141,8 @@ mod tests {
     #[test]
     fn an_address_moves_once_it_is_online_and_never_back() {
         let mut check = AddressCheck::default();
-        // The second, the check that ends then, whether another begins, and whether the workload gets a request.
+        // Each case lists the second, the check that ends then, whether another check starts, and whether the workload
+        // gets a request.
         for (second, ended, begins, moved) in [
             (0, None, true, None),
             (1, None, false, None),

@@ -1,4 +1,4 @@
-//! How requests reach a workload's replicas, and when one that has failed is sent again (AV-42).
+//! The protocol for requests to a workload's replicas, and the retry policy for failed requests (AV-42).
 
 use core::time::Duration;
 
@@ -18,51 +18,51 @@ pub enum ReplicaProtocol {
     H2c,
 }
 
-/// The facts about a request that decide whether it is sent again.
+/// The state that determines whether a request is retried.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestAttempts {
-    /// When the time for tries began: at the request's arrival, or when a reused connection failed.
+    /// The start of the retry window: the request's arrival, or the failure of a reused connection.
     pub began: MonotonicTime,
-    /// How many replicas have failed it.
+    /// The number of replicas that have failed the request.
     pub tries: u32,
-    /// How many of those replicas have ended the connection without an answer.
+    /// How many of those replicas closed the connection without a response.
     pub unanswered: u32,
-    /// Whether the request may arrive twice without harm.
+    /// Whether the request is idempotent.
     pub is_repeatable: bool,
 }
 
-/// A request is not sent again once this many replicas have left it unanswered.
+/// A request is not retried once this many replicas have failed to respond to it.
 const UNANSWERED_MAX: u32 = 2;
 
-/// If a reused connection fails within this time, the request's time for tries begins again. The request may have spent
-/// that long on a lost host, and on a new connection it would have waited as long for a takeover.
+/// If a reused connection fails within this time, the request's retry window restarts. The request may have spent that
+/// time on a lost host, and on a new connection it would have waited just as long for a takeover.
 const LOSS_NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How the connection of a try has ended without an answer.
+/// How an attempt's connection ended without a response.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// The replica's node has refused the request.
+    /// The replica's node rejected the request.
     Refused,
     /// No byte of the request was sent.
     Unsent,
-    /// The replica may have got the request.
+    /// The replica may have received the request.
     Sent,
 }
 
-/// How a replica has failed a request.
+/// How a replica failed a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestFailure {
     /// No byte of the request was sent.
     Unsent,
-    /// The connection ended before an answer came.
+    /// The connection closed before a response arrived.
     Unanswered,
-    /// The replica says that it cannot answer now: 502, 503 or 504.
+    /// The replica reported that it is unavailable, with status 502, 503 or 504.
     Unavailable,
 }
 
 impl RequestFailure {
-    /// The failure that an answer's status stands for. Returns `None` unless another replica may answer better.
+    /// The failure that a response status represents. Returns `None` unless another replica might respond successfully.
     #[doc(hidden)]
     #[inline]
     #[must_use]
@@ -75,8 +75,8 @@ impl RequestFailure {
 }
 
 impl RequestAttempts {
-    /// Whether a request with this method may be repeated without harm. With `repeats_writes`, the operator has
-    /// declared that PUT and DELETE may.
+    /// Whether this method is safe to retry. With `repeats_writes`, the operator has declared PUT and DELETE to be
+    /// idempotent.
     #[must_use]
     pub fn is_repeatable(method: &str, repeats_writes: bool) -> bool {
         match method {
@@ -86,14 +86,14 @@ impl RequestAttempts {
         }
     }
 
-    /// Counts a try whose connection has ended without an answer. Returns `None` if the try does not count, in which
-    /// case the request is always sent again.
+    /// Counts an attempt whose connection ended without a response. Returns `None` if the attempt does not count, in
+    /// which case the request is always retried.
     #[doc(hidden)]
     pub fn count_miss(&mut self, now: MonotonicTime, miss: Miss, is_reused: bool) -> Option<RequestFailure> {
-        // This is a planted defect, which only a test switches on.
+        // This is an injected bug that only a test enables.
         let miss = if is_reused && crate::mutation::resends_after_reuse() { Miss::Unsent } else { miss };
-        // A try on a reused connection does not count if the replica has not got the request. The connection may only
-        // be outdated, and a new one shows which replica may get the request.
+        // An attempt on a reused connection does not count if the replica did not receive the request. The connection
+        // may just be stale, and a new connection shows which replica may receive the request.
         if is_reused && miss != Miss::Sent {
             self.tries -= 1;
             self.began = now;
@@ -104,7 +104,7 @@ impl RequestAttempts {
         }
         match miss {
             Miss::Unsent => Some(RequestFailure::Unsent),
-            // A refusal on a new connection counts as a reset, because a node never refuses the first request of a
+            // A rejection on a new connection counts as a reset, because a node never rejects the first request on a
             // connection that it has confirmed.
             Miss::Refused | Miss::Sent => {
                 self.unanswered += 1;
@@ -113,7 +113,7 @@ impl RequestAttempts {
         }
     }
 
-    /// Whether the request is sent again. `has_other` says whether there is a replica that has not failed it.
+    /// Whether to retry the request. `has_other` is whether some replica has not failed it yet.
     #[must_use]
     pub fn is_repeated(&self, now: MonotonicTime, failure: RequestFailure, has_other: bool) -> bool {
         if self.tries >= REQUEST_TRIES_MAX || now.duration_since(self.began) >= REQUEST_TRIES_FOR {
@@ -123,13 +123,13 @@ impl RequestAttempts {
             RequestFailure::Unsent => true,
             // A request that crashes the program must not crash every replica.
             RequestFailure::Unanswered => self.is_repeatable && self.unanswered < UNANSWERED_MAX,
-            // Only another replica is worth a try, because the same one would answer the same again.
+            // Only another replica is worth trying, because the same replica would return the same response.
             RequestFailure::Unavailable => self.is_repeatable && has_other,
         }
     }
 }
 
-/// The `Retry-After` of an answer that the ingress gives when no replica could answer.
+/// The `Retry-After` value that the ingress sends when no replica could respond.
 pub const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn only_what_has_not_passed_a_reused_connection_is_a_free_try() {
         use RequestFailure::{Unanswered, Unsent};
-        // The miss, whether its connection was reused, and the second; then the failure, the tries and their beginning.
+        // Each case lists the miss, whether its connection was reused, and the second. The expected values are the
+        // failure, the number of attempts, and the start of the retry window.
         for (miss, is_reused, second, expected) in [
             (Miss::Refused, true, 40, (None, 0, 40)),
             (Miss::Unsent, true, 1, (None, 0, 1)),
@@ -156,7 +157,7 @@ mod tests {
         }
     }
 
-    // What may have reached a replica is sent again only if that does no harm, and not for ever.
+    // A request that may have reached a replica is retried only if it is idempotent, and not indefinitely.
     #[test]
     fn a_request_is_repeated_where_that_is_safe() {
         use RequestFailure::{Unanswered, Unavailable, Unsent};

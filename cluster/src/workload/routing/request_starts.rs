@@ -1,10 +1,10 @@
-//! Finds where requests begin in the bytes that an ingress sends on a reused connection.
+//! Finds the request boundaries in the bytes that an ingress sends on a reused connection.
 //!
-//! The replica's node refuses a request at its first byte if the replica may not get it (AV-41). It reads only what an
-//! ingress writes: HTTP/1.1, or HTTP/2 with one request at a time. It changes no byte, so other
-//! bytes can only confuse the connection of whoever has sent them.
+//! The replica's node rejects a request at its first byte if the replica may not receive it (AV-41). The parser
+//! supports only what an ingress writes: HTTP/1.1, or HTTP/2 with one request at a time. It never modifies the bytes,
+//! so any other input can only confuse the sender's own connection.
 
-/// How many bytes of a line are kept. They hold the longest line that matters: `content-length: ` and 20 digits.
+/// The number of bytes retained from each line. This fits the longest relevant line, `content-length: ` and 20 digits.
 const LINE_BYTES: usize = 40;
 
 /// The first line of HTTP/2 in lower case, and how many bytes of its preface follow the empty line (RFC 9113, 3.4).
@@ -19,9 +19,9 @@ const HEADERS: u8 = 1;
 #[derive(Clone, Copy, Debug)]
 pub struct RequestStarts {
     place: Place,
-    /// How many bytes of a body or of a frame are still to come before `place`.
+    /// The number of body or frame bytes that remain before `place`.
     skipped: u64,
-    /// The beginning of the present line, or of the present frame's header.
+    /// The start of the current line, or of the current frame header.
     seen: [u8; LINE_BYTES],
     seen_bytes: usize,
     has_had_request: bool,
@@ -30,7 +30,7 @@ pub struct RequestStarts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     BetweenRequests,
-    /// In a head, with what its lines have said so far.
+    /// In a request head, with what its lines have indicated so far.
     Head(Next),
     /// In HTTP/2, with the highest stream so far.
     Frames(u32),
@@ -43,7 +43,7 @@ enum Place {
 enum Next {
     Body(u64),
     Frames,
-    /// Chunks or another protocol, after which an ingress sends no further request.
+    /// A chunked body or another protocol, after which an ingress sends no further requests.
     Unbounded,
 }
 
@@ -54,8 +54,8 @@ impl Default for RequestStarts {
 }
 
 impl RequestStarts {
-    /// Takes the next bytes, and returns whether a request begins in them. The first request does not count, since the
-    /// node has confirmed the connection for it.
+    /// Consumes the next bytes, and returns whether a request starts in them. The first request does not count, because
+    /// the node already confirmed the connection for it.
     pub fn advance(&mut self, mut bytes: &[u8]) -> bool {
         let mut has_begun = false;
         while !bytes.is_empty() {
@@ -69,13 +69,13 @@ impl RequestStarts {
         has_begun
     }
 
-    /// Whether the bytes so far end with a whole request, or with a whole frame.
+    /// Whether the bytes so far end with a complete request or frame.
     #[must_use]
     pub const fn is_between(&self) -> bool {
         matches!(self.place, Place::BetweenRequests | Place::Frames(_)) && self.skipped == 0 && self.seen_bytes == 0
     }
 
-    /// Returns how many bytes it has taken, and whether a request has begun.
+    /// Returns the number of bytes consumed, and whether a request started.
     fn step(&mut self, bytes: &[u8]) -> (usize, bool) {
         if self.skipped > 0 {
             let taken = self.skipped.min(bytes.len() as u64);
@@ -102,7 +102,7 @@ impl RequestStarts {
         }
     }
 
-    /// Keeps bytes until there are `limit`, and returns how many it has kept.
+    /// Buffers bytes up to a total of `limit`, and returns how many were added.
     fn keep(&mut self, bytes: &[u8], limit: usize) -> usize {
         let count = bytes.len().min(limit - self.seen_bytes);
         self.seen[self.seen_bytes..][..count].copy_from_slice(&bytes[..count]);
@@ -121,7 +121,7 @@ impl RequestStarts {
                 Place::BetweenRequests
             }
             (b"\r", Next::Frames) => {
-                // The preface was no request.
+                // The preface is not a request.
                 self.skipped = PREFACE_REST;
                 self.has_had_request = false;
                 Place::Frames(0)
@@ -138,7 +138,8 @@ impl RequestStarts {
         };
     }
 
-    /// Returns whether the frame opens a stream. Trailers are such a frame too, but of a stream that is open.
+    /// Returns whether the frame opens a stream. Trailers use the same frame type, but on a stream that is already
+    /// open.
     fn end_frame_header(&mut self, highest: u32) -> bool {
         let header = &self.seen;
         let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]);
@@ -154,7 +155,7 @@ impl RequestStarts {
 mod tests {
     use super::*;
 
-    /// The parts in which a request begins. The result is the same however the bytes are cut.
+    /// Returns the parts in which a request starts. The result does not depend on how the bytes are split.
     fn starts(parts: &[&[u8]]) -> Vec<usize> {
         let found = [1, 2, 7, 1_000].map(|size| {
             let mut scanner = RequestStarts::default();

@@ -1,4 +1,4 @@
-//! Which workload or link gets a request, and where a redirect sends it.
+//! Finds the workload or link that serves an HTTP request, and builds redirect targets.
 
 use std::collections::BTreeMap;
 

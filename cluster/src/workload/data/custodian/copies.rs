@@ -1,4 +1,4 @@
-//! Which copies a view allows: who may send, who may receive, and whether a copy under way may go on.
+//! Rules for which copies a view allows: who may send, who may receive, and whether a running copy may continue.
 
 use super::standing::ActiveTransfer;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     workload::data::{ChangeStep, DataRoot, DataView},
 };
 
-/// The nodes that get copies. A node with a former owner's files gets none until it has discarded them.
+/// The nodes that receive copies. A former owner receives none until it has discarded its files.
 pub(super) fn receivers(view: &DataView) -> impl Iterator<Item = NodeId> + '_ {
     let ownership = &view.ownership;
     let standbys = [ownership.standby, ownership.next_standby].into_iter().flatten();
@@ -17,12 +17,12 @@ pub(super) fn is_receiver(node: NodeId, view: &DataView) -> bool {
     receivers(view).any(|receiver| receiver == node)
 }
 
-/// Whether a move or a promotion is under way, and has come to this step.
+/// Whether a move or promotion is in progress and is at this step.
 pub(super) fn is_at_step(view: &DataView, step: ChangeStep) -> bool {
     view.ownership.change.is_some_and(|change| change.step == step)
 }
 
-/// Whether the view has a root that is not among `roots`. A copy that lacks a root cannot be promoted.
+/// Whether the view has a root that is not in `roots`. A copy that is missing a root cannot be promoted.
 pub(super) fn lacks_a_root(roots: &[DataRoot], view: &DataView) -> bool {
     view.roots.iter().any(|root| !roots.contains(root))
 }
@@ -31,12 +31,12 @@ pub(super) fn may_receive(me: NodeId, view: &DataView, from: NodeId) -> bool {
     may_send(from, view) && is_receiver(me, view) && !is_at_step(view, ChangeStep::Fencing)
 }
 
-/// Only the owner sends. After a restore nobody does, until the cluster is sure of the owner.
+/// Only the owner sends. After a restore, no node sends until the cluster has confirmed the owner.
 pub(super) fn may_send(node: NodeId, view: &DataView) -> bool {
     view.ownership.owner == node && !view.ownership.is_doubted
 }
 
-/// Whether a copy of `roots` that this host is sending still fits the view.
+/// Whether the view still allows the copy of `roots` that this host is sending.
 pub(super) fn may_go_on_sending(me: NodeId, view: &DataView, active: ActiveTransfer, roots: &[DataRoot]) -> bool {
     let ActiveTransfer { transfer, awaits_stop } = active;
     if !may_send(me, view) || transfer.term != view.ownership.term {
@@ -45,10 +45,11 @@ pub(super) fn may_go_on_sending(me: NodeId, view: &DataView, active: ActiveTrans
     let Some(change) = view.ownership.change else {
         return transfer.for_move.is_none() && is_receiver(transfer.to, view) && !lacks_a_root(roots, view);
     };
-    // During a move or a promotion, only the copy of that move goes on.
+    // During a move or promotion, only that move's own copy may continue.
     if transfer.for_move != Some(change.id) {
         return false;
     }
-    // If the replica stops for an earlier try, this one would have to copy everything while the workload is down.
+    // If the replica is stopping for an earlier attempt, this attempt would have to copy everything during the
+    // downtime.
     change.step == ChangeStep::Copying || awaits_stop
 }

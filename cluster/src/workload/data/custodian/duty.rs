@@ -1,19 +1,19 @@
-//! Which job makes a host's record fit the cluster's view. The first row that applies decides:
+//! Chooses the job that reconciles a host's record with the cluster's view. The first matching row applies:
 //!
-//! | the view says | the host has recorded | duty |
+//! | The view says | The host has recorded | Duty |
 //! |---|---|---|
-//! | the owner is in doubt | anything | nothing |
-//! | anything | a later term | blocked: `Superseded` |
-//! | it is the owner | the same | `ConfirmOwner`, if the term has grown or the roots are unchecked |
-//! | it is the owner, and has reported its record | something else | blocked: `Lost` |
-//! | it is the owner by a move or a promotion | something else | `TakeOver` |
-//! | it is the owner, and nobody has chosen it | another owner | blocked: `Superseded` |
-//! | it is the owner | something else | `CreateOwnerRecord` |
-//! | it is to discard its data | anything | `StepDown` if it was the owner, then `Discard` |
-//! | another node is the owner | that it is the owner | `StandBy` after its own move, or else `StepDown` |
-//! | it gets no copies | anything | nothing |
-//! | it gets copies | that it was replaced | blocked: `Occupied` |
-//! | it gets copies | anything | `StandBy`, if the term has grown or the roots are unchecked |
+//! | The owner is uncertain | Anything | Nothing |
+//! | Anything | A later term | Blocked: `Superseded` |
+//! | This host is the owner | The same | `ConfirmOwner`, if the term has increased or the roots are unchecked |
+//! | This host is the owner, and has reported its record | Something else | Blocked: `Lost` |
+//! | This host is the owner through a move or promotion | Something else | `TakeOver` |
+//! | This host is the owner, but no owner change selected it | Another owner | Blocked: `Superseded` |
+//! | This host is the owner | Something else | `CreateOwnerRecord` |
+//! | This host must discard its data | Anything | `StepDown` if it was the owner, then `Discard` |
+//! | Another node is the owner | That it is the owner | `StandBy` after its own move, otherwise `StepDown` |
+//! | This host receives no copies | Anything | Nothing |
+//! | This host receives copies | That it was replaced | Blocked: `Occupied` |
+//! | This host receives copies | Anything | `StandBy`, if the term has increased or the roots are unchecked |
 
 use super::{
     copies,
@@ -31,7 +31,7 @@ use crate::{
 pub(super) enum Duty {
     Nothing,
     Run(Job),
-    /// No job can make the record fit this view.
+    /// No job can reconcile the record with this view.
     Blocked {
         kind: TroubleKind,
         reason: String,
@@ -44,7 +44,7 @@ impl Duty {
     }
 }
 
-/// The facts on which the duty of a host depends, once it has read its record.
+/// The inputs that determine a host's duty, once it has read its record.
 pub(super) struct Situation<'a> {
     pub(super) me: NodeId,
     pub(super) view: &'a DataView,
@@ -99,8 +99,8 @@ impl Situation<'_> {
     }
 
     fn duty_of_recorded_owner(&self, record: &Recorded) -> Duty {
-        // While a promotion fences the standby, the new term is meant for that node. The owner records the term only
-        // if the promotion is given up.
+        // While a promotion is fencing the standby, the new term is meant for the standby. The owner records the term
+        // only if the promotion is aborted.
         let is_fencing = copies::is_at_step(self.view, ChangeStep::Fencing);
         let term = if is_fencing { record.term } else { self.view.ownership.term };
         if record.term < term || !self.standing.has_checked_roots(self.view) {
@@ -109,7 +109,7 @@ impl Situation<'_> {
         Duty::Nothing
     }
 
-    /// The view names this host as the owner, and the host's record does not say the same.
+    /// Handles a view that lists this host as the owner when the host's record disagrees.
     fn duty_of_unrecorded_owner(&self, record: Option<&Recorded>) -> Duty {
         let ownership = &self.view.ownership;
         let since = ownership.since;
@@ -120,8 +120,8 @@ impl Situation<'_> {
         if let Origin::Moved(copy) | Origin::Promoted(copy) | Origin::PromotedIncomplete(copy) = ownership.origin {
             return Duty::Run(Job::TakeOver { copy, since });
         }
-        // A cluster that was restored from before the first copy takes this host for the owner, though another node may
-        // have newer data. So such a host owns its files only if a change of owner has chosen it.
+        // A cluster that was restored to a point before the first copy considers this host the owner, although another
+        // node may have newer data. Such a host therefore becomes the owner only if an owner change selected it.
         let knows_another_owner = record.is_some_and(|record| !record.is_owner());
         let is_chosen = ownership.outcome.as_ref().is_some_and(|outcome| outcome.failure.is_none());
         if knows_another_owner && !is_chosen {
@@ -131,7 +131,7 @@ impl Situation<'_> {
     }
 
     fn duty_to_discard(&self) -> Duty {
-        // The order also covers what an earlier workload of this name has left, so any record counts.
+        // The order also covers data left by an earlier workload with this name, so any record counts.
         if let Some(record) = &self.standing.record
             && record.is_owner()
         {
@@ -141,8 +141,8 @@ impl Situation<'_> {
         if self.standing.is_discarded { Duty::Nothing } else { Duty::Run(Job::Discard) }
     }
 
-    /// A former owner becomes a standby only if its files are the last copy of the move. Otherwise they may hold writes
-    /// that no other host has, so it steps down and keeps them.
+    /// A former owner becomes a standby only if its files match the final copy of the move. Otherwise, they may contain
+    /// writes that no other host has, so the host steps down and keeps them.
     fn duty_of_former_owner(&self) -> Duty {
         let ownership = &self.view.ownership;
         let term = ownership.term;
@@ -155,12 +155,12 @@ impl Situation<'_> {
         Duty::Run(Job::StepDown { term })
     }
 
-    /// Whether the copier has found that this host did not send the move's last copy, or that its files have changed.
+    /// Whether the copier found that this host did not send the move's final copy, or that its files have changed.
     fn has_failed_to_stand_by(&self) -> bool {
         let Some(failed) = self.failed else { return false };
         match failed.job {
             Job::StandBy { .. } => matches!(failed.trouble.kind, TroubleKind::Occupied | TroubleKind::Lost),
-            // Only the latest failure is kept, and this one may have replaced that of `StandBy`.
+            // Only the latest failure is kept, and this failure may have replaced a `StandBy` failure.
             Job::StepDown { .. } => true,
             _ => false,
         }

@@ -1,4 +1,4 @@
-//! What happens to the custodian of a workload's data, and what it does.
+//! The events and effects of the custodian, the per-host replication agent for a workload's data.
 
 use postroad_core::{behavior::DeliveryClass, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
@@ -9,21 +9,21 @@ use crate::{
     workload::data::{DataTrouble, DataView, Generation, TroubleKind},
 };
 
-/// A call of the copier. `Send` and `Receive` are *copies*, and the others are *jobs on the record*.
+/// A copier operation. `Send` and `Receive` are *copies*, and all others are *record jobs*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
-    /// Read what the host has recorded beside the data.
+    /// Read the record that the host stores next to the data.
     ReadRecord,
-    /// Record that the host owns whatever its roots hold, since this term.
+    /// Record that the host owns the current contents of its roots, starting with this term.
     CreateOwnerRecord { since: u64 },
-    /// Check that a standby has this copy, and record that it owns the data since this term.
+    /// Check that the standby has this copy, and record that it owns the data starting with this term.
     TakeOver { copy: Generation, since: u64 },
-    /// Check that an owner's roots are the recorded ones, and record the term.
+    /// Check that the owner's roots match the record, and record the term.
     ConfirmOwner { term: u64 },
-    /// Record that the host is a standby that refuses lower terms, and check its copy. A former owner becomes a standby
-    /// only if `sent_for_move` is the last copy that it has sent.
+    /// Record that the host is a standby that rejects lower terms, and check its copy. A former owner becomes a standby
+    /// only if `sent_for_move` is the last copy that it sent.
     StandBy { term: u64, sent_for_move: Option<Generation> },
-    /// Record that an owner was replaced. Its files stay.
+    /// Record that the owner was replaced. Its files are kept.
     StepDown { term: u64 },
     /// Delete the files of a standby or of a replaced owner.
     Discard,
@@ -33,7 +33,7 @@ pub enum Job {
     Receive { from: NodeId },
 }
 
-/// How a job has ended. One that is done returns what the host has recorded afterwards.
+/// The result of a job. A successful job returns the host's updated record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Done { record: Option<Recorded> },
@@ -43,33 +43,33 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// The node has this view on its disk, or has none.
+    /// The view on the node's disk has changed. `None` means that there is no view.
     ViewChanged { view: Option<Box<DataView>> },
     /// The running job has ended.
     JobEnded { outcome: Outcome },
-    /// The copy of a move needs the replica to stop, because what is left to send no longer shrinks.
+    /// A move's copy needs the replica to stop, because the remaining data has stopped shrinking.
     AwaitsStop,
-    /// This node has opened a stream to send a copy, and waits for an answer.
+    /// This node has opened a stream to send a copy, and is waiting for a response.
     Offered { from: NodeId },
-    /// The gate has checked the roots before a start, and that has failed.
+    /// The gate's pre-start check of the roots has failed.
     CheckFailed { kind: TroubleKind, reason: String },
-    /// The time of [`Effect::WakeAt`] has come, or the actor has started.
+    /// The timer set by [`Effect::WakeAt`] has fired, or the actor has started.
     Timer,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Carry out a job on the roots of this view, and send [`Event::JobEnded`].
+    /// Run a job on the roots of this view, and send [`Event::JobEnded`].
     StartJob { job: Job, view: Option<Box<DataView>> },
-    /// Break the job off. It still sends [`Event::JobEnded`].
+    /// Cancel the job. It still sends [`Event::JobEnded`].
     CancelJob,
-    /// Let the copy of a move send the rest, once nothing runs on the data.
+    /// Let a move's copy send the remaining data, once nothing is running on the data.
     SendRest,
-    /// Tell the node that has offered a copy why this host does not accept it.
+    /// Tell the node that offered a copy why this host rejects it.
     RefuseOffer { trouble: DataTrouble },
-    /// Hand this standing to the gate and to the node's reports. If it is news, the leader gets a report at once.
+    /// Publish this standing to the gate and the node's reports. If `is_news` is set, report to the leader immediately.
     Publish { standing: Box<Standing>, is_news: bool },
-    /// Send [`Event::Timer`] at this time or never, in place of any earlier request.
+    /// Send [`Event::Timer`] at this time, or never if it is `None`. Replaces any earlier timer.
     WakeAt { at: Option<MonotonicTime> },
 }
 

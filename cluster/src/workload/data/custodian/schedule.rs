@@ -1,4 +1,4 @@
-//! Which copy an owner sends next, and when.
+//! Schedules the copies that an owner sends, including retries after failures.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -19,60 +19,62 @@ use crate::{
     workload::data::{ChangeStep, DataTrouble, DataView, OwnerChange, TroubleKind},
 };
 
-/// The first wait after a failure that may pass by itself.
+/// The initial backoff after a failure that may be transient.
 const RETRY_SOON: Duration = Duration::from_secs(2);
 
-/// The first wait after any other failure. It is long, because a try may read everything and pause the replica.
+/// The initial backoff after any other failure. It is long, because an attempt may read all data and pause the replica.
 const RETRY_LATER: Duration = Duration::from_secs(30);
 
-/// The longest wait after failures, unless copies are due more often.
+/// The maximum backoff, unless the copy interval is shorter.
 const RETRY_MAX: Duration = Duration::from_mins(5);
 
-/// How often the copy of a move is tried while the replica runs. A reload of the other node costs one try.
+/// The number of attempts for a move's copy while the replica is running. A reload of the other node uses up one
+/// attempt.
 const MOVE_TRIES: u32 = 3;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Schedule {
-    /// Whether the last copy in the host's record was taken into account. That keeps the interval across a restart.
+    /// Whether the last copy in the host's record has been taken into account, which preserves the interval across a
+    /// restart.
     has_used_record: bool,
     receivers: BTreeMap<NodeId, Receiver>,
     move_tries: Option<MoveTries>,
 }
 
-/// How the ordinary copies to one node have gone.
+/// The state of the regular copies to one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Receiver {
     last_copy: Option<KnownCopy>,
-    /// How many copies have failed in a row.
+    /// The number of consecutive failed copies.
     failures: u32,
     retry_at: MonotonicTime,
     trouble: Option<DataTrouble>,
 }
 
-/// How the tries of one move have gone.
+/// The state of the attempts for one move.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct MoveTries {
     id: Version,
     failures: u32,
     retry_at: MonotonicTime,
-    /// Why this host has given the move up.
+    /// Why this host aborted the move.
     trouble: Option<DataTrouble>,
 }
 
 impl Schedule {
-    /// Forgets the nodes and the move that a changed view no longer has, and ends the waits after failed copies.
+    /// Drops the nodes and the move that are no longer in the view, and resets the backoff of failed copies.
     pub(super) fn adapt_to_view(&mut self, view: &DataView, has_new_root: bool) {
         self.receivers.retain(|node, _| copies::is_receiver(*node, view));
         for receiver in self.receivers.values_mut() {
             receiver.retry_at = MonotonicTime::ZERO;
-            // The last copy lacks the new root, so the next one is due at once.
+            // The last copy is missing the new root, so the next copy is due immediately.
             if has_new_root {
                 receiver.last_copy = None;
             }
         }
-        // The copy in the host's record also lacks a new root, so it must not count later.
+        // The copy in the host's record is also missing the new root, so it must not be used later.
         if has_new_root {
             self.has_used_record = true;
         }
@@ -82,7 +84,7 @@ impl Schedule {
         }
     }
 
-    /// Returns when the next copy is due, and that copy. `recorded` is the last copy in the host's record.
+    /// Returns the next copy and the time when it is due. `recorded` is the last copy in the host's record.
     pub(super) fn choose_next(
         &mut self,
         turn: Turn,
@@ -99,23 +101,24 @@ impl Schedule {
         candidates.min_by_key(|(due_at, _)| *due_at)
     }
 
-    /// Counts the last copy in the host's record as the standby's last one, unless it cannot have gone there.
+    /// Treats the last copy in the host's record as the standby's latest copy, unless the standby cannot have received
+    /// it.
     ///
-    /// The record does not name the receiver. If the copy went to the next standby, that node gets another one at once,
-    /// and the standby, which is about to be replaced, gets its own less than one interval late.
+    /// The record does not identify the receiver. If the copy actually went to the next standby, that node immediately
+    /// gets another copy. The outgoing standby then gets its copy late, but by less than one interval.
     fn use_record(&mut self, view: &DataView, recorded: Option<&KnownCopy>) {
         self.has_used_record = true;
         let Some(standby) = view.ownership.standby else { return };
-        // A copy from before this owner's first term was taken over by this host, and not sent by it.
+        // A copy from before this owner's first term was received by this host, not sent by it.
         let is_own = |copy: &KnownCopy| copy.report.generation.term >= view.ownership.since;
-        // A standby that was named after the copy may have none. The two times come from different clocks, whose error
-        // costs at most one early or late copy.
+        // A standby that was assigned after the copy may not have a copy. The two times come from different clocks, but
+        // skew causes at most one early or late copy.
         let is_since_standby = |copy: &KnownCopy| copy.taken >= view.ownership.standby_since;
         let sent = recorded.filter(|copy| is_own(copy) && is_since_standby(copy));
         self.receivers.entry(standby).or_default().last_copy = sent.copied();
     }
 
-    /// While the owner changes, the only copy is that of a move, and it starts only while the replica runs.
+    /// During an owner change, only a move's copy is sent, and it can start only while the replica is running.
     fn choose_during_change(
         &mut self,
         view: &DataView,
@@ -144,7 +147,7 @@ impl Schedule {
         }
     }
 
-    /// Returns when the next copy to this node is due, and that copy.
+    /// Returns the next copy to this node and the time when it is due.
     fn next_ordinary_copy(&self, turn: Turn, view: &DataView, to: NodeId) -> (MonotonicTime, Transfer) {
         let mut due_at = MonotonicTime::ZERO;
         let mut is_thorough = false;
@@ -152,7 +155,7 @@ impl Schedule {
             due_at = receiver.retry_at;
             if let Some(last_copy) = &receiver.last_copy {
                 due_at = due_at.max(last_copy.reaches_age(view.copy_every));
-                // The first copy of each day is thorough. That needs no stored time of the last thorough one.
+                // The first copy of each day is thorough, which avoids storing the time of the last thorough copy.
                 is_thorough = day_number(view.added, last_copy.taken) != day_number(view.added, turn.wall);
             }
         }
@@ -191,7 +194,7 @@ impl Receiver {
         let wait = backoff(&turn, self.failures, first_wait, longest_wait);
         self.retry_at = turn.now.saturating_add(wait);
 
-        // One such failure is normal while a replica starts or the other node reloads, so it is not reported.
+        // A single transient failure is normal while a replica starts or the other node reloads, so it is not reported.
         let is_normal = may_pass && self.failures == 1;
         self.trouble = if is_normal { None } else { Some(trouble) };
     }
@@ -210,7 +213,7 @@ impl MoveTries {
     }
 }
 
-/// The number of the day at `time`. Each workload's days begin at another hour, which spreads the thorough copies.
+/// The day number at `time`. Each workload's day starts at a different time, which spreads out the thorough copies.
 const fn day_number(added: Version, time: WallTime) -> u64 {
     let offset_ms = added.0.wrapping_mul(0x9E37_79B9) % DAY_MS;
     time.0.saturating_add(offset_ms) / DAY_MS

@@ -1,4 +1,4 @@
-//! What a host knows of its data, and what follows from that: whether anything may start on it, and what it reports.
+//! The status of a host's data, which determines whether anything may start on the data and what the host reports.
 
 use core::time::Duration;
 
@@ -15,44 +15,44 @@ use crate::{
     },
 };
 
-/// Why nothing starts on a host that has no view of the data, and whose record says that it is not the owner.
+/// The reason that nothing starts on a host that has no view of the data and is not the owner according to its record.
 const NOT_THE_OWNER: &str =
     "this host has a standby's copy or a former owner's data, and the cluster knows of no other owner";
 
-/// What the custodian tells the rest of its node.
+/// The status that the custodian publishes to the rest of its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// Whether the custodian has read the record at least once. Until then, `record` says nothing.
+    /// Whether the custodian has read the record at least once. Until then, `record` is meaningless.
     pub has_read_record: bool,
     pub record: Option<Recorded>,
-    /// The roots that a job has found to fit the record, unless they have to be checked again.
+    /// The roots that a job has verified against the record, or `None` if they must be checked again.
     pub checked_roots: Option<Vec<DataRoot>>,
     pub sending: Option<ActiveTransfer>,
     pub trouble: Option<DataTrouble>,
-    /// Whether the host is to discard its data, and has done so.
+    /// Whether the host was told to discard its data and has done so.
     pub is_discarded: bool,
 }
 
-/// What a host has stored beside the data.
+/// The record that a host stores next to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recorded {
-    /// The entry that added the workload, which may be an earlier one of the same name.
+    /// The log entry that added the workload, which may be an earlier workload with the same name.
     pub added: Version,
     pub term: u64,
     pub role: DataRole,
-    /// The copy that a standby has, or the last one that an owner has sent or taken over.
+    /// A standby's copy, or the last copy that an owner sent or took over.
     pub copy: Option<KnownCopy>,
 }
 
-/// A finished copy, with what is needed to tell its age.
+/// A completed copy, with the timestamps needed to compute its age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownCopy {
     /// Its `age_seconds` is not filled in.
     pub report: CopyReport,
-    /// The moment at which the owner's files were as the copy has them.
+    /// The point in time at which the copy matched the owner's files.
     pub taken: WallTime,
-    /// When the custodian first saw the copy. The age counts from here, so a wall clock that is set back cannot make
-    /// the copy look newer.
+    /// When the custodian first saw the copy. The age is measured from this time, so that setting the wall clock back
+    /// cannot make the copy look newer.
     pub first_seen: MonotonicTime,
     pub age_when_first_seen: Duration,
 }
@@ -62,25 +62,25 @@ pub struct KnownCopy {
 pub struct Transfer {
     pub to: NodeId,
     pub term: u64,
-    /// The move that this copy belongs to. An ordinary copy has none.
+    /// The move that this copy belongs to, or `None` for a regular copy.
     pub for_move: Option<Version>,
     /// Whether both hosts hash everything.
     pub is_thorough: bool,
 }
 
-/// A copy that an owner is sending at present.
+/// A copy that an owner is currently sending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveTransfer {
     pub transfer: Transfer,
-    /// Whether it is the copy of a move, and has asked for the replica's stop.
+    /// Whether the copy belongs to a move and has requested that the replica stop.
     pub awaits_stop: bool,
 }
 
 impl Standing {
-    /// Why nothing may start on this host's data at present.
+    /// Returns the reason, if any, that nothing may currently start on this host's data.
     ///
-    /// `view` is the newest one, which need not be on the disk. `passes_check` says whether the roots have passed the
-    /// gate's own check, which may be later than the custodian's.
+    /// `view` is the latest view, which may not be on disk yet. `passes_check` is the result of the gate's own check of
+    /// the roots, which may be more recent than the custodian's check.
     #[must_use]
     pub fn obstacle(
         &self,
@@ -118,7 +118,7 @@ impl Standing {
         None
     }
 
-    /// What the host reports, without the progress of a copy. It reports nothing where that could mislead the leader.
+    /// Returns the host's report, without copy progress. Returns `None` if a report could mislead the leader.
     #[must_use]
     pub fn report(
         &self,
@@ -152,15 +152,15 @@ impl Standing {
         };
         let ownership = &view.ownership;
 
-        // People must hear of a record that cannot be read. But a leader that doubts the owner after a restore would
-        // conclude from such a report that the host has no record.
+        // Operators need to know about an unreadable record. After a restore, however, a leader that is unsure of the
+        // owner would take such a report to mean that the host has no record.
         let tells_why_unread = self.trouble.is_some() && !ownership.is_doubted;
         if !self.has_read_record && !tells_why_unread {
             return None;
         }
 
-        // A promotion uses the copy that the standby reports with the new term. So the standby holds that term back
-        // until it has checked the copy.
+        // A promotion uses the copy that the standby reports together with the new term. The standby therefore
+        // withholds that term until it has checked the copy.
         let is_fenced = ownership.change.is_some_and(|change| change.to == me && change.step == ChangeStep::Fencing);
         if is_fenced && report.role == Some(DataRole::Standby) && !self.has_checked_roots(view) {
             report.term = report.term.min(ownership.term.saturating_sub(1));
@@ -168,7 +168,7 @@ impl Standing {
         Some(report)
     }
 
-    /// The record, unless an earlier workload of the same name has left it.
+    /// The record, unless it was left by an earlier workload with the same name.
     pub(super) fn record_for(&self, added: Version) -> Option<&Recorded> {
         self.record.as_ref().filter(|record| record.added == added)
     }
@@ -181,7 +181,7 @@ impl Standing {
         self.checked_roots.as_ref() == Some(&view.roots)
     }
 
-    /// Keeps the record that a job has returned, and notes when its copy was first seen.
+    /// Stores the record that a job returned, and notes when its copy was first seen.
     pub(super) fn replace_record(&mut self, turn: Turn, mut record: Option<Recorded>) {
         let known_copy = self.record.and_then(|known| known.copy);
         if let Some(Recorded { copy: Some(copy), .. }) = &mut record {
@@ -199,7 +199,7 @@ impl Standing {
         self.record = record;
     }
 
-    /// Whether the leader may be waiting for what has changed. It never waits for the start of an ordinary copy.
+    /// Whether the leader may be waiting for this change. It never waits for the start of a regular copy.
     pub(super) fn is_news_after(&self, before: &Self) -> bool {
         self.without_ordinary_copy() != before.without_ordinary_copy()
     }
@@ -221,13 +221,13 @@ impl Recorded {
 }
 
 impl KnownCopy {
-    /// The time at which the copy has this age.
+    /// The time at which the copy reaches this age.
     pub(super) const fn reaches_age(&self, age: Duration) -> MonotonicTime {
         self.first_seen.saturating_add(age.saturating_sub(self.age_when_first_seen))
     }
 
     fn report_at(&self, now: MonotonicTime, wall: WallTime) -> CopyReport {
-        // The greater age counts, because the monotonic clock may stand still while a host sleeps.
+        // Use the greater age, because the monotonic clock may stop while a host is suspended.
         let monotonic_age = self.age_when_first_seen + now.duration_since(self.first_seen);
         let wall_age = wall.since(self.taken);
         let age_seconds = monotonic_age.max(wall_age).as_millis().div_ceil(1_000) as u64;

@@ -1,4 +1,4 @@
-//! The states of a custodian and the transitions between them. The parent module has the table.
+//! The custodian's state machine. See the parent module for the transition table.
 
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
@@ -10,32 +10,32 @@ use crate::workload::data::{DataRoot, DataTrouble};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum State {
-    /// No job runs, and the record on the disk may differ from the known one. The next job reads it.
+    /// No job is running, and the record on disk may differ from the cached record. The next job reads it.
     Unread,
-    /// No job runs, and the record is known.
+    /// No job is running, and the cached record is current.
     Idle,
     Running(RunningJob),
-    /// The copy of a move has sent what it can while the replica runs. It waits for the leader to stop the replica.
+    /// A move's copy has sent what it can while the replica runs, and is waiting for the leader to stop the replica.
     AwaitingStop(RunningJob),
-    /// The copy of a move sends the rest, as soon as nothing runs on the data.
+    /// A move's copy sends the remaining data as soon as nothing is running on the data.
     SendingRest(RunningJob),
-    /// A copy was told to break off, and has not ended yet.
+    /// A copy has been canceled, but has not ended yet.
     Cancelling(RunningJob),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunningJob {
     pub job: Job,
-    /// The roots that the view had when the job started. The job works on these.
+    /// The roots that the job operates on, taken from the view when the job started.
     pub roots: Vec<DataRoot>,
 }
 
-/// A job on the record that has failed. The schedule keeps the failures of copies.
+/// A failed record job. Failed copies are tracked by the schedule instead.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct FailedJob {
     pub(super) job: Job,
     pub(super) trouble: DataTrouble,
-    /// How often it has failed in a row.
+    /// The number of consecutive failures.
     pub(super) count: u32,
     pub(super) retry_at: MonotonicTime,
 }
@@ -45,7 +45,7 @@ impl State {
         *self = Self::Running(running);
     }
 
-    /// A job that is being cancelled may still ask for the stop, which changes nothing.
+    /// A job that is being canceled may still request the stop, which is ignored.
     pub(super) fn await_stop(&mut self) {
         if let Self::Running(running) = self {
             *self = Self::AwaitingStop(running.clone());
@@ -69,7 +69,7 @@ impl State {
         *self = Self::Idle;
     }
 
-    /// A job that did not finish may have changed the record all the same.
+    /// An unfinished job may still have changed the record.
     pub(super) fn abandon(&mut self) {
         *self = Self::Unread;
     }
@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// Whether the record was read since the last job that did not finish.
+    /// Whether the record has been read since the last unfinished job.
     pub(crate) fn knows_record(&self) -> bool {
         match self.running_job() {
             Some(running) => running.job != Job::ReadRecord,
@@ -96,7 +96,7 @@ impl State {
         matches!(self, Self::AwaitingStop(_) | Self::SendingRest(_))
     }
 
-    /// The copy that this host is sending, unless it is being cancelled.
+    /// The copy that this host is sending, unless it is being canceled.
     pub(super) fn active_transfer(&self) -> Option<ActiveTransfer> {
         if matches!(self, Self::Cancelling(_)) {
             return None;

@@ -1,4 +1,4 @@
-//! What happens to the checker of a replica, and what it does.
+//! The events and effects of a replica's health checker.
 
 use core::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// A replica that runs and has not been told to stop.
+/// A running replica that has not been told to stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "each of these facts is independent of the others")]
 pub struct Watched {
@@ -26,43 +26,43 @@ pub struct Watched {
     pub check: Option<CheckPlan>,
     /// How long it must be healthy to prove its revision, while that is on trial.
     pub prove_after: Option<Duration>,
-    /// Whether it was running before the node's process started.
+    /// Whether the replica was already running when the node's process started.
     pub is_found: bool,
     /// Whether it is a strict replica.
     pub has_lease: bool,
     /// Whether it is a strict replica that another node could take over.
     pub may_move: bool,
-    /// Whether it is a strict replica that a newer version is to replace.
+    /// Whether it is a strict replica that must be replaced by a newer version.
     pub is_outdated: bool,
-    /// The latest order to reload.
+    /// The latest reload order.
     pub reload: Version,
-    /// The latest such order that it has received, or that came before its start.
+    /// The latest reload order that the replica has received or that predates its start.
     pub reloaded: Version,
-    /// Grows when the checks of a project are to begin again, although its replica goes on.
+    /// Incremented to restart a project's checks while its replica keeps running.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub run: u32,
-    /// Whether it is an original as it was adopted.
+    /// Whether the replica is an adopted original that has not been changed.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub is_adopted: bool,
 }
 
-/// What is done about a replica that has failed its checks.
+/// The action to take when a replica fails its checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Remedy {
-    /// It keeps running, and may still become healthy.
+    /// Keep the replica running, because it may still become healthy.
     Wait,
-    /// It is stopped, and the node starts another.
+    /// Stop the replica, and start another on the same node.
     Restart,
-    /// It is stopped, and the node gives way to another node.
+    /// Stop the replica, and let another node try.
     Move,
 }
 
-/// What happens.
+/// An input to the checker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
-    /// This is the present replica, if there is one.
+    /// The current replica has changed. `None` means that there is no replica.
     Changed { replica: Option<Box<Watched>> },
     /// A check has ended.
     Checked {
@@ -70,27 +70,27 @@ pub enum Event {
         /// Why it failed, if it did.
         failure: Option<String>,
     },
-    /// A timer has run out.
+    /// A timer has fired.
     Timer { number: u64 },
-    /// A check has ended without a result, because the container engine is away or does not answer.
+    /// A check ended without a result, because the container engine is down or unresponsive.
     Unanswered {
         epoch: Epoch,
         reason: String,
         /// Whether the engine has started the replica, as far as the node knows.
         is_started: bool,
     },
-    /// A check has not passed, and the project's own order and health settings allow more time.
+    /// A check did not pass, but the project's own startup order and health settings allow more time.
     Waiting { epoch: Epoch, reason: String },
 }
 
-/// What the actor is to do.
+/// An action for the actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// Check the replica, and send [`Event::Checked`].
     Check { epoch: Epoch, probe: Probe, timeout: Duration },
-    /// Let the replica get new work, or not.
+    /// Enable or disable new traffic to the replica.
     Tell { epoch: Epoch, serves: bool },
-    /// Record a failure together with the replica's output, report it, and carry out the remedy.
+    /// Record a failure together with the replica's output, report it, and apply the remedy.
     Fail { epoch: Epoch, reason: String, remedy: Remedy },
     /// Stop an outdated replica.
     Stop { epoch: Epoch },
@@ -105,7 +105,8 @@ pub enum Effect {
     },
     /// Send [`Event::Timer`] later.
     TimerAfter { number: u64, after: Duration },
-    /// Stop a strict replica that the engine has not started, so that another node tries. That is no failure.
+    /// Stop a strict replica that the engine has not started, so that another node can try. This does not count as a
+    /// failure.
     GiveWay { epoch: Epoch, reason: String },
 }
 

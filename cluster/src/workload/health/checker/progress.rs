@@ -1,5 +1,7 @@
-//! How a node's next worker goes on with the checks of a replica, so that a reload neither gives work to a replica
-//! that is not ready nor begins its start period or its trial again.
+//! Passes a replica's health check state to the node's next worker.
+//!
+//! Without this state, a reload could send traffic to a replica that is not ready, or restart its start period or its
+//! trial.
 
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
@@ -7,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Checker, Earlier, Stage, Watch, Watched};
 use crate::workload::lease::Epoch;
 
-/// What the checks of a replica have found so far. Its times are valid until the host reboots, which also ends the
-/// replica.
+/// The results of a replica's checks so far. The times are valid until the host reboots, which also ends the replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub epoch: Epoch,
@@ -20,14 +21,14 @@ pub struct Progress {
 }
 
 impl Checker {
-    /// Returns `None` if the checker watches no replica.
+    /// Returns `None` if the checker is not watching a replica.
     #[must_use]
     pub fn progress(&self) -> Option<Progress> {
         let Watch { replica, stage, since, streak, failed_check, .. } = self.watch.clone()?;
         Some(Progress { epoch: replica.epoch, stage, since, streak, failed_check, earlier: self.earlier })
     }
 
-    /// A checker that continues from `progress`. Its next check is due at the timer with the number 0.
+    /// Creates a checker that resumes from `progress`. Its next check runs when timer 0 fires.
     #[must_use]
     pub fn resume(replica: Watched, progress: Progress) -> Self {
         let Progress { stage, since, streak, failed_check, earlier, .. } = progress;

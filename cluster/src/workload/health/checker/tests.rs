@@ -1,4 +1,4 @@
-//! The checker against programs whose health is a function of time.
+//! Tests of the checker, using programs whose health is a function of time.
 
 use super::*;
 use crate::workload::health::check_plan::{CheckPlan, CheckSpec};
@@ -15,7 +15,7 @@ struct Bench {
     failures: Vec<(u64, Remedy)>,
     /// Stops and reloads.
     others: Vec<(u64, Effect)>,
-    /// While the engine answers no check: whether it has started the replica.
+    /// Set while the engine is unresponsive. The value is whether the engine has started the replica.
     silence: Option<bool>,
 }
 
@@ -44,7 +44,7 @@ impl Bench {
         }
     }
 
-    /// Watches a replica until a time.
+    /// Watches a replica until the given time.
     fn run(&mut self, replica: &Watched, until: u64, is_well: impl Fn(u64) -> bool) -> &mut Self {
         self.on(Event::Changed { replica: Some(Box::new(replica.clone())) }, &is_well);
         while let Some((at, number)) = self.due.take_if(|(at, _)| *at <= until) {
@@ -72,7 +72,7 @@ fn on_trial(replica: Watched) -> Watched {
     Watched { prove_after: Some(Duration::from_mins(1)), ..replica }
 }
 
-// AV-31 takes three tests: the times and counts (here); what fails a check; the routing.
+// AV-31 is covered by three tests: timing and counts (this test), what fails a check, and routing.
 #[test]
 fn av31_two_failed_checks_take_a_replica_out_and_two_passed_ones_bring_the_next_back() {
     let mut bench = Bench::default();

@@ -1,4 +1,4 @@
-//! How a candidate gets the lease: it polls the voters, writes a new epoch to disk, and asks the voters for that epoch.
+//! Lease elections: a candidate polls the voters, writes a new epoch to disk, and requests votes for that epoch.
 
 use core::time::Duration;
 
@@ -7,20 +7,19 @@ use postroad_core::{behavior::Turn, time::MonotonicTime};
 use super::{Claimant, Effect, LOOK_INTERVAL, Phase, RANK_DELAY};
 use crate::workload::{lease::Epoch, limits::FAILED_FOR};
 
-/// How long a candidate waits for a majority. After that, the voters are split between candidates, or unreachable.
+/// How long a candidate waits for a majority. A timeout means that the vote is split or the voters are unreachable.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The wait after a failed election, and the range of the jitter that is added so that two candidates do not collide
-/// again.
+/// The delay after a failed election, and the range of the jitter that keeps two candidates from colliding again.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 const RETRY_SPREAD_MS: u64 = 300;
 
-/// How much later a node asks for the lease for each of its replicas that never became healthy. This is longer than the
-/// delays by rank and the polls of all candidates, so a node that has not tried yet comes first.
+/// The extra delay before a node requests the lease, for each of its replicas that never became healthy. It exceeds the
+/// rank delays and polls of all candidates, so a node that has not tried yet goes first.
 const GAVE_WAY_DELAY: Duration = Duration::from_secs(3);
 
 impl Claimant {
-    /// Claims the lease if this node may ask for it by now, and otherwise polls the voters again.
+    /// Claims the lease if this node may request it now, and otherwise polls the voters again.
     pub(super) fn claim_or_poll(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         self.gave_way.retain(|at| now.duration_since(*at) < FAILED_FOR);
         let may_ask_at = self.may_ask_at(now);
@@ -39,10 +38,11 @@ impl Claimant {
         self.wake_after(after, effects);
     }
 
-    /// When this node may ask for the lease. Returns `None` if it may not start a replica, or if too few voters have
-    /// answered its polls.
+    /// Returns when this node may request the lease, or `None` if it may not start a replica or too few voters have
+    /// responded to its polls.
     ///
-    /// A node asks only once a majority is free. If it asked earlier, it would keep taking votes from a healthy holder.
+    /// A node requests the lease only once a majority is free. Otherwise, it would keep taking votes away from a
+    /// healthy holder.
     fn may_ask_at(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         if !self.may_start() {
             return None;
@@ -56,8 +56,8 @@ impl Claimant {
         self.policy.admits(self.me) && !self.is_unprepared
     }
 
-    /// Chooses a new epoch, and has it written to disk before the voters are asked. Without that, a restarted node
-    /// could ask for the same epoch twice, and win it after it was given back.
+    /// Chooses a new epoch, and persists it before contacting the voters. Otherwise, a restarted node could request the
+    /// same epoch twice, and win it after it had been released.
     pub(super) fn claim_next_epoch(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let highest_shown = self.promises.highest(&self.policy, now);
         let lowest_of_voters = Epoch::of_voters(self.policy.voters_version);
@@ -83,7 +83,7 @@ impl Claimant {
         self.wake_after(ASK_TIMEOUT, effects);
     }
 
-    /// A candidate without a majority gives its votes back, and tries again later with another epoch.
+    /// Releases the votes of a candidate that got no majority. The candidate retries later with a new epoch.
     pub(super) fn give_up_election(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Phase::Asking { epoch } = self.phase else { return };
         let jitter = Duration::from_millis(turn.random_below(0, RETRY_SPREAD_MS));

@@ -1,4 +1,4 @@
-//! What happens to a node that wants the lease, and what it does.
+//! The events and effects of the claimant, the behavior that acquires and renews a lease.
 
 use core::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::workload::lease::{Answer, Ask, Epoch, LeasePolicy, VoterId, VoterView
 /// Why a replica is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// It stopped by itself.
+    /// The replica exited on its own.
     Exited,
     /// Its keeper has stopped it, or it was never started.
     Kept,
@@ -18,22 +18,22 @@ pub enum Cause {
     Replaced,
 }
 
-/// What happens.
+/// An input to the claimant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Event {
-    /// A timer has ended.
+    /// A timer has fired.
     Timer { number: u64 },
     /// The epoch is on disk.
     Written { epoch: Epoch },
-    /// A voter has shown its state.
+    /// A voter has responded to a poll.
     Viewed {
         /// The voter.
         from: VoterId,
         /// Its state.
         view: VoterView,
     },
-    /// A voter has answered.
+    /// A voter has responded to a request for its promise.
     Answered {
         /// The voter.
         from: VoterId,
@@ -41,18 +41,18 @@ pub enum Event {
     },
     /// There is a newer policy.
     PolicyChanged { policy: Box<LeasePolicy> },
-    /// The claimant has just started, and has found a replica whose keeper answers.
+    /// The claimant has just started, and has found a replica whose keeper responds.
     Found { epoch: Epoch },
-    /// Nothing is left of the replica, and that is proven.
+    /// The replica is proven to be gone.
     Gone { epoch: Epoch, cause: Cause },
-    /// Only the recordings of release 0.1.0 have this event. The lease does not depend on a replica's health.
+    /// Appears only in recordings from release 0.1.0. The lease does not depend on a replica's health.
     Checked { epoch: Epoch, serves: bool },
-    /// The node may not run the workload any more, and may see no later policy.
+    /// The node may no longer run the workload, and may not receive any later policy.
     Withdrawn {
-        /// The version of the snapshot that says so.
+        /// The version of the snapshot that withdrew the workload.
         version: u64,
     },
-    /// Nothing is left of a replica that has exited or failed its health check, and that is proven.
+    /// A replica that exited or failed its health check is proven to be gone.
     Failed {
         epoch: Epoch,
         /// The restart delay.
@@ -66,11 +66,11 @@ pub enum Event {
     Reloading { is_reloading: bool },
 }
 
-/// What the actor is to do.
+/// An action for the actor to perform.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Effect {
-    /// Write to disk that this epoch will be asked for, then send [`Event::Written`].
+    /// Persist that this epoch is about to be requested, and then send [`Event::Written`].
     Write { epoch: Epoch },
     /// Poll a voter for its state.
     Look {
@@ -86,18 +86,18 @@ pub enum Effect {
         /// The request.
         ask: Box<Ask>,
     },
-    /// Start the replica with a keeper that has this deadline. The keeper may still find it too late.
+    /// Start the replica under a keeper with this deadline. The keeper may still decide that it is too late to start.
     Start { epoch: Epoch, deadline: Deadline },
-    /// Tell the keeper that the lease lasts longer.
+    /// Tell the keeper that the lease has been extended.
     Extend {
         /// The new deadline.
         deadline: Deadline,
     },
     /// Have the keeper stop the replica, within its stop timeout.
     Stop,
-    /// Have the keeper kill the replica at once.
+    /// Have the keeper kill the replica immediately.
     Kill,
-    /// Tell all voters that nothing of the epoch runs or will ever run.
+    /// Tell all voters that no replica of this epoch is running or will ever run.
     SayEnded { epoch: Epoch },
     /// Send [`Event::Timer`] later.
     TimerAfter {

@@ -1,4 +1,4 @@
-//! What a holder does when its replica is gone: it starts the next one itself, or lets another node try.
+//! Decides whether a lease holder restarts its replica after the replica is gone, or lets another node try.
 
 use core::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::workload::lease::Epoch;
 const FAILURES_MAX: usize = 3;
 const FAILURES_WITHIN: Duration = Duration::from_mins(1);
 
-/// The most entries of [`Claimant::gave_way`]. Each delays this node's next claim, and a takeover must not be much
-/// later.
+/// The maximum length of [`Claimant::gave_way`]. Each entry delays this node's next claim, and a takeover must not be
+/// delayed for long.
 const GAVE_WAY_MAX: usize = 5;
 
 impl Claimant {
-    /// Starts the next replica at once if this node may, and otherwise gives the lease back.
+    /// Starts the next replica immediately if this node may, and otherwise releases the lease.
     pub(super) fn on_replica_gone(
         &mut self,
         now: MonotonicTime,
@@ -46,7 +46,7 @@ impl Claimant {
                 return;
             }
         }
-        // The node stands back if the policy names another node, or if its own replica keeps failing.
+        // Yield to other nodes if the policy selects another node, or if this node's replica keeps failing.
         let keeps_failing = was_wanted && cause == Cause::Exited;
         let wait = if next.is_some() || keeps_failing { self.time_for_others() } else { Duration::ZERO };
         self.give_lease_back(now, epoch, wait, effects);
@@ -91,7 +91,7 @@ impl Claimant {
         }
     }
 
-    /// Counts an unplanned stop, and returns whether there have been too many lately. If so, the count begins again.
+    /// Counts an unplanned stop, and returns whether there have been too many recently. If so, resets the count.
     fn count_failure(&mut self, now: MonotonicTime) -> bool {
         self.failures.push_back(now);
         self.failures.retain(|at| now.duration_since(*at) < FAILURES_WITHIN);
@@ -102,8 +102,8 @@ impl Claimant {
         fails_often
     }
 
-    /// How long a node that gives way leaves the lease to others. An only candidate, such as the owner of a workload's
-    /// data, has nobody to wait for.
+    /// How long a node that yields the lease waits for others to claim it. A sole candidate, such as the owner of a
+    /// workload's data, has no other node to wait for.
     fn time_for_others(&self) -> Duration {
         if self.is_only_candidate() { LOOK_INTERVAL } else { self.terms.duration * 2 }
     }

@@ -1,4 +1,4 @@
-//! A stop that was ordered has its own timeout, and the lease is renewed meanwhile.
+//! Tests that an ordered stop has its own timeout, and that the lease is renewed during the stop.
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn a_keeper_that_stands_still_is_killed_before_its_lease_ends() {
     assert_eq!(keeper.killed_at(at(7_000)), at(17_000), "it has killed the replica, and may prove that");
 }
 
-/// The requests that a node sends when its timer ends.
+/// The requests that a node sends when its timer fires.
 fn renewals(node: &mut Claimant, ms: u64, number: u64) -> Vec<Ask> {
     let asks = on(node, ms, claimant::Event::Timer { number }).into_iter().filter_map(|effect| match effect {
         claimant::Effect::Ask { ask, .. } => Some(*ask),
@@ -81,7 +81,7 @@ fn a_holder_renews_while_its_replica_stops_until_a_majority_refuses() {
     }
 }
 
-/// A voter that has promised this node until 8 s, and then got another policy.
+/// A voter that promised this node until 8 s, and then received a different policy.
 fn voter(changed: LeasePolicy) -> Voter {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
     assert_eq!(decide(&mut voter, 0, ask(ME, 5)), Reply::Yes);
@@ -104,7 +104,7 @@ fn a_withdrawn_holder_is_renewed_while_it_knows_the_voters() {
     }
 }
 
-// The leader takes the end of these promises for the proof of a stop.
+// The leader treats the expiry of these promises as proof of a stop.
 #[test]
 fn a_promise_to_a_stopped_workload_ends_for_good() {
     let mut voter = voter(LeasePolicy { revision: 2, wanted: Wanted::Stopped, ..policy() });

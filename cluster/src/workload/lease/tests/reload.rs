@@ -1,4 +1,4 @@
-//! A holder that replaces its worker asks for longer promises first.
+//! Tests that a lease holder requests longer promises before it replaces its worker.
 
 use super::*;
 use crate::workload::limits::RELOAD_LEASE;

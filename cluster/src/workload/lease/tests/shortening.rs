@@ -1,11 +1,11 @@
-//! A replica gets a lease while it runs, and its keeper gives up a distant deadline.
+//! Tests that a keeper gives up a distant deadline when its running replica gets a lease.
 
 use super::{
     keeper::{Order, Shortened},
     *,
 };
 
-/// What a node gives a replica without a lease at this second.
+/// The deadline that a node issues at this second to a replica without a lease.
 const fn distant(second: u64) -> Deadline {
     Deadline { until: at((second + 600) * 1_000), grace: Duration::from_secs(10), kill: Duration::from_secs(2) }
 }
@@ -22,7 +22,7 @@ const fn shorten(second: u64) -> Order {
 #[test]
 fn a_shortening_revokes_only_the_distant_deadlines_from_before_it() {
     let extend = |second| Order::Extend(distant(second));
-    // Each order has the second of its arrival, and its own argument is the second at which it was sent.
+    // Each order is paired with the second at which it arrives. Its own argument is the second at which it was sent.
     for (case, orders, until) in [
         ("in order", vec![(1, extend(1)), (2, shorten(2))], 42),
         ("before an earlier extension", vec![(2, shorten(2)), (3, extend(1))], 42),

@@ -1,4 +1,5 @@
-//! Who owns the data after a restore. The backup may be older than moves and promotions that only the hosts remember.
+//! Determines who owns the data after a restore. The backup may predate moves and promotions that only the hosts
+//! remember.
 
 use super::owned::Owned;
 use crate::{
@@ -10,8 +11,8 @@ use crate::{
     },
 };
 
-/// Ends the doubt once every node has reported. It stays if a host knows a term that neither the log nor an owner does,
-/// since that term may have had an owner that is lost. The operator then promotes a node.
+/// Resolves the owner once every node has reported. If a host knows a term that neither the log nor an owner knows, the
+/// owner stays uncertain, because that term's owner may be lost. The operator must then promote a node.
 pub(in crate::workload::planner) fn resolve_owner(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
     let ownership = owned.ownership;
@@ -29,12 +30,12 @@ pub(in crate::workload::planner) fn resolve_owner(facts: Facts<'_>) -> Answer {
     let (owner, since) = shown.unwrap_or(logged);
     let owners_term = shown.and_then(|(node, _)| owned.report(node)).map_or(0, |report| report.term);
     let known_term = owners_term.max(ownership.term);
-    // Every true term is an entry from before the doubt.
+    // Every genuine term is the index of an entry from before the owner became uncertain.
     if since >= ownership.revision || reports.iter().any(|(_, report)| report.term > known_term) {
         return Answer::NotYet(Reason::RestoreUnresolved);
     }
 
-    // The sender of a move may not have heard yet that it is the standby.
+    // The sender of a move may not have learned yet that it is now the standby.
     let has_moved = (owner, since) == logged && matches!(ownership.origin, Origin::Moved(_));
     let mut replaced = Vec::new();
     for &(node, report) in &reports {

@@ -1,4 +1,4 @@
-//! A move of the data with its workload, which loses nothing.
+//! Plans data moves: lossless switchovers of a workload and its data to another node.
 
 use super::owned::Owned;
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-/// Begins to move the data off an owner that is drained.
+/// Starts moving the data off a drained owner.
 pub(in crate::workload::planner) fn begin_drain(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
     if !facts.planner.is_drained(owned.ownership.owner) || !owned.is_owner_sound() {
@@ -20,7 +20,7 @@ pub(in crate::workload::planner) fn begin_drain(facts: Facts<'_>) -> Answer {
     if let Some(restore) = &facts.record.restores.current {
         return Answer::NotYet(Reason::RestorePreparing { node: restore.node });
     }
-    // A new leader may not have heard the standby yet, which has most of the data.
+    // A new leader may not have heard from the standby yet, which already has most of the data.
     if let Some(node) = owned.ownership.receivers().find(|node| owned.is_unknown(*node)) {
         return Answer::NotYet(Reason::NoReport { node });
     }
@@ -30,7 +30,7 @@ pub(in crate::workload::planner) fn begin_drain(facts: Facts<'_>) -> Answer {
     }
 }
 
-/// Takes a move to its next step, or gives it up.
+/// Advances a move to its next step, or aborts it.
 pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
     let Some(change) = owned.ownership.change else { return Answer::Nothing };
@@ -74,10 +74,10 @@ pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
     owned.give_up(owner, &format!("has come no further for {} min", allowed.as_secs() / 60))
 }
 
-/// The copy that has every write, once no replica is left.
+/// The final copy, which contains every write, once no replica is left.
 ///
-/// The owner sends it only after its stop, so the word of both nodes proves that stop. The voters would tell the leader
-/// seconds later, and the lease keeps the next replica waiting in any case.
+/// The owner sends this copy only after its replica has stopped, so the reports of both nodes prove the stop. Proof
+/// from the voters would reach the leader seconds later, and the lease makes the next replica wait in any case.
 fn last_copy(owned: Owned<'_>, change: OwnerChange) -> Option<CopyReport> {
     if change.step != ChangeStep::Stopping {
         return None;
@@ -90,7 +90,7 @@ fn last_copy(owned: Owned<'_>, change: OwnerChange) -> Option<CopyReport> {
     (both_end_the_move && sent.generation == received.generation && has_stopped).then_some(received)
 }
 
-/// The node because of which the move cannot succeed, and the reason.
+/// The node that prevents the move from succeeding, and the reason.
 fn find_failure(owned: Owned<'_>, change: OwnerChange) -> Option<(NodeId, String)> {
     let Facts { planner, record, .. } = owned.facts;
     let owner = owned.ownership.owner;
@@ -111,7 +111,7 @@ fn find_failure(owned: Owned<'_>, change: OwnerChange) -> Option<(NodeId, String
     if let Some(why) = planner.last_report(to).and_then(|report| report.obstacle(&record.spec.program)) {
         return Some((to, format!("cannot start the workload: {why}")));
     }
-    // The node tries to get the images again when it hears of the move, and its operator may have mended the cause.
+    // The node retries the pull when it learns of the move, and the operator may have fixed the cause.
     let has_tried_again = record.is_wanted() && owned.stalled_for() >= REPORT_LASTS;
     if has_tried_again && let Some(why) = owned.facts.images(record.history.active()).failure(to) {
         return Some((to, format!("cannot start the workload: {why}")));
@@ -119,7 +119,7 @@ fn find_failure(owned: Owned<'_>, change: OwnerChange) -> Option<(NodeId, String
     None
 }
 
-/// Why the data of a drained owner cannot move now, for the status of the workload.
+/// Why the data of a drained owner cannot move now. This is shown in the workload's status.
 pub(in crate::workload::planner) fn drain_obstacle(
     facts: Facts<'_>,
     name_of: &dyn Fn(NodeId) -> String,

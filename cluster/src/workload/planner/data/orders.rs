@@ -1,4 +1,4 @@
-//! Refuses an operator's promotion or discard if the nodes' reports contradict it.
+//! Rejects an operator's promotion or discard if the nodes' reports contradict it.
 
 use super::{
     owned::Owned,
@@ -17,7 +17,7 @@ pub(in crate::workload::planner) fn check(
     name_of: &dyn Fn(NodeId) -> String,
 ) -> Result<(), Refusal> {
     let Some(owned) = Owned::new(facts) else { return Ok(()) };
-    // The log's rules say what may be ordered during a change of the owner.
+    // During an owner change, the log's rules decide which orders are allowed.
     if owned.ownership.change.is_some() {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! The facts about a workload whose data has an owner. A node is believed only about its own data.
+//! The planner's facts about a workload whose data has an owner. A node is trusted only about its own data.
 
 use core::time::Duration;
 
@@ -20,12 +20,12 @@ pub(super) struct Owned<'a> {
 }
 
 impl<'a> Owned<'a> {
-    /// `None` if the workload's data has no owner.
+    /// Returns `None` if the workload's data has no owner.
     pub(super) fn new(facts: Facts<'a>) -> Option<Self> {
         Some(Self { facts, ownership: facts.record.ownership.as_deref()? })
     }
 
-    /// `None` also while the owner is changing or in doubt.
+    /// Like [`Self::new`], but also returns `None` while the owner is changing or uncertain.
     pub(super) fn at_rest(facts: Facts<'a>) -> Option<Self> {
         Self::new(facts).filter(|owned| owned.ownership.change.is_none() && !owned.ownership.is_doubted)
     }
@@ -34,13 +34,13 @@ impl<'a> Owned<'a> {
         self.facts.planner.data.get(self.facts.name)
     }
 
-    /// What a node that answers says of its own data.
+    /// A reachable node's report on its own data.
     pub(super) fn report(self, node: NodeId) -> Option<&'a DataReport> {
         let Facts { planner, now, name, record } = self.facts;
         planner.current_report(now, node)?.data.get(name).filter(|report| report.added == record.added)
     }
 
-    /// The whole copy that a standby has.
+    /// A standby's complete copy.
     pub(super) fn copy(self, node: NodeId) -> Option<CopyReport> {
         let report = self.report(node)?;
         let trouble = report.trouble.as_ref().map(|trouble| trouble.kind);
@@ -51,7 +51,7 @@ impl<'a> Owned<'a> {
         report.copy.filter(|copy| copy.generation.term <= self.ownership.term)
     }
 
-    /// Why the owner can neither run nor send its data, although it has reported.
+    /// Why the owner can neither use nor send its data, although it has reported.
     pub(super) fn loss(self) -> Option<&'a str> {
         let owner = self.ownership.owner;
         if let Some(trouble) = self.report(owner).and_then(|report| report.trouble.as_ref())
@@ -70,17 +70,17 @@ impl<'a> Owned<'a> {
         runs_none.then_some("its host runs no workloads")
     }
 
-    /// Whether the owner answers, and could send its data.
+    /// Whether the owner is reachable and able to send its data.
     pub(super) fn is_owner_sound(self) -> bool {
         self.facts.is_heard(self.ownership.owner) && self.loss().is_none()
     }
 
-    /// Whether a node has no host, or has had time to report and has not.
+    /// Whether a node has no host, or has had time to report and has not done so.
     pub(super) fn is_silent(self, node: NodeId) -> bool {
         !self.facts.planner.has_host(node) || self.facts.silence(node) >= REPORT_LASTS
     }
 
-    /// Whether this leader is too new to tell if a node answers.
+    /// Whether this leader was elected too recently to know if a node is reachable.
     pub(super) fn is_unknown(self, node: NodeId) -> bool {
         !self.is_silent(node) && !self.facts.is_heard(node)
     }
@@ -89,18 +89,18 @@ impl<'a> Owned<'a> {
         self.facts.images(self.facts.record.history.active()).are_on(node)
     }
 
-    /// Whether a standby's copy lacks a root that was added after it.
+    /// Whether a standby's copy is missing a root that was added after the copy was made.
     pub(super) fn lacks_roots(self, node: NodeId) -> bool {
         self.report(node).is_some_and(|report| !self.facts.record.uncopied_roots(report).is_empty())
     }
 
-    /// Whether the workload would start on all of its data if this standby were promoted.
+    /// Whether the workload would start with all of its data if this standby were promoted.
     pub(super) fn can_start_on_copy(self, node: NodeId) -> bool {
         let has_obstacle = self.report(node).is_some_and(|report| report.start_obstacle.is_some());
         self.can_start(node) && !has_obstacle && !self.lacks_roots(node)
     }
 
-    /// Whether a node may be the standby for long.
+    /// Whether a node is eligible to be the standby in the long term.
     pub(super) fn is_fit(self, node: NodeId) -> bool {
         let facts = self.facts;
         facts.record.may_get_copies(node)
@@ -109,13 +109,14 @@ impl<'a> Owned<'a> {
             && facts.may_be_host(node)
     }
 
-    /// The first fit node that answers. Those that get copies already come before the others.
+    /// The first eligible node that is reachable. Nodes that already receive copies are preferred.
     pub(super) fn successor(self) -> Option<NodeId> {
         let mut nodes = self.ownership.receivers().chain(self.facts.record.spec.on.iter().copied());
         nodes.find(|node| self.is_fit(*node) && self.facts.is_heard(*node))
     }
 
-    /// Of the nodes that answer and take themselves for the owner, the latest one, with the term in which it began.
+    /// The most recent owner among the reachable nodes that consider themselves the owner, with the term in which it
+    /// became the owner.
     pub(super) fn latest_owner(self) -> Option<(NodeId, u64)> {
         let mut owners = Vec::new();
         for node in self.facts.record.data_nodes() {
@@ -126,12 +127,12 @@ impl<'a> Owned<'a> {
         owners.into_iter().max_by_key(|(_, since)| *since)
     }
 
-    /// How far the owner has come with the copy for a move.
+    /// The owner's progress with a move's copy.
     pub(super) fn sending(self, move_id: Version) -> Option<SendingReport> {
         self.report(self.ownership.owner)?.sending.filter(|sending| sending.for_move == Some(move_id))
     }
 
-    /// Whether it is proved that no replica runs, and that none will under the present revision.
+    /// Whether it is proven that no replica is running, and that none will start under the current revision.
     pub(super) fn is_stop_proved(self) -> bool {
         let record = self.facts.record;
         if record.has_lease() {
@@ -147,7 +148,7 @@ impl<'a> Owned<'a> {
         Duration::from_secs((record.spec.policy.drain_seconds + timeout).into())
     }
 
-    /// For how long the change of the owner has come no further.
+    /// How long the owner change has made no progress.
     pub(super) fn stalled_for(self) -> Duration {
         self.seen().map_or(Duration::ZERO, |seen| self.facts.time_since(seen.progressed))
     }
@@ -156,12 +157,12 @@ impl<'a> Owned<'a> {
         Answer::Change(Change::Data { revision: self.ownership.revision, step })
     }
 
-    /// Ends the change of the owner because of a node. `reason` continues a sentence that begins with the node's name.
+    /// Aborts the owner change because of a node. `reason` completes a sentence that starts with the node's name.
     pub(super) fn give_up(self, node: NodeId, reason: &str) -> Answer {
         self.propose(DataStep::GivenUp { node, reason: shortened(reason, DATA_REASON_BYTES_MAX) })
     }
 
-    /// Begins a change of the owner that nobody has ordered, unless an adoption or an earlier failure is in the way.
+    /// Starts an automatic owner change, unless an adoption or an earlier failure blocks it.
     pub(super) fn begin_change(self, to: NodeId, cause: ChangeCause) -> Answer {
         if self.facts.record.adoption_under_way().is_some() {
             return Answer::Nothing;
@@ -174,8 +175,8 @@ impl<'a> Owned<'a> {
         }
     }
 
-    /// The leader waits only after a failure of the same kind. Neither an operator's cancel nor a drain that finds no
-    /// room may hold up a promotion.
+    /// The remaining backoff, which applies only after a failure with the same cause. A promotion must not be delayed
+    /// by an operator's cancellation, or by a drain that ran out of disk space.
     fn time_until_retry(self, cause: ChangeCause) -> Duration {
         let last_cause = self.ownership.outcome.as_ref().map(|outcome| outcome.change.cause);
         if last_cause != Some(cause) {

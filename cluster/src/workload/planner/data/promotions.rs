@@ -1,4 +1,4 @@
-//! A promotion, which goes on without the owner and loses its latest writes.
+//! Plans promotions: failovers to a copy without the owner's participation, which lose the owner's latest writes.
 
 use core::time::Duration;
 
@@ -13,21 +13,21 @@ use crate::{
     },
 };
 
-/// How long a report may be on its way, by which a copy is older than it seems.
+/// The allowance for a report's transit time, which makes a copy older than it appears.
 const REPORT_TRAVELS: Duration = Duration::from_secs(1);
 
-/// What the reports have against a promotion.
+/// A reason, based on the nodes' reports, to reject a promotion.
 #[derive(Clone, Copy)]
 pub(super) enum Objection {
     OwnerAnswers,
     /// The node to promote has not reported on the data.
     Silent,
     NoCopy,
-    /// After a restore, this node has owned the data in a later term.
+    /// After a restore, this node turns out to have owned the data in a later term.
     LaterOwner(NodeId),
 }
 
-/// Promotes the node with the latest copy, where `--promote-after` and `--max-loss` allow that.
+/// Promotes the node with the latest copy, if `--promote-after` and `--max-loss` allow it.
 pub(in crate::workload::planner) fn begin_automatic_promotion(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
     if !facts.record.is_wanted() {
@@ -37,7 +37,7 @@ pub(in crate::workload::planner) fn begin_automatic_promotion(facts: Facts<'_>) 
     match choose_node_to_promote(owned) {
         Ok(to) => owned.begin_change(to, ChangeCause::AutomaticPromotion),
         Err(reason) if owned.is_silent(owner) => Answer::NotYet(reason),
-        // An owner that answers never counts as silent, so only an operator can replace it.
+        // An owner that still reports never counts as unreachable, so only an operator can replace it.
         Err(_) if owned.loss().is_some() => Answer::NotYet(Reason::OwnerUnavailable { owner }),
         Err(_) => Answer::Nothing,
     }
@@ -58,7 +58,7 @@ fn choose_node_to_promote(owned: Owned<'_>) -> Result<NodeId, Reason> {
     Ok(to)
 }
 
-/// Checks that the owner has been silent for long enough, and that this copy would lose little enough.
+/// Checks that the owner has been unreachable for long enough, and that the data loss would be within the limit.
 fn check_limits(owned: Owned<'_>, to: NodeId, copy: CopyReport) -> Result<(), Reason> {
     let Owned { facts, ownership } = owned;
     let owner = ownership.owner;
@@ -68,7 +68,7 @@ fn check_limits(owned: Owned<'_>, to: NodeId, copy: CopyReport) -> Result<(), Re
     let seen = owned.seen().ok_or(Reason::NoReport { node: owner })?;
     let reported = facts.planner.reports.get(&to).ok_or(Reason::NoReport { node: to })?.last;
 
-    // The copy lacks the writes from its own moment until the last one that the owner may have made.
+    // The copy is missing the writes between the time it was taken and the owner's last possible write.
     let age_when_reported = Duration::from_secs(copy.age_seconds).saturating_add(REPORT_TRAVELS);
     let loss = if seen.wrote >= reported {
         age_when_reported.saturating_add(seen.wrote.duration_since(reported))
@@ -91,7 +91,7 @@ fn check_limits(owned: Owned<'_>, to: NodeId, copy: CopyReport) -> Result<(), Re
     }
 }
 
-/// Takes a promotion to its next step, or gives it up.
+/// Advances a promotion to its next step, or aborts it.
 pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answer {
     let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
     let Some(change) = owned.ownership.change else { return Answer::Nothing };
@@ -100,7 +100,7 @@ pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answ
     }
     let owner = owned.ownership.owner;
     let to = change.to;
-    // An operator may know of the owner's end before its last report has expired. So only a later report counts.
+    // An operator may know that the owner is dead before its last report expires, so only a later report counts.
     let has_owner_reported_since = facts.silence(owner) < owned.stalled_for();
     match find_objection(owned, to) {
         Some(Objection::OwnerAnswers) if has_owner_reported_since => {
@@ -118,7 +118,7 @@ pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answ
 fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
     let ownership = owned.ownership;
     let to = change.to;
-    // A new leader first hears what all nodes have to say.
+    // A new leader first waits for reports from all nodes.
     if let Some(node) = owned.facts.record.data_nodes().into_iter().find(|node| owned.is_unknown(*node)) {
         return wait_or_give_up(owned, change, Reason::NoReport { node });
     }
@@ -131,7 +131,7 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
         }
         return owned.propose(DataStep::Fencing);
     }
-    // Once the standby reports the new term, it takes nothing more from the old owner.
+    // Once the standby reports the new term, it accepts nothing more from the old owner.
     if owned.report(to).is_none_or(|report| report.term != ownership.term) {
         return wait_or_give_up(owned, change, Reason::PromotionUnrecorded { to });
     }
@@ -140,7 +140,7 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
         if check_limits(owned, to, copy).is_err() {
             return owned.give_up(to, "may no longer be promoted within --promote-after and --max-loss");
         }
-        // A standby that has just restarted needs a moment to find its images.
+        // A standby that has just restarted needs some time to find its images.
         if !owned.can_start_on_copy(to) {
             if owned.stalled_for() < CLOSED_STALLS_AFTER {
                 return Answer::NotYet(Reason::StandbyCannotStart { node: to });
@@ -148,7 +148,7 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
             return owned.give_up(to, "could not start the workload on all of its data");
         }
     }
-    // The API accepts the promotion of an incomplete copy only from an operator who has been told what it lacks.
+    // The API allows an incomplete copy to be promoted only after the operator has been told what is missing.
     let origin = if owned.lacks_roots(to) {
         Origin::PromotedIncomplete(copy.generation)
     } else {
@@ -157,7 +157,7 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
     owned.propose(DataStep::Committed { origin, age_seconds: copy.age_seconds })
 }
 
-/// Waits for as long as the old owner's replica can last, and a little longer.
+/// Waits for slightly longer than the old owner's replica can survive, and then aborts the promotion.
 fn wait_or_give_up(owned: Owned<'_>, change: OwnerChange, reason: Reason) -> Answer {
     let record = owned.facts.record;
     let is_closing = change.step == ChangeStep::Closing && owned.report(change.to).is_some();
@@ -177,7 +177,7 @@ pub(super) fn find_objection(owned: Owned<'_>, node: NodeId) -> Option<Objection
     let ownership = owned.ownership;
     // Only the operator can know whether a former owner has the better data.
     let was_owner = ownership.replaced.contains_key(&node);
-    // Files that were restored by hand need not look lost for as long as their acceptance takes.
+    // Manually restored files do not have to keep appearing lost while the promotion that accepts them is in progress.
     let is_accepting_own_files = node == ownership.owner && ownership.change.is_some();
     if !ownership.is_doubted && !was_owner && !is_accepting_own_files && owned.is_owner_sound() {
         return Some(Objection::OwnerAnswers);
@@ -198,7 +198,7 @@ pub(super) fn find_objection(owned: Owned<'_>, node: NodeId) -> Option<Objection
     if has_files { None } else { Some(Objection::NoCopy) }
 }
 
-/// Whether an owner that has begun in this term came after all that the reporting node has.
+/// Whether an owner that started in this term is more recent than all data on the reporting node.
 const fn is_later_than(term: u64, report: &DataReport) -> bool {
     match report.role {
         Some(DataRole::Owner { since }) => term > since,

@@ -1,4 +1,5 @@
-//! Keeps the timers of a workload's data: when its owner was last alive, and when a change last came further or failed.
+//! Maintains the planner's timers for a workload's data: when the owner was last alive, and when an owner change last
+//! progressed or failed.
 
 use postroad_core::time::MonotonicTime;
 
@@ -24,7 +25,7 @@ pub(in crate::workload::planner) fn observe_data(facts: Facts<'_>) -> Option<See
     Some(seen)
 }
 
-/// An owner that reaches no control node still shows signs of life by renewing its lease.
+/// An owner that is cut off from the control nodes still shows that it is alive by renewing its lease.
 fn observe_owner(owned: Owned<'_>, seen: &mut SeenData) {
     let Facts { planner, now, name, record } = owned.facts;
     let mut watching_voters = 0;
@@ -41,7 +42,7 @@ fn observe_owner(owned: Owned<'_>, seen: &mut SeenData) {
             seen.wrote = seen.wrote.max(promise_ends);
         }
     }
-    // Only a majority of the voters can show that the owner holds no lease. Without that, it counts as alive.
+    // Only a majority of the voters can show that the owner holds no lease. Otherwise, the owner counts as alive.
     let may_run_unseen = watching_voters < record.lease.majority() || record.unconfirmed().is_some();
     let last_report = planner.reports.get(&owned.ownership.owner).map(|heard| heard.last);
     let last_sign = if may_run_unseen { Some(now) } else { last_report };
@@ -62,7 +63,7 @@ fn observe_progress(owned: Owned<'_>, seen: &mut SeenData) {
     }
 }
 
-/// Counts each failure of a change that the leader has begun by itself.
+/// Counts each failure of an owner change that the leader started automatically.
 fn observe_failure(owned: Owned<'_>, seen: &mut SeenData) {
     let Some(outcome) = &owned.ownership.outcome else { return };
     let was_automatic = matches!(outcome.change.cause, ChangeCause::Drain | ChangeCause::AutomaticPromotion);

@@ -1,4 +1,4 @@
-//! Several replicas: which nodes get one as others fail and return, and the order in which programs are replaced.
+//! Tests for multiple replicas: placement as nodes fail and return, and the order in which programs are replaced.
 
 use super::*;
 use crate::workload::{
@@ -8,7 +8,7 @@ use crate::workload::{
     view::PlacementReport,
 };
 
-/// A workload with replicas on the first three nodes of five, none of which fails with another.
+/// A workload with replicas on the first three of five nodes, which are all in separate failure domains.
 fn fleet(policy: Policy) -> Fleet {
     let mut record = workload([]);
     record.spec.on.clear();
@@ -41,8 +41,8 @@ impl Fleet {
         }
     }
 
-    /// What is proposed within so many seconds, in which all but these report, and all replicas but those of `deaf`
-    /// serve.
+    /// Returns the change proposed within `seconds`. Every node except `silent` reports, and every replica serves
+    /// except on the `deaf` nodes.
     fn serve(&mut self, seconds: u64, silent: &[u64], deaf: &[u64]) -> Option<Change> {
         for _ in 0..seconds {
             self.now += 1;
@@ -88,13 +88,13 @@ fn av35_a_lost_replica_is_replaced() {
     assert_eq!(fleet.planner.next_node(&api()), Some(NodeId(2)), "once its last replica has stopped");
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Vacated(NodeId(2))));
 
-    // Without another node it keeps its place.
+    // If no other node is available, the placement is kept.
     let mut fleet = self::fleet(Policy::default());
     assert_eq!(fleet.serve(1_000, &[3, 4, 5], &[]), None);
     assert_eq!(fleet.serve(1_000, &[4, 5], &[]), None);
 }
 
-// A program that does not come up on one node alone gets another one, and one that comes up nowhere stays.
+// A program that fails to come up on just one node moves to another node. A program that comes up nowhere stays.
 #[test]
 fn a_node_on_which_a_replica_fails_is_left() {
     let mut fleet = fleet(Policy::default());
@@ -123,8 +123,8 @@ fn a_new_program_reaches_one_replica_after_the_other() {
     assert_eq!(fleet.serve(100, &[], &[]), None);
 }
 
-// In the mode available the next replica serves before the last one stops. Where it does not come up, the last one
-// stays.
+// In available mode, the next replica serves before the previous replica stops. If it does not come up, the previous
+// replica stays.
 #[test]
 fn the_next_replica_serves_before_the_last_one_stops() {
     let mut record = workload([]);
@@ -144,7 +144,7 @@ fn the_next_replica_serves_before_the_last_one_stops() {
     fleet.place(&[3]);
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leaving(NodeId(1))));
 
-    // Where no other node is free, it is replaced in place, unless the new program has just failed elsewhere.
+    // If no other node is free, the replica is replaced in place, unless the new program has just failed elsewhere.
     let mut fleet = self::fleet(Policy::default());
     (fleet.record().spec.policy, fleet.record().replica_version) = (Policy::AVAILABLE, Version(9));
     fleet.record().placements.retain(|node, _| *node == NodeId(1));
@@ -153,7 +153,7 @@ fn the_next_replica_serves_before_the_last_one_stops() {
     fleet.planner.replicas.entry(api()).or_default().failed.insert(NodeId(2), (MonotonicTime(fleet.now), Version(9)));
     assert_eq!(fleet.serve(100, &[], &[]), None);
 
-    // A program that has only crashed for a while is mended by another one, also where it is.
+    // A program that has been crashing for a while can be replaced by a fixed program, even on the same node.
     let mut fleet = self::fleet(Policy::default());
     fleet.record().spec.policy = Policy::AVAILABLE;
     fleet.record().placements.retain(|node, _| *node == NodeId(1));
@@ -163,7 +163,7 @@ fn the_next_replica_serves_before_the_last_one_stops() {
     assert_eq!(fleet.serve(2, &[], &[1]), Some(Change::Renewed(NodeId(1))));
 }
 
-// Moved by its operator, it runs on both nodes until the new replica serves.
+// When the operator moves the workload, it runs on both nodes until the new replica serves.
 #[test]
 fn a_move_overlaps_too() {
     for comes_up in [true, false] {
@@ -180,7 +180,7 @@ fn a_move_overlaps_too() {
     }
 }
 
-// One that is to have a lease gets no other replica while the last one may still run on a node that is unreachable.
+// A workload that is getting a lease gets no new replica while its last replica may still run on an unreachable node.
 #[test]
 fn a_replica_that_nobody_sees_keeps_the_next_one_away() {
     let mut record = workload([]);
@@ -195,8 +195,8 @@ fn a_replica_that_nobody_sees_keeps_the_next_one_away() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leased(Some(NodeId(2)))));
 }
 
-// On its way to a lease a workload gets no second replica, also while relays are missing, and does not wait for one
-// that never serves.
+// A workload that is getting a lease gets no second replica, even while relays are missing, and does not wait for a
+// replica that never serves.
 #[test]
 fn a_workload_that_becomes_strict_neither_doubles_nor_hangs() {
     let becoming_strict = |relays| {
@@ -211,8 +211,9 @@ fn a_workload_that_becomes_strict_neither_doubles_nor_hangs() {
     assert_eq!(becoming_strict(3).serve(5, &[], &[2]), Some(Change::Leaving(NodeId(2))));
 }
 
-// With a surge, a change starts a further replica before it stops one.
-// AV-20 takes five tests: the surge (here); max unavailable; the grace; its default; the drain.
+// With a surge, a change starts an additional replica before it stops one.
+//
+// AV-20 is covered by five tests: the surge (this test), max unavailable, the grace period, its default, and the drain.
 #[test]
 fn av20_a_surge_keeps_all_replicas_serving() {
     let mut fleet = fleet(Policy { max_surge: 1, ..Policy::default() });
@@ -235,8 +236,7 @@ fn av20_a_surge_keeps_all_replicas_serving() {
     );
 }
 
-// The order of the nodes counts, then what they fail with; fewer replicas stop where they are needed least.
-// AV-6
+// Node order takes priority, followed by failure domains. Scaling down stops the least needed replicas (AV-6).
 #[test]
 fn replicas_are_apart() {
     let mut fleet = fleet(Policy::default());
@@ -254,7 +254,7 @@ fn replicas_are_apart() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leaving(NodeId(2))), "the other one on its host stays");
 }
 
-// With an order of priority, replicas return to the first nodes, and one more serves meanwhile.
+// With a priority order, replicas fail back to the first nodes, and one extra replica serves during the move.
 #[test]
 fn replicas_return_to_preferred_nodes() {
     let mut fleet = fleet(Policy { failback_delay_seconds: Some(60), ..Policy::default() });
@@ -265,7 +265,7 @@ fn replicas_return_to_preferred_nodes() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leaving(NodeId(3))));
 }
 
-// AV-2: replicas that are healthy stay although better nodes are free, and no node gets a second one although some are
+// AV-2: healthy replicas stay even if better nodes are free, and no node gets a second replica even if some are
 // missing.
 #[test]
 fn av2_nothing_moves_or_grows_by_itself() {
@@ -277,7 +277,8 @@ fn av2_nothing_moves_or_grows_by_itself() {
     assert_eq!(fleet.serve(100, &[4, 5], &[]), None);
 }
 
-// AV-37: a return waits for the workload's own replacements, updates and further replicas, and not for those of others.
+// AV-37: a failback waits for the workload's own replacements, updates and additional replicas, but not for those of
+// other workloads.
 #[test]
 fn av37_a_return_comes_after_the_own_changes_only() {
     let due = |silent: &[u64]| {
@@ -301,7 +302,7 @@ fn av37_a_return_comes_after_the_own_changes_only() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Returned(NodeId(5))));
 }
 
-// A stop is proved by every node that may have a replica.
+// Every node that may have a replica must prove a stop.
 #[test]
 fn several_replicas_stop_everywhere() {
     let mut fleet = fleet(Policy::default());
@@ -310,7 +311,7 @@ fn several_replicas_stop_everywhere() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::StopProved { last: None }));
 }
 
-// The only replica becomes one of several where it runs.
+// The only replica becomes one of several replicas on its current node.
 #[test]
 fn the_only_replica_becomes_the_first_of_several() {
     let mut record = workload(1..=3);
@@ -323,7 +324,8 @@ fn the_only_replica_becomes_the_first_of_several() {
     assert_eq!(fleet.after(2, &[], 9, Duration::ZERO), Some(Change::Placed(nodes([2, 3, 4]))));
 }
 
-// A lost node does not have the replicas of all workloads start at once, and one that is broken delays nobody for long.
+// A lost node does not cause all workloads to start replicas at the same time, and a broken workload does not delay
+// others for long.
 #[test]
 fn few_workloads_change_at_a_time() {
     let mut fleet = fleet(Policy::default());
@@ -333,7 +335,7 @@ fn few_workloads_change_at_a_time() {
     let mut placed = BTreeMap::new();
     for second in 1..100 {
         fleet.now = second;
-        // All nodes are there, and no replica ever serves.
+        // All nodes are reachable, but no replica ever serves.
         fleet.report_nothing();
         let effects = fleet.on(Event::PlanTimer);
         fleet.on(Event::ProposalDone);
@@ -351,7 +353,7 @@ fn few_workloads_change_at_a_time() {
 
 #[test]
 fn relays_that_nodes_do_not_reach_vote_on_spares_only_to_fill_up() {
-    /// The present voters, the pending relays, the unreachable relays, and the voters that are named.
+    /// The current voters, the pending relays, the unreachable relays, and the expected voters.
     type Case<'a> = (&'a [u64], &'a [u64], &'a [u64], &'a [u64]);
     let cases: [Case<'_>; 5] = [
         (&[], &[], &[], &[1, 2, 3, 4, 5]),

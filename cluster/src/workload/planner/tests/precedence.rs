@@ -1,4 +1,4 @@
-//! Which concern decides where several have work, and the reasons that `explain` gives.
+//! Tests of which concern decides when several have work, and of the reasons that `explain` reports.
 
 use super::*;
 use crate::workload::{
@@ -77,7 +77,7 @@ fn explain(fleet: &Fleet) -> Option<Vec<Finding>> {
     fleet.planner.explain(MonotonicTime(fleet.now * 1_000_000_000), &api())
 }
 
-/// Compares the findings, and checks that the next round proposes what the first of them says.
+/// Compares the findings, and checks that the next round's proposal matches the first finding.
 #[track_caller]
 fn expect(mut fleet: Fleet, expected: &[(&'static str, Answer)]) {
     let found: Findings =
@@ -125,7 +125,7 @@ fn a_silent_voter_is_named_before_it_is_replaced() {
     expect(fleet_after(&[], &[3], HELD), &[waits]);
 }
 
-/// Whether the leader proposes to end the rollout as stalled within so many seconds. No proposed change is applied.
+/// Whether the leader proposes to end the rollout as stalled within `seconds`. No proposed change is applied.
 fn stalls_within(fleet: &mut Fleet, seconds: u64) -> bool {
     for _ in 0..seconds {
         if matches!(fleet.after(1, &[], 1, HELD), Some(Change::Rollout(RolloutStep::Stalled { .. }))) {
@@ -149,7 +149,7 @@ fn a_rollout_does_not_stall_by_waiting_for_the_owner_of_the_data() {
 
 #[test]
 fn a_wait_names_what_it_is_for() {
-    /// The edits, the silent nodes, what is left of the promises, and the concern with its answer.
+    /// The edits, the unreachable nodes, the remaining promise time, and the expected concern with its result.
     type Case<'a> = (&'a [Edit], &'a [u64], Duration, &'static str, Answer);
     let stop_proved = Answer::Change(Change::StopProved { last: Some(ONE) });
     let unconfirmed = Reason::LeaseUnconfirmed { node: ONE };

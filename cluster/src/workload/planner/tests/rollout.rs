@@ -1,4 +1,4 @@
-//! Rollouts through the real rules and the real planner, on nodes that follow their views at once.
+//! A test harness that runs rollouts through the real rules and planner, with nodes that apply their views immediately.
 
 use core::net::SocketAddr;
 
@@ -29,7 +29,7 @@ mod containers;
 
 const THREE: Policy = Policy { replicas: 3, ..Policy::STRICT };
 
-/// The rest of the agreed state: nodes that are all relays too.
+/// The rest of the cluster state, in which every node is also a relay.
 struct Info {
     version: Version,
     level: Level,
@@ -77,8 +77,8 @@ impl ClusterInfo for Info {
     }
 }
 
-/// A cluster with the workload `api`. Node 1 holds any lease. The program `crash` fails every second, `deaf` runs and is
-/// never healthy, and any other is healthy from its second second on.
+/// A cluster with the workload `api`. Node 1 holds any lease. The program `crash` fails every second, `deaf` runs but
+/// is never healthy, and any other program is healthy after its first second.
 struct Cluster {
     fleet: Fleet,
     info: Info,
@@ -88,11 +88,11 @@ struct Cluster {
     silent: BTreeSet<u64>,
     /// Programs that fail on one node.
     broken: BTreeSet<(&'static str, u64)>,
-    /// The second after which replicas start from spoiled files, and fail within four seconds.
+    /// The second after which replicas start from corrupted files, and fail within four seconds.
     spoiled: Option<u64>,
-    /// What nodes say of the answers in a trial.
+    /// The response counts that nodes report for a trial.
     answers: BTreeMap<u64, TrialReport>,
-    /// What nodes say instead of the truth.
+    /// False reports that nodes send instead of their real condition.
     lies: BTreeMap<u64, ReplicaCondition>,
     /// The fewest healthy replicas in any second since the last `set`.
     fewest: usize,
@@ -193,7 +193,7 @@ impl Cluster {
         self.running.values().map(|(replica, _)| replica.program.command[1].as_str()).collect()
     }
 
-    /// Has a node follow its view, and returns what it reports.
+    /// Applies a node's view, and returns its report.
     fn follow(&mut self, node: u64) -> WorkloadReport {
         let (view, now) = (Workload::view(&self.records, NodeId(node), &self.info), self.fleet.now);
         let placed = view.placements.get(&api());

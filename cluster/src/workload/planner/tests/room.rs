@@ -1,4 +1,4 @@
-//! Which host gets a replica, by what the hosts have and what is taken of them.
+//! Tests that replicas are placed according to the hosts' capacity and usage.
 
 use super::*;
 use crate::workload::{
@@ -9,14 +9,14 @@ use crate::workload::{
     view::{Amount, Capacity, ReplicaUsage},
 };
 
-/// A host with four cores: its GiB, those in use, and its busy cores.
+/// A host with four cores: its total GiB, its used GiB, and its busy cores.
 type Host = (u64, u64, u64);
 
 fn amount(size: u64, cores: u64) -> Amount {
     Amount { memory_bytes: size.saturating_mul(1 << 30), cpu_percent: cores.saturating_mul(100) }
 }
 
-/// A workload for any node with a limit of so many GiB, which is placed on these nodes.
+/// A workload that may run on any node, has a memory limit of `limit` GiB, and is placed on these nodes.
 fn placed(limit: Option<u64>, on: &[u64]) -> WorkloadRecord {
     let mut record = workload([]);
     (record.spec.on, record.lease.candidates, record.spec.policy) = (Vec::new(), Vec::new(), Policy::AVAILABLE);
@@ -32,7 +32,7 @@ fn other() -> Name {
 }
 
 impl Fleet {
-    /// The hosts report their figures, and that the first one holds every lease.
+    /// The hosts report their capacity, and that the first host holds every lease.
     fn measure(&mut self, hosts: &[Host]) {
         self.report(&[], 1, HELD);
         for (Heard { report, .. }, (size, used, busy)) in self.planner.reports.values_mut().zip(hosts) {
@@ -46,7 +46,7 @@ impl Fleet {
         self.planner.reports.get_mut(&NodeId(node)).unwrap().report.usage.insert(name, usage);
     }
 
-    /// What is proposed a minute later.
+    /// Returns the change proposed a minute later.
     fn plan_later(&mut self, hosts: &[Host]) -> Option<Change> {
         self.now += 60;
         self.measure(hosts);

@@ -1,4 +1,4 @@
-//! The voters of a running workload leave the control nodes, and never at the cost of its replica.
+//! Tests that a running workload's voters move off the control nodes without ever stopping its replica.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn fleet(relays: u64, voters: u64) -> Fleet {
     fleet
 }
 
-/// Applies each change until none follows, and returns the voters.
+/// Applies changes until no more are proposed, and returns the voters.
 fn settle(fleet: &mut Fleet, silent: &[u64]) -> Vec<u64> {
     for _ in 0..12 {
         let change = fleet.after(60, silent, 1, HELD);
@@ -109,7 +109,7 @@ fn relays_that_nodes_do_not_reach_replace_removed_voters_only_to_fill_up() {
     }
 }
 
-/// A fleet whose last change has removed the voter 1. That relay reports no vote any more, as if it were silent.
+/// A fleet whose last change removed voter 1. That relay no longer reports a vote, as if it were unreachable.
 fn fleet_after_a_move() -> Fleet {
     let mut fleet = Fleet::new(5, 5, workload(2..=4));
     fleet.record().former_voters = (1..=4).map(VoterId).collect();

@@ -1,5 +1,7 @@
-//! What the links of a workload's containers may name. A name that some workload uses means exactly one link or one
-//! workload, so nobody can redirect its connections by adding the other.
+//! Validates the links that a workload's containers use by name.
+//!
+//! A name that any workload uses refers to exactly one link or one workload, so nobody can redirect its connections by
+//! adding the other kind under the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +20,8 @@ use crate::{
     },
 };
 
-/// Checks the links of a workload and those that lead to it, and gives each of its own a port. A link keeps its port
-/// when its target gets another, so that programs need no new settings.
+/// Validates a workload's outgoing and incoming links, and assigns a port to each outgoing link. A link keeps its port
+/// when its target's port changes, so that programs need no reconfiguration.
 pub(in crate::workload) fn pin(
     records: &WorkloadRecords,
     name: &Name,
@@ -50,7 +52,7 @@ pub(in crate::workload) fn pin(
     check_room(records, name, spec)
 }
 
-/// Refuses a new link or workload of a name by which containers reach something else.
+/// Rejects a new link or workload if containers already use its name to reach something else.
 pub(crate) fn check_name_free(records: &WorkloadRecords, name: &Name) -> Result<(), Refusal> {
     users(records, name).next().map_or(Ok(()), |user| {
         Err(Refusal::new(
@@ -61,7 +63,7 @@ pub(crate) fn check_name_free(records: &WorkloadRecords, name: &Name) -> Result<
     })
 }
 
-/// Refuses a change that would take a link or a workload from the containers of other workloads. `refused` completes a
+/// Rejects a change that would remove a link or workload that other workloads' containers use. `refused` completes a
 /// sentence about the name.
 pub(crate) fn check_unused(records: &WorkloadRecords, name: &Name, refused: &str) -> Result<(), Refusal> {
     let others: Vec<&Name> = users(records, name).filter(|user| *user != name).collect();
@@ -125,7 +127,7 @@ fn check_own(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The port of what a name means. `workload` is the workload of that name, if there is one.
+/// The port of the link or workload that a name refers to. `workload` is the workload with that name, if there is one.
 fn target_port(link: &Name, workload: Option<&WorkloadSpec>, cluster: &dyn ClusterInfo) -> Result<u16, Refusal> {
     match (cluster.link_port(link), workload.map(|spec| spec.port)) {
         (Some(port), None) | (None, Some(Some(port))) => Ok(port),

@@ -1,4 +1,4 @@
-//! Versions that pass their check and are bad all the same, and hosts on which a good version cannot run.
+//! Tests of bad versions that still pass their health check, and of hosts on which a good version cannot run.
 
 use RolloutState::{Done, Proving, RollbackFailed, RolledBack};
 
@@ -18,7 +18,7 @@ impl Cluster {
         cluster
     }
 
-    /// How many replicas have run since before this second.
+    /// The number of replicas that have been running since this second or earlier.
     fn older_than(&self, second: u64) -> usize {
         self.running.values().filter(|(_, since)| *since <= second).count()
     }
@@ -32,7 +32,7 @@ impl Cluster {
         Workload::view(&self.records, NodeId(1), &self.info).placements[&api()].replica.host_port
     }
 
-    /// The origin that the check on node 1 names.
+    /// The origin that the check on node 1 uses.
     fn origin(&self) -> Option<String> {
         let view = Workload::view(&self.records, NodeId(1), &self.info);
         let Probe::Http(check) = view.placements[&api()].replica.check.clone()?.probe else { return None };

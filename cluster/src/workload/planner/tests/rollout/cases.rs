@@ -1,4 +1,4 @@
-//! What becomes of good and bad updates.
+//! Tests of the outcomes of good and bad updates.
 
 use RolloutState::{Done, Failed, Proving, Replacing, RollbackFailed, RolledBack, RollingBack, Superseded};
 
@@ -25,7 +25,8 @@ fn av24_the_first_replica_proves_a_revision_before_the_others_follow() {
     }
 }
 
-// AV-24 takes five tests: the rollback (here); 3 attempts and 15 min; a setting alone; every replica; the original.
+// AV-24 is covered by five tests: the rollback (this test), 3 attempts and 15 min, a change of only a setting, every
+// replica, and the original.
 #[test]
 fn av24_a_failed_revision_is_rolled_back_and_keeps_its_first_error() {
     for policy in [THREE, Policy { max_surge: 1, ..THREE }, Policy::AVAILABLE, Policy::STRICT] {
@@ -42,7 +43,7 @@ fn av24_a_failed_revision_is_rolled_back_and_keeps_its_first_error() {
         assert_eq!(rollout.output, format!("·panic at {failed}"));
         assert!(rollout.needs_attention());
 
-        // A script that rolls back after a failed deploy only accepts what has happened.
+        // A script that rolls back after a failed deploy only acknowledges the automatic rollback.
         assert_eq!(cluster.record().history.rollback_target(), Some(1));
         cluster.roll_back(1).unwrap();
         assert!(cluster.rollout().state == RolledBack && !cluster.rollout().needs_attention());
@@ -101,7 +102,7 @@ fn without_a_proven_revision_a_rollout_halts() {
     cluster.pass(5);
     assert_eq!(cluster.programs(), ["one"; 3], "what has failed is not worth a wait");
 
-    // The next update comes before that one is proven.
+    // The next update arrives before the previous update is proven.
     cluster.set("crash");
     cluster.reach(Failed, 10);
     assert_eq!(cluster.programs(), ["crash", "one", "one"]);
@@ -164,13 +165,13 @@ fn elections_neither_fail_nor_hurry_a_rollout() {
         cluster.elect();
         cluster.pass(1);
     }
-    // The new leader has not heard of the old replicas yet. They serve, so they must not all be told to stop.
+    // The new leader has not heard from the old replicas yet. They are serving, so they must not all be told to stop.
     let before = cluster.record().placements.clone();
     cluster.elect();
     cluster.silent = [2, 3].into();
     cluster.pass(10);
     assert_eq!(cluster.record().placements, before);
-    // Nor does an hour without a leader count.
+    // An hour without a leader does not count either.
     cluster.fleet.now += 3_600;
     cluster.elect();
     cluster.silent.clear();

@@ -1,4 +1,4 @@
-//! Workloads of containers. The nodes here start whatever they are told to, so only the cluster waits for images.
+//! Tests of container workloads. These nodes start whatever they are told to, so only the cluster waits for images.
 
 use RolloutState::{Done, Failed, Proving, RolledBack};
 
@@ -19,14 +19,14 @@ use crate::{
 mod adoption;
 mod rules;
 
-/// What the nodes say of their engines. By default every image is on every node at once.
+/// The nodes' engine reports. By default, every image is on every node immediately.
 #[derive(Default)]
 pub(super) struct Engines {
-    /// By the name of a program and a node; node 0 stands for all nodes.
+    /// Keyed by program name and node. Node 0 stands for all nodes.
     unready: BTreeMap<(&'static str, u64), Prepared>,
     hung: BTreeSet<u64>,
     without: BTreeSet<u64>,
-    /// What every node says of the original, whether or not it is its own.
+    /// Each node's report on the original, whether or not the original is on that node.
     originals: BTreeMap<u64, OriginalState>,
 }
 
@@ -111,7 +111,7 @@ impl Cluster {
         Workload::view(&self.records, NodeId(node), &self.info)
     }
 
-    /// When each replica has started.
+    /// When each replica started.
     fn starts(&self) -> Vec<(u64, u64)> {
         self.running.iter().map(|(node, (_, since))| (*node, *since)).collect()
     }
@@ -138,7 +138,7 @@ fn a_few_standbys_get_the_images_and_keep_them_while_it_is_stopped() {
     assert_eq!((cluster.places(), preparing(&cluster)), (vec![], vec![3, 4, 5, 6, 7]));
 }
 
-// AV-35 takes two tests: a standby (here); the grace and any other node.
+// AV-35 is covered by two tests: a standby (this test), and the grace period with any other node.
 #[test]
 fn av35_a_lost_replica_goes_to_a_standby_that_is_ready() {
     let mut cluster = Cluster::proven_containers(6, spec(Policy::AVAILABLE, &[]));

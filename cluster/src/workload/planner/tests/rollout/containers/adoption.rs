@@ -1,4 +1,4 @@
-//! Taking an original over, and giving it back. The original runs on node 1.
+//! Tests of taking over an original and giving it back. The original runs on node 1.
 
 use super::*;
 use crate::workload::container::original::{AdoptionState, Original, OriginalContainer, OriginalOrder};
@@ -118,7 +118,7 @@ fn the_lease_is_closed_before_the_original_starts_again() {
     cluster.engines.originals.insert(2, OriginalState::Stopped);
     cluster.reach(Done, 40);
     cluster.apply(WorkloadAction::GiveBack { name: api() }).unwrap();
-    // The voters go on supporting node 1, which cannot be reached.
+    // The voters keep supporting node 1, which is unreachable.
     cluster.silent.insert(1);
     cluster.pass(100);
     assert_eq!(cluster.adoption(), AdoptionState::Closing);

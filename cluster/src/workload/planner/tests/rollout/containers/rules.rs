@@ -1,4 +1,4 @@
-//! What the rules take and refuse of containers, and who gets a definition.
+//! Tests of which container specs the rules accept or reject, and of which nodes receive a definition.
 
 use super::*;
 use crate::workload::{
