@@ -1,4 +1,4 @@
-//! Connects the ports to the real system and runs a node: start, serve the API, then stop in order or hand over.
+//! Runs a node on the real port implementations: starts it, serves the API, and then shuts down or hands over.
 
 mod configuration;
 pub(crate) mod first_connection;
@@ -75,10 +75,10 @@ use tokio::runtime::Handle;
 pub(crate) use self::configuration::{load_config, locate_node};
 use self::{handover::Handover, reload::Started, why::Why};
 
-/// The version of this program, and its commit where the build knew that: `0.2.0+1a2b3c4`.
+/// The version of this binary, with its commit if that was known at build time: `0.2.0+1a2b3c4`.
 pub const RELEASE: &str = env!("POSTROAD_RELEASE");
 
-/// The highest limit of open files that the process asks for.
+/// The highest open file limit that the process requests.
 const OPEN_FILES: u64 = 1 << 20;
 
 /// The key under which a directory records that its node has left.
@@ -92,18 +92,18 @@ pub struct OpenedNode {
     pub databases: Databases,
 }
 
-/// What a directory keeps of a node that left the cluster.
+/// The record that stays in the data directory after its node has left the cluster.
 #[derive(Debug, Serialize, Deserialize)]
 struct Left {
     cluster: Name,
     name: Name,
 }
 
-/// Opens the data directory and the host's clock, randomness and network. It must be called within a tokio runtime.
-/// `carriage` is the runtime on which sockets and flows run.
+/// Opens the data directory and sets up the host's clock, entropy and network. Must be called within a tokio runtime.
+/// `carriage` is the I/O runtime, which runs sockets and flows.
 ///
 /// # Errors
-/// When the directory is in use, readable by others or broken, belongs to a node that has left, or the system refuses.
+/// Fails if the directory is locked, readable by others or corrupt, if its node has left, or on a system error.
 pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     let directory = Arc::new(DataDirectory::open(&config.node.data)?);
     let databases = Databases::open(&*directory, WriteMode::Thread).map_err(stored)?;
@@ -143,8 +143,8 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     Ok(OpenedNode { ports, settings, databases })
 }
 
-/// Refuses an address for other nodes that has only IPv6, while the node listens only for IPv4. A name that does not
-/// resolve passes, since its record may come later.
+/// Rejects an advertised address that resolves only to IPv6 if the node listens only on IPv4. A name that does not
+/// resolve is accepted, because its DNS record may be created later.
 pub(crate) fn check_advertised(config: &Config, advertised: &str) -> Result<(), Failure> {
     let found: Vec<_> = advertised.to_socket_addrs().into_iter().flatten().collect();
     let listen = config.listen.relay;
@@ -163,8 +163,8 @@ fn releases(config: &Config) -> Result<SystemReleases, Failure> {
     Ok(SystemReleases::open(&config.node.data, keys, crate::version::version(), Box::new(reload)))
 }
 
-/// What runs replicas of workloads. A node that is to run none has it too: it may have run some, and as a control
-/// node it reaches restic through it.
+/// Creates the runner for workload replicas. A node that does not run workloads needs a runner too: it may have run
+/// replicas earlier, and a control node calls restic through the runner.
 fn replica_runner(config: &Config, clock: Arc<dyn Clock>) -> Result<Arc<dyn ReplicaRunner>, Failure> {
     let data = &config.node.data;
     let is_host = config.workload.run;
@@ -177,7 +177,7 @@ fn replica_runner(config: &Config, clock: Arc<dyn Clock>) -> Result<Arc<dyn Repl
     Ok(Arc::new(KindRunner { processes, containers }))
 }
 
-/// The number of this boot of the host: times of two boots cannot be compared.
+/// Returns an ID for the current boot of the host. Monotonic times from different boots cannot be compared.
 fn boot_id() -> Result<u64, Failure> {
     const PATH: &str = "/proc/sys/kernel/random/boot_id";
     let text = std::fs::read_to_string(PATH)
@@ -188,7 +188,7 @@ fn boot_id() -> Result<u64, Failure> {
     Ok(u64::from_le_bytes(first))
 }
 
-/// Why a node was not started, for people.
+/// Converts a startup error into a user-facing failure.
 pub(crate) fn start_failure(error: &StartError, config: &Config) -> Failure {
     let code = error.code();
     match error {
@@ -199,7 +199,7 @@ pub(crate) fn start_failure(error: &StartError, config: &Config) -> Failure {
     }
 }
 
-/// The directory belongs to no node.
+/// The error for a data directory that has not been initialized or joined to a cluster.
 pub(crate) fn not_joined(config: &Config) -> Failure {
     let message = format!("data directory {} belongs to no node yet", config.node.data.display());
     Failure::refused("NOT_JOINED", message).hint(
@@ -209,7 +209,7 @@ pub(crate) fn not_joined(config: &Config) -> Failure {
     )
 }
 
-/// Why a node was not created, for people.
+/// Converts an error from creating a node into a user-facing failure.
 pub(crate) fn setup_failure(error: &SetupError) -> Failure {
     let code = error.code();
     let text = error.to_string();
@@ -219,7 +219,7 @@ pub(crate) fn setup_failure(error: &SetupError) -> Failure {
              move the directory away: postroad node, postroad leave. If the cluster has removed that node, only move the \
              directory away",
         ),
-        // The text of a refusal contains its code already, so the refusal is converted instead of quoted.
+        // A formatted refusal already contains its code, so convert the refusal instead of quoting it.
         SetupError::Refused(refusal) => refusal.clone().into(),
         SetupError::Join(JoinError::Refused { refusal, .. }) => {
             Refusal { message: format!("join refused: {}", refusal.message), ..refusal.clone() }.into()
@@ -244,10 +244,10 @@ fn refuse_left(databases: &Databases, config: &Config) -> Result<(), Failure> {
     Err(Failure::refused("NODE_LEFT", message).hint("Move the directory away, or choose another with --data"))
 }
 
-/// Records in the directory that its node has left, and deletes the node's keys from it.
+/// Records in the data directory that its node has left the cluster, and deletes the node's keys.
 ///
 /// # Errors
-/// When the store fails.
+/// Fails if the store cannot be read or written.
 pub fn mark_left(databases: &Databases) -> Result<(), Failure> {
     let kept = match NodeIdentity::load(&databases.node) {
         Ok(kept) => kept,
@@ -260,13 +260,13 @@ pub fn mark_left(databases: &Databases) -> Result<(), Failure> {
     databases.node.write(vec![NodeIdentity::forget(), marker]).map_err(stored)
 }
 
-/// Runs the node of this directory in the foreground until a signal or until it stops by itself.
+/// Runs the node in the foreground until it receives a signal or stops on its own.
 ///
 /// # Errors
-/// What kept it from starting, or why it ended by itself.
+/// Returns the reason why the node failed to start or stopped on its own.
 pub fn run(loaded: &Loaded) -> Result<(), Failure> {
     let result = Runtimes::start()?.run(|carriage| async move {
-        // First, since opening a large store takes seconds in which SIGTERM would end the process at once.
+        // Install signal handlers first: opening a large store takes seconds, and SIGTERM would kill the process.
         let orders = Orders::new()?;
         let started = Started::new(loaded);
         let result = match open(&loaded.config, &carriage) {
@@ -279,19 +279,19 @@ pub fn run(loaded: &Loaded) -> Result<(), Failure> {
         result
     });
     result.map_err(|failure| {
-        // systemd does not restart a node that exits as refused. The process that holds the directory or the socket may
-        // exit at any moment, so a service exits as failed, and is restarted.
+        // systemd does not restart a node that exits with the "refused" status. The process that holds the directory or
+        // socket may exit at any time, so a service exits with "failed" instead and is restarted.
         let is_temporary = matches!(&*failure.code, "DATA_IN_USE" | "SOCKET_IN_USE");
         if is_temporary && systemd::is_service() { Failure { kind: Kind::Failed, ..failure } } else { failure }
     })
 }
 
-/// Raises the limit of open files as far as the system allows: every flow is a socket, and the usual limit of 1,024 is
-/// for programs that use `select`.
+/// Raises the open file limit as far as the system allows. Every flow needs a socket, and the usual limit of 1,024 only
+/// exists for programs that use `select`.
 pub(crate) fn raise_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // "Unlimited" is still limited by the system, which refuses a higher number.
+    // Even with an "unlimited" hard limit, the kernel rejects values above its own maximum.
     let wanted = maximum.unwrap_or(OPEN_FILES).min(OPEN_FILES);
     if current.is_some_and(|current| current < wanted)
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
@@ -307,7 +307,7 @@ async fn run_until_stopped(
     mut orders: Orders,
     started: &Started,
 ) -> Result<(), Failure> {
-    // Sockets and files of a node are closed to other users.
+    // Make the node's sockets and files inaccessible to other users.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     raise_open_files();
     let OpenedNode { ports, settings, databases } = opened;
@@ -321,7 +321,7 @@ async fn run_until_stopped(
              enforces their limits nor stops them cleanly. Install it again, with the same flags as before: postroad service install"
         );
     }
-    // The disk port holds the directory's lock. This clone keeps it to the end, so that no second process can start.
+    // The disk port holds the directory's lock. This clone keeps it until we return, so no second process can start.
     let _directory = Arc::clone(&ports.disk);
     let node = start::start(ports, settings, roles.for_node(), databases.clone()).await;
     let node = Arc::new(node.map_err(|error| start_failure(&error, config))?);
@@ -441,8 +441,8 @@ async fn run_until_stopped(
     }
 }
 
-/// Starts the console, if it is configured. An address in use prevents the console but not the node, whose flows matter
-/// more.
+/// Starts the console if it is enabled. If its address is in use, the node runs without the console, because forwarding
+/// traffic matters more.
 async fn console(config: &Config, serving: &api::server::ApiServer) -> Result<Option<ConsoleServer>, Failure> {
     let wanted = &config.console;
     if !wanted.serve {
@@ -460,9 +460,9 @@ async fn console(config: &Config, serving: &api::server::ApiServer) -> Result<Op
     }
 }
 
-/// A control node is ready once it knows a leader, so that a `status` right after `systemctl start` does not meet the election.
+/// Notifies systemd. A control node first waits for a leader, so `status` works right after `systemctl start`.
 async fn report_to_systemd(node: Arc<NodeHandle>) {
-    /// How long to wait for a leader. An election is quicker, and without a majority the node is ready all the same.
+    /// How long to wait for a leader. Elections take less time, and a node without quorum still reports ready.
     const ELECTION: Duration = Duration::from_secs(2);
     if let Some(consensus) = &node.control().consensus {
         let has_leader = async {
@@ -476,13 +476,13 @@ async fn report_to_systemd(node: Arc<NodeHandle>) {
     systemd::watchdog().await;
 }
 
-/// The name of a node that was given none: the first part of the host's name, if that is valid.
+/// The default node name: the first label of the host name, if that is a valid name.
 pub(crate) fn host_name() -> Option<Name> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_lowercase();
     name.split('.').next()?.parse().ok()
 }
 
-/// The data directory as a flag for printed commands, where it is not the default.
+/// Formats the `--data` flag for suggested commands. Empty if the default directory is used.
 pub(crate) fn data_flag(data: Option<&PathBuf>) -> String {
     data.map_or_else(String::new, |data| format!(" --data {}", quoted_path(data)))
 }

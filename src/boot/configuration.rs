@@ -1,5 +1,5 @@
-//! Reads this process's configuration. An update does not replace the host's own program, so the file may be written for
-//! a later release than the one that reads it here.
+//! Loads this process's configuration. An update does not replace the binary that is installed on the host, so the file
+//! may have been written for a newer release than the one reading it.
 
 use std::path::PathBuf;
 
@@ -12,14 +12,14 @@ use postroad_services::release::choice;
 
 use crate::version::version;
 
-/// A worker has the defaults of the user who has started its supervisor.
+/// A worker uses the default paths of the user who started its supervisor.
 fn sources(file: Option<PathBuf>, data: Option<PathBuf>) -> Sources {
     let mut sources = Sources::of_process(file, data);
     sources.root |= worker::launch().is_some_and(|launch| launch.was_root);
     sources
 }
 
-/// What this release understands of the configuration, and the later release that the node runs, if it runs one.
+/// If the node runs a newer release, returns the settings that this release understands and the newer version.
 fn of_later_release(sources: &Sources) -> Option<(Config, String)> {
     let config = config::lenient::load(sources)?;
     let release = choice::later_release(&config.node.data, version())?;
@@ -38,8 +38,8 @@ pub(crate) fn load_config(file: Option<PathBuf>, data: Option<PathBuf>) -> Resul
     })
 }
 
-/// The configuration for a command that only starts the node or talks to it. If the node runs a later release, judging
-/// the file is left to that release.
+/// Loads the configuration for a command that only starts the node or connects to it. If the node runs a newer release,
+/// validation is left to that release.
 pub(crate) fn locate_node(file: Option<PathBuf>, data: Option<PathBuf>) -> Result<Config, Failure> {
     let sources = sources(file, data);
     let strict = config::load(&sources).map(|loaded| loaded.config);

@@ -1,4 +1,4 @@
-//! `join --run` ends with the reason if its new relay never connects (RP-6). Any other node keeps trying.
+//! Makes `join --run` exit with an error if the new relay never connects (RP-6). All other nodes keep retrying.
 
 use std::{env, future, time::Duration};
 
@@ -6,13 +6,13 @@ use postroad_actors::start::NodeHandle;
 use postroad_cluster::printable::some;
 use postroad_host::output::errors::Failure;
 
-/// Tells the workers of `join --run` that somebody waits for the first connection.
+/// Tells the workers of `join --run` that a user is waiting for the first connection.
 pub(crate) const VARIABLE: &str = "POSTROAD_JOINING";
 
-/// A control node has answered a moment ago, and this leaves time for several dials.
+/// Long enough for several connection attempts. A control node has just responded, so it should be reachable.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns only if the node has never been connected, and its time for that is over.
+/// Completes only if the node has not connected by the timeout.
 pub(super) async fn failure(node: &NodeHandle) -> Failure {
     if env::var_os(VARIABLE).is_none() {
         return future::pending().await;

@@ -1,4 +1,4 @@
-//! The order in which a node's worker hands over. `docs/design/handover.md` has the reasons.
+//! The steps that a node's worker takes to hand over to its successor. `docs/design/handover.md` explains their order.
 
 use postroad_actors::{
     ports::handover::{Deferred, Detached, Stragglers},
@@ -21,8 +21,8 @@ pub(super) struct Handover<'a> {
 }
 
 impl Handover<'_> {
-    /// Hands the connections over and exits the process. It returns in two cases: with the cause of a stop that has
-    /// interrupted the preparation, or with `None` if the handover is deferred and this worker goes on serving.
+    /// Hands over the connections and exits the process. Returns only if a stop interrupted the preparation (with the
+    /// cause of the stop), or if the handover was deferred and this worker continues to serve (with `None`).
     pub(super) async fn run(mut self, orders: &mut Orders, force: bool) -> Option<&'static str> {
         tracing::info!(force, "handing over to a new worker");
         let stop = tokio::select! {
@@ -57,7 +57,8 @@ impl Handover<'_> {
         }
     }
 
-    /// Does the slow work first, while new clients are still served. Then it pauses the servers, and new clients wait.
+    /// Does the slow work while new clients are still being served. Then pauses the servers, so new clients have to
+    /// wait.
     async fn prepare(&mut self, force: bool) {
         let finish_requests = async {
             if !force {
@@ -75,7 +76,7 @@ impl Handover<'_> {
     }
 }
 
-/// Leaves the detached connections with the supervisor. Returns their counts, with all of them as reset if that fails.
+/// Passes the detached connections to the supervisor and returns their counts. On failure, all count as reset.
 async fn deposit(node: &NodeHandle, Detached { kept, reset }: Detached) -> Detached {
     if let Err(error) = node.hand_over().await {
         tracing::error!(%error, "cannot leave the connections with the supervisor, so they are reset");
@@ -85,8 +86,8 @@ async fn deposit(node: &NodeHandle, Detached { kept, reset }: Detached) -> Detac
     Detached { kept, reset }
 }
 
-/// Ends a node whose start has failed after its actors began to run. The connections that it has taken over from the
-/// last worker go back to the supervisor, for the next one.
+/// Shuts down a node whose startup failed after its actors were started. Connections that it took over from the
+/// previous worker go back to the supervisor for the next worker.
 pub(super) async fn give_back(node: &NodeHandle) {
     if worker::is_replacement()
         && let Ok(detached) = node.detach(Stragglers::Reset).await

@@ -1,5 +1,5 @@
-//! The ports that a node keeps trying to open in the background. A start goes on without them, because links and replicas
-//! matter more. A reload must not, since it would close a port that works for one that does not.
+//! Listening ports that a node keeps trying to open in the background. Startup continues without them, because links
+//! and replicas matter more. A reload must fail instead, or it would replace a working port with a broken one.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -12,10 +12,10 @@ use postroad_host::{
     },
 };
 
-/// The only one that is a UDP port.
+/// The only UDP port among them.
 const MEDIA: &str = "media.listen";
 
-/// The addresses by their keys.
+/// Returns the configured listen addresses by configuration key.
 pub(super) fn configured(config: &Config) -> BTreeMap<String, SocketAddr> {
     let keys = [
         ("http.listen", config.http.listen),
@@ -25,8 +25,9 @@ pub(super) fn configured(config: &Config) -> BTreeMap<String, SocketAddr> {
     keys.into_iter().filter_map(|(key, address)| Some((key.to_owned(), address?))).collect()
 }
 
-/// Opens the addresses that a reload brings, and leaves them with the supervisor for their servers. An address that the
-/// last worker had too may stay closed, so that it holds up no update.
+/// Opens the addresses that are new in this reload, and leaves the sockets with the supervisor until their servers
+/// claim them. Addresses that the previous worker also had are skipped, so that a port that is already failing cannot
+/// block an update.
 pub(super) fn open_new(config: &Config) -> Result<(), Failure> {
     let Some(launch) = worker::launch().filter(|launch| launch.is_candidate) else { return Ok(()) };
     for (key, address) in configured(config).into_iter().filter(|(key, new)| launch.ports.get(key) != Some(new)) {

@@ -1,5 +1,5 @@
-//! Reads a node's configuration again at SIGHUP: applies the key that can change at run time, and names those that take
-//! a new worker.
+//! Reloads a node's configuration on SIGHUP. Applies the key that can change at run time, and lists the changed keys
+//! that require a new worker.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -13,10 +13,10 @@ use postroad_services::balancer::{self, config::NodeSource};
 
 use super::configuration::load_config;
 
-/// The one key that changes in a running worker. Certificates follow their files by themselves.
+/// The only key that a running worker can change. Certificates are reloaded automatically when their files change.
 const LOG_LEVEL: &str = "log.level";
 
-/// The configuration with which the worker was started, and which therefore is in force.
+/// The configuration that the worker started with and is still using.
 pub(super) struct Started {
     loaded: Loaded,
     balancers: BTreeMap<Name, balancer::config::Config>,
@@ -45,7 +45,7 @@ impl Refresh for Started {
 
 impl Started {
     pub(super) fn new(loaded: &Loaded) -> Self {
-        // A wrong file keeps the node from starting, and is reported there.
+        // An invalid file makes startup fail, and the error is reported there.
         let files = loaded.config.balancers.iter();
         let balancers = files.filter_map(|(name, file)| Some((name.clone(), load_balancer(file).ok()?))).collect();
         Self { loaded: loaded.clone(), balancers }

@@ -1,4 +1,4 @@
-//! Replaces the worker of a node that has got another role.
+//! Replaces a node's worker when the node's role changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use postroad_actors::{control::role, start::NodeHandle};
 use postroad_admin::api::ROLE_RELOAD;
 use postroad_host::system::handover::{message::Request, worker};
 
-/// The pauses after a reload that was deferred or refused. Each try holds up new connections for a moment.
+/// The backoff range after a deferred or rejected reload. Each attempt briefly delays new connections.
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_mins(1);
 

@@ -1,9 +1,9 @@
-//! Ends the protection of a host's volumes when its node is gone for good.
+//! Removes the prune protection from a host's volumes when its node is permanently gone.
 
 use postroad_host::config::Config;
 use postroad_services::workload::docker::engine::SystemEngine;
 
-/// Removes the container that keeps the volumes from being pruned. Returns a warning if it stays.
+/// Removes the container that keeps the volumes from being pruned. Returns a warning if that fails.
 pub(crate) async fn release(config: &Config) -> Option<String> {
     let socket = config.workload.engine.as_deref()?;
     let error = SystemEngine::release_volumes(&config.node.data, socket).await.err()?;

@@ -1,4 +1,4 @@
-//! Why a node stops.
+//! The reasons why a node stops.
 
 use postroad_host::output::errors::Failure;
 

@@ -1,9 +1,9 @@
-//! What the node's API and the admin port of a balancer have in common.
+//! Code shared by the node's API and a balancer's admin port.
 //!
-//! - [`exchange`]: a request and its answer
-//! - `frames`: what follows an answer that upgrades its connection
-//! - [`socket`]: a Unix socket, its permissions, and paths that are too long for one
-//! - [`admin`]: the port of a balancer for its status and metrics
+//! - [`exchange`]: sending a request and reading its response
+//! - `frames`: the protocol on a connection after an HTTP upgrade
+//! - [`socket`]: Unix sockets, their permissions, and paths that exceed the length limit
+//! - [`admin`]: a balancer's port for status and metrics
 
 pub mod admin;
 pub mod exchange;

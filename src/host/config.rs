@@ -1,7 +1,7 @@
-//! The configuration of one node. Settings of the whole cluster are in its log.
+//! Loads a node's configuration. Cluster-wide settings are stored in the Raft log instead.
 //!
-//! Flags override the environment, the environment the file, the file the defaults. [`keys::KEYS`] is the only list of
-//! keys: reading, checking, the example and `config show` all use it.
+//! Precedence is flags, then the environment, then the file, then the defaults. [`keys::KEYS`] is the only list of
+//! keys, and drives parsing, validation, the example file and `config show`.
 
 pub mod alert;
 mod environment;
@@ -37,10 +37,10 @@ use keys::{KEYS, Key, Value};
 
 pub use error::{ConfigError, Location};
 
-/// The command that prints a node's configuration.
+/// The command that prints an example configuration.
 const EXAMPLE: &str = "postroad config example";
 
-/// The whole configuration of this node.
+/// The complete configuration of this node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// `[node]`
@@ -73,7 +73,7 @@ pub struct Config {
     pub alert: alert::Alert,
     /// `[update]`
     pub update: Update,
-    /// `[balancers]`: the file of each, by its name.
+    /// `[balancers]`: each balancer's configuration file, by balancer name.
     pub balancers: BTreeMap<Name, PathBuf>,
 }
 
@@ -89,18 +89,18 @@ pub struct Node {
 /// The sockets of the node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Listen {
-    /// Where sessions are accepted.
+    /// The address on which sessions are accepted.
     pub relay: SocketAddr,
-    /// Where sessions and circuits are dialled from.
+    /// The source address of outgoing sessions and circuits.
     pub outbound: SocketAddr,
 }
 
 /// The relay on this node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Relay {
-    /// `host:port` that others dial.
+    /// The `host:port` that other nodes connect to.
     pub advertised: Option<String>,
-    /// Whether the host refuses the cluster everything that touches it.
+    /// Whether this host only relays and votes, and rejects all other work from the cluster.
     pub protected: bool,
 }
 
@@ -109,16 +109,16 @@ pub struct Relay {
 pub struct Link {
     /// How long flows wait when no relay can be reached: 1 s to 1 h.
     pub flow_wait: Duration,
-    /// Whose connections to links begin with a PROXY header.
+    /// The sources whose connections to links start with a PROXY header.
     pub proxy_protocol_from: TrustedSources,
-    /// What links may reach through this node.
+    /// The targets that links may connect to from this node.
     pub allowed_targets: AllowedTargets,
 }
 
 /// Circuits to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fabric {
-    /// The largest packet that is sent, in bytes of QUIC. It is always 1,200, whatever the key says.
+    /// The maximum size of an outgoing QUIC packet, in bytes. It is always 1,200, regardless of the key.
     pub packet_bytes_max: u32,
 }
 
@@ -132,29 +132,29 @@ pub struct Log {
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Human,
-    /// For machines: one JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 /// The API on this host.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Api {
-    /// Its Unix socket.
+    /// The path of the Unix socket.
     pub socket: PathBuf,
 }
 
 /// The console on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Console {
-    /// Whether it is on.
+    /// Whether the console is enabled.
     pub serve: bool,
-    /// Where it listens.
+    /// The listen address.
     pub listen: SocketAddr,
-    /// Whether it allows actions, with tokens of that role.
+    /// Whether holders of a token with the `act` role may perform actions.
     pub act: bool,
-    /// The certificate that it shows to other machines.
+    /// The TLS certificate for remote clients.
     pub certificate: Option<PathBuf>,
     /// The certificate's key.
     pub key: Option<PathBuf>,
@@ -163,11 +163,11 @@ pub struct Console {
 /// Mesh health on this host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Where it answers over DNS.
+    /// The address of the DNS server.
     pub dns_listen: Option<SocketAddr>,
-    /// The zone of these answers.
+    /// The zone that the DNS server is authoritative for.
     pub dns_zone: Option<String>,
-    /// The names in its NS records, with commas.
+    /// The comma-separated names in the zone's NS records.
     pub dns_name_servers: Option<String>,
     #[doc(hidden)]
     pub dns_command: Option<PathBuf>,
@@ -178,11 +178,11 @@ pub struct Health {
 /// Workloads on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Workload {
-    /// Whether it runs any.
+    /// Whether this host runs workloads.
     pub run: bool,
-    /// The only users that they may have, each perhaps with a colon and a further group.
+    /// The users that workloads may run as. An entry of the form `USER:GROUP` also allows that group.
     pub users: Option<Vec<String>>,
-    /// The socket of the container engine. Without it, no socket is touched.
+    /// The socket of the container engine. If unset, the node does not connect to any engine.
     pub engine: Option<PathBuf>,
     /// The Compose program.
     pub compose: Option<PathBuf>,
@@ -193,7 +193,7 @@ pub struct Workload {
 /// Updates of this host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Update {
-    /// The public keys whose releases it installs.
+    /// The public keys that are trusted to sign releases.
     pub keys: Vec<String>,
 }
 
@@ -201,7 +201,7 @@ pub struct Update {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     Default,
-    /// It is a default that depends on the system: a variable, or a rule as text.
+    /// A system-dependent default. The text names the variable or rule that it came from.
     System(&'static str),
     /// A file, the environment or a flag.
     Set(Location),
@@ -218,11 +218,11 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One key with the value that is in force.
+/// A key and its effective value.
 #[derive(Clone, Debug)]
 pub struct Setting {
     pub key: &'static Key,
-    /// Its value; none for an optional key that is not set.
+    /// The value, or `None` for an optional key that is not set.
     pub value: Option<Value>,
     pub origin: Origin,
 }
@@ -232,18 +232,18 @@ pub struct Setting {
 pub struct Loaded {
     /// The values.
     pub config: Config,
-    /// The same by key, with their origins.
+    /// The same values by key, with their origins.
     pub settings: Vec<Setting>,
     /// The file that was read, if there was one.
     pub file: Option<PathBuf>,
-    /// Unusual findings that are no error.
+    /// Warnings about unusual but valid settings.
     pub warnings: Vec<String>,
 }
 
-/// What a configuration is read from.
+/// The inputs from which a configuration is loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// The file; without one the default path, where a file is optional.
+    /// The configuration file. If `None`, the default path is used and the file is optional.
     pub file: Option<PathBuf>,
     pub environment: BTreeMap<String, String>,
     /// `--data`.
@@ -255,7 +255,7 @@ pub struct Sources {
 impl Sources {
     /// The sources of this process, with the values of `--config` and `--data`.
     pub fn of_process(file: Option<PathBuf>, data: Option<PathBuf>) -> Self {
-        // A variable that is no UTF-8 text sets nothing.
+        // Variables that are not valid UTF-8 are ignored.
         let environment =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         Self { file, environment: environment.collect(), data, root: rustix::process::geteuid().is_root() }
@@ -268,11 +268,11 @@ impl Sources {
     }
 
     fn variable(&self, name: &str) -> Option<&str> {
-        // A file of variables with the line ends of Windows leaves one in each value.
+        // An environment file with Windows line endings leaves a carriage return in each value.
         self.environment.get(name).map(|value| value.trim_end_matches('\r')).filter(|value| !value.is_empty())
     }
 
-    /// A directory of the user: `variable` if it is absolute, as XDG requires, else `fallback` in the home directory.
+    /// Returns `variable` if it is an absolute path, as XDG requires, or else `fallback` in the home directory.
     fn user_directory(&self, variable: &str, fallback: &str) -> Option<PathBuf> {
         let given = self.variable(variable).map(PathBuf::from).filter(|path| path.is_absolute());
         given.or_else(|| Some(Path::new(self.variable("HOME")?).join(fallback)))
@@ -287,7 +287,7 @@ impl Sources {
         directory.join("postroad/postroad.toml")
     }
 
-    /// The default data directory, and by which rule.
+    /// Returns the default data directory and the rule that selected it.
     fn usual_data(&self) -> Result<(PathBuf, &'static str), Failure> {
         if let Some(given) = self.variable("STATE_DIRECTORY") {
             return Ok((state_directory(given), "$STATE_DIRECTORY"));
@@ -303,11 +303,10 @@ impl Sources {
     }
 }
 
-/// Reads the configuration from all its sources.
+/// Loads the configuration from all sources.
 ///
 /// # Errors
-/// `CONFIG_INVALID` with every error, at most [`CONFIG_ERRORS_MAX`] of them; `CONFIG_UNREADABLE` when the file cannot
-/// be read.
+/// Returns `CONFIG_INVALID` with up to [`CONFIG_ERRORS_MAX`] errors, or `CONFIG_UNREADABLE` if the file cannot be read.
 pub fn load(sources: &Sources) -> Result<Loaded, Failure> {
     let (path, text) = read_file(sources)?;
     let file::Content { mut values, mut lists, errors: mut complaints } =
@@ -325,7 +324,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Failure> {
     Ok(Loaded { config, settings, file: text.map(|_| path), warnings })
 }
 
-/// The warning of a data directory that an earlier release has made below a directory named `~`.
+/// Returns a warning if an earlier release created the data directory under a literal `~` or `$HOME`.
 fn unexpanded(data: &Path) -> Option<String> {
     (data.starts_with("~") || data.starts_with("$HOME") || data.starts_with("${HOME}")).then(|| {
         let data = quoted_path(&Path::new(".").join(data));
@@ -333,7 +332,7 @@ fn unexpanded(data: &Path) -> Option<String> {
     })
 }
 
-/// The files of balancers; a relative path starts at the folder of the file at `path`.
+/// Resolves the balancers' file paths. Relative paths are relative to the directory of the file at `path`.
 fn balancers(path: &Path, named: BTreeMap<String, Value>) -> BTreeMap<Name, PathBuf> {
     let folder = path.parent().unwrap_or(Path::new(""));
     let of = |(name, file): (String, Value)| {
@@ -342,7 +341,7 @@ fn balancers(path: &Path, named: BTreeMap<String, Value>) -> BTreeMap<Name, Path
     named.into_iter().map(of).collect()
 }
 
-/// The file's path and its content; no content if it is the default one and does not exist.
+/// Returns the file's path and content. The content is `None` if the default file does not exist.
 fn read_file(sources: &Sources) -> Result<(PathBuf, Option<String>), Failure> {
     let path = sources.file.clone().unwrap_or_else(|| sources.default_path());
     match file::read_text(&path) {
@@ -368,7 +367,7 @@ pub fn invalid(complaints: &[ConfigError], example: &str) -> Failure {
     failure
 }
 
-/// Every key with the value in force.
+/// Determines the effective value of every key.
 fn settle(sources: &Sources, mut values: file::Values) -> Result<Vec<Setting>, Failure> {
     let mut settings = Vec::with_capacity(KEYS.len());
     for key in KEYS {
@@ -381,7 +380,7 @@ fn settle(sources: &Sources, mut values: file::Values) -> Result<Vec<Setting>, F
     Ok(settings)
 }
 
-/// The value of a key that is not set; `before` are the keys before it.
+/// Returns the default for an unset key. `before` holds the keys that have already been resolved.
 fn unset(sources: &Sources, key: &'static Key, before: &[Setting]) -> Result<(Option<Value>, Origin), Failure> {
     match (key.section, key.name) {
         ("node", "data") => {
@@ -418,13 +417,13 @@ fn number(settings: &[Setting], section: &str, name: &str) -> u64 {
     }
 }
 
-/// The addresses and networks of a checked key.
+/// Parses the addresses and networks of a validated key.
 fn sources(text: Option<&str>) -> TrustedSources {
     let texts = text.unwrap_or_default().split(',').map(str::trim).filter(|text| !text.is_empty());
     TrustedSources::parse(texts).expect("the key's kind was checked")
 }
 
-/// The settings as types. They are checked, so nothing here fails.
+/// Converts the settings into typed values. They are already validated, so this cannot fail.
 fn config(settings: &[Setting]) -> Config {
     const CHECKED: &str = "the key's kind was checked";
     let name = |section, name| text(settings, section, name).map(|text| text.parse::<Name>().expect(CHECKED));
@@ -487,7 +486,7 @@ fn config(settings: &[Setting]) -> Config {
     }
 }
 
-/// The directory that systemd has made for a service; it separates several by colons.
+/// Returns the first of the colon-separated state directories that systemd created for the service.
 pub fn state_directory(given: &str) -> PathBuf {
     PathBuf::from(given.split(':').next().unwrap_or(given))
 }

@@ -1,4 +1,4 @@
-//! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
+//! Deprecated names of this crate's items from earlier releases. Each `in_PATH` module is re-exported at that path.
 
 pub(crate) mod in_system_logging {
     use crate::{config::Log, output::errors::Failure, system::logging::start_in};

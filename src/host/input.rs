@@ -1,8 +1,8 @@
-//! Files that people write or copy: configurations, secrets, tokens, certificates and keys. All of them are read here, with a
-//! limit, and as editors really save them.
+//! Reads user-supplied files: configurations, secrets, tokens, certificates and keys. Every read has a size limit and
+//! tolerates the encodings that common editors produce.
 //!
-//! An error is a clause about the file, such as "it has more than 1 MiB". The caller names the file and its purpose. No
-//! error quotes the content, which may be a secret.
+//! An error is a clause about the file, such as "it has more than 1 MiB", and the caller adds the file's name and
+//! purpose. Errors never quote the content, which may be secret.
 
 mod bounded;
 mod home;
@@ -12,31 +12,32 @@ use std::{io, path::Path};
 
 pub use self::{bounded::read_bytes, home::expand_home};
 
-/// The most that a file with a password, a passphrase or a token may have. Real ones have some hundred bytes.
+/// The maximum size of a password, passphrase or token file. Typical files have a few hundred bytes.
 pub const SECRET_BYTES_MAX: u64 = 64 << 10;
 
-/// Reads a file of text, without its byte order mark.
+/// Reads a text file and strips its byte order mark.
 ///
 /// # Errors
-/// Those of [`read_bytes`] and [`decode`].
+/// See [`read_bytes`] and [`decode`].
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
     decode(&read_bytes(path, bytes_max)?)
 }
 
-/// Reads a password or another secret: the text without the line ends after it.
+/// Reads a password or other secret, and strips trailing line endings.
 ///
 /// # Errors
-/// Those of [`read_text`].
+/// See [`read_text`].
 pub fn read_secret(path: &Path) -> io::Result<String> {
     let mut text = read_text(path, SECRET_BYTES_MAX)?;
     text.truncate(text.trim_end_matches(['\r', '\n']).len());
     Ok(text)
 }
 
-/// The text of bytes in UTF-8, or in UTF-16 with a byte order mark.
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`], with the first line that is in another encoding.
+/// Returns [`io::ErrorKind::InvalidData`] for any other encoding. For invalid UTF-8, the error names the first bad
+/// line.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
@@ -55,12 +56,12 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     }
 }
 
-/// A value without what copying leaves around it: spaces, line ends, and letters that have no width.
+/// Trims what copy and paste leaves around a value: spaces, line endings and zero-width characters.
 pub fn trim_pasted(text: &str) -> &str {
     text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '\u{200b}' | '\u{2060}' | '\u{feff}'))
 }
 
-/// The digits of a SHA-256 fingerprint in lower case, also of one as OpenSSL or a browser shows it.
+/// Normalizes a SHA-256 fingerprint to lowercase hex digits. Accepts the formats that OpenSSL and browsers display.
 pub fn fingerprint_digits(text: &str) -> String {
     let text = trim_pasted(text).to_ascii_lowercase();
     let digits = ["sha256 fingerprint=", "sha256:"].iter().find_map(|label| text.strip_prefix(label));

@@ -1,15 +1,15 @@
-//! What every part of the program needs of the Linux host that it runs on: the real ports, configuration and output.
+//! The interface between Postroad and the Linux host: the real port implementations, configuration and output.
 //!
-//! Start with [`system`] for the ports, or with [`config`] for a key of the configuration. A module imports only those
-//! above it in this list.
+//! Start with [`system`] for the ports, or with [`config`] for the configuration keys. A module may import only the
+//! modules that are listed above it.
 //!
-//! | what | where |
+//! | Module | Contents |
 //! |---|---|
-//! | the output of commands, and how times and numbers are written | [`output`] |
-//! | reading the files that people write: text, secrets, certificates | [`input`] |
-//! | a node's configuration, with the reason for every key | [`config`] |
-//! | the real clock, disk and network; threads, logs, and a worker's side of a handover | [`system`] |
-//! | what a node's API and a balancer's admin port share, such as Unix sockets | [`api`] |
+//! | [`output`] | Command output, and the formatting of times and numbers |
+//! | [`input`] | Reading user-supplied files: text, secrets and certificates |
+//! | [`config`] | A node's configuration, with the reason for every key |
+//! | [`system`] | The real clock, disk and network, as well as threads, logging and the worker's side of a handover |
+//! | [`api`] | Code shared by a node's API and a balancer's admin port, such as Unix sockets |
 
 #[cfg(not(target_os = "linux"))]
 compile_error!(

@@ -1,13 +1,13 @@
-//! The output of commands and pages: results, failures, tables, progress, and how times and numbers are written.
+//! Formats output for commands and console pages: results, errors, tables, progress, times and numbers.
 //!
-//! - [`result`]: the result of a command, as text or JSON
-//! - [`errors`]: the failure of a command, and its exit status
+//! - [`result`]: a command's result, as text or JSON
+//! - [`errors`]: a command's error and exit status
 //! - [`format`]: times, durations, bytes and counts
 //! - [`table`]: tables of at most 100 columns
-//! - [`shell`]: people's text within a printed command
-//! - [`metrics`]: Prometheus' text format
-//! - [`media`]: the report of a media balancer
-//! - [`progress`]: lines and a progress bar while something takes long
+//! - [`shell`]: shell quoting of user input in suggested commands
+//! - [`metrics`]: the Prometheus text format
+//! - [`media`]: a media balancer's report
+//! - [`progress`]: status lines and a progress bar for long operations
 
 pub mod errors;
 pub mod format;

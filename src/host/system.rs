@@ -1,18 +1,18 @@
-//! The real side of every port, and other code for this operating system.
+//! The real implementations of the ports, and other Linux-specific code.
 //!
 //! - [`clock`], [`entropy`], [`disk`], [`net`], `files`: the ports
-//! - [`certificate`]: what this host shows to clients over TLS
-//! - [`dial`]: connections to servers outside of the cluster
-//! - [`handover`]: a worker's side of its supervisor
-//! - `hook`: programs that the host's configuration names
-//! - [`http`]: what Postroad says about itself in HTTP requests
-//! - `limiter`: how many clients and requests there may be
-//! - [`logging`]: lines for people or JSON on standard error
-//! - [`owner`]: root in the data directory of a service's user
-//! - `runtimes`: the threads of a process
-//! - `signals`: what stops a process, or makes it read its file again
+//! - [`certificate`]: this host's TLS server certificates
+//! - [`dial`]: connections to servers outside the cluster
+//! - [`handover`]: the worker's interface to its supervisor
+//! - `hook`: running programs named in the host's configuration
+//! - [`http`]: the user agent and protocol of outgoing HTTP requests
+//! - `limiter`: limits on concurrent clients and requests
+//! - [`logging`]: text or JSON logs on standard error
+//! - [`owner`]: running as root in a data directory that belongs to a service user
+//! - `runtimes`: the process's tokio runtimes and threads
+//! - `signals`: stop and reload signals
 //! - `systemd`: notifications to the service manager
-//! - [`parent_watch`]: the end of the process that started this one
+//! - [`parent_watch`]: detecting that the parent process has exited
 
 pub mod certificate;
 pub mod clock;
@@ -35,6 +35,6 @@ pub mod signals;
 pub mod systemd;
 pub mod web;
 
-/// This program, also after an update has replaced its file.
+/// The path of the running binary, which stays valid after an update replaces the file.
 #[doc(hidden)]
 pub const OWN_PROGRAM: &str = "/proc/self/exe";

@@ -1,4 +1,5 @@
-//! The admin port of a balancer: status as JSON and metrics. It has no authentication, so it listens on loopback only.
+//! A balancer's admin port, which serves JSON status and metrics. It has no authentication, so it listens only on
+//! loopback.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -21,7 +22,7 @@ use crate::{
 /// How long `status` waits for the admin port.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The open port.
+/// A bound admin port.
 pub struct AdminListener {
     listener: TcpListener,
     address: SocketAddr,
@@ -29,10 +30,10 @@ pub struct AdminListener {
 }
 
 impl AdminListener {
-    /// Opens the port at `address`, which is on loopback. `set_by` is its key or flag.
+    /// Binds the loopback address `address`. `set_by` is the key or flag that configured it.
     ///
     /// # Errors
-    /// When the address is in use or the system refuses.
+    /// Fails if the address is in use or cannot be bound.
     #[allow(clippy::unused_async, reason = "programs await it")]
     pub async fn bind(address: SocketAddr, set_by: &str) -> Result<Self, Failure> {
         let failed = |error: std::io::Error| {
@@ -48,7 +49,7 @@ impl AdminListener {
         self.address
     }
 
-    /// Answers with what `status` returns and what `metrics` makes of that, until it is dropped.
+    /// Serves the result of `status`, and the metrics that `metrics` derives from it, until the future is dropped.
     pub async fn serve<S, F, A>(self, status: F, metrics: fn(&S) -> String)
     where
         S: Serialize + 'static,
@@ -79,10 +80,10 @@ fn json(status: StatusCode, body: &serde_json::Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
-/// Asks the balancer behind the admin port at `address`.
+/// Requests the status of the balancer whose admin port is at `address`.
 ///
 /// # Errors
-/// That no balancer listens there or answers.
+/// Fails if no balancer listens there or the balancer does not respond.
 pub async fn ask(address: SocketAddr) -> Result<Output, Failure> {
     let absent = |error: std::io::Error| {
         Failure::unreachable(format!("no balancer answers on {address}: {error}")).hint(

@@ -1,4 +1,4 @@
-//! One request to an API of Postroad, and the data or the failure in its answer.
+//! Sends a single request to a Postroad API and parses the data or error in the response.
 
 use axum::http::{Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::output::errors::Failure;
 
-/// A request; `known` is the tag of an answer that need not come again.
+/// Builds a request. `known` is the entity tag of a cached response, which is sent as `If-None-Match`.
 pub fn request(method: Method, path: &str, body: Option<&Value>, known: &str) -> Result<Request<Full<Bytes>>, Failure> {
     let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
     let request = Request::builder()
@@ -22,7 +22,7 @@ pub fn request(method: Method, path: &str, body: Option<&Value>, known: &str) ->
     request.map_err(|error| Failure::usage(format!("{path:?} is not a path of the API: {error}")))
 }
 
-/// One request over an open connection; an error means that the other side stopped answering.
+/// Sends one request over an open connection. An error means that the peer stopped responding.
 pub async fn exchange(
     stream: impl Stream,
     request: Request<Full<Bytes>>,

@@ -1,7 +1,8 @@
-//! What a command of the operator and a replica's host tell each other while a command runs there. A frame is its kind,
-//! the length of its content in four bytes, and that content.
+//! The framed protocol between the operator's CLI and a replica's host while a command runs on that host. A frame
+//! consists of a kind byte, a four-byte length and the payload.
 //!
-//! The end of the input and the exit status are frames too. So the end of the connection always means that it was cut.
+//! The end of input and the exit status are frames too, so an unannounced end of the connection always means that it
+//! was interrupted.
 
 use std::io;
 
@@ -16,32 +17,32 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use super::exchange::status_of;
 use crate::output::errors::Failure;
 
-/// The longest content: the longest message that is read from a container engine.
+/// The maximum payload size, which equals the largest message that is read from a container engine.
 const CONTENT_BYTES_MAX: usize = 1 << 20;
 
-/// A frame's kind and length.
+/// The size of the frame header: kind and length.
 const HEAD_BYTES: usize = 5;
 
-/// The shortest write of a command's stream. quinn may end a whole connection once more than 2,048 packets of one stream
-/// are unread. A tunnel's window of 512 KiB holds half as many writes of this length.
+/// The minimum size of a write to a command's stream. quinn may close the whole connection once more than 2,048 packets
+/// of one stream are unread. A tunnel's 512 KiB window holds only half that many writes of this size.
 const WRITE_BYTES_MIN: usize = 512;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
-    /// The first frame that the host gets. The control node sends it.
+    /// The first frame that the host receives. The control node sends it.
     Start(CommandStart),
-    /// The first frame in place of `Start`, if the client is to send this image.
+    /// Sent instead of `Start` when the client is going to upload this image.
     Push(PinnedImage),
     Input(Bytes),
     InputEnd,
     Resize(WindowSize),
     Output(Bytes),
     ErrorOutput(Bytes),
-    /// Says nothing, whatever its content. A frame of a later release is read as this one.
+    /// A heartbeat, whose payload is ignored. Unknown frames from a newer release are also decoded as this variant.
     Beat,
-    /// The last from the host, after all output.
+    /// The host's final frame, sent after all output.
     Exit(i32),
-    /// The last from the host, if the command has not started or its end is unknown.
+    /// The host's final frame if the command did not start or its result is unknown.
     Failed(Failure),
 }
 
@@ -80,7 +81,7 @@ impl Frame {
         Ok(with_head(kind, &content))
     }
 
-    /// A part of a frame is lost if this is dropped before it completes.
+    /// Reads one frame. Not cancel safe: dropping the future loses a partly read frame.
     pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "a frame is malformed");
         let mut head = [0; HEAD_BYTES];

@@ -1,4 +1,4 @@
-//! The Unix socket of the API: closed to other users, replaced when stale, usable also where its path is too long.
+//! The API's Unix socket. It is inaccessible to other users, is replaced when stale, and supports overlong paths.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use crate::{
 /// The sockets that the supervisor holds until [`remove`].
 static KEPT: Mutex<BTreeMap<PathBuf, Keeping>> = Mutex::new(BTreeMap::new());
 
-/// The longest path of a socket: the system takes 107 bytes, and the temporary name is longer by four.
+/// The maximum length of a socket path. The kernel allows 107 bytes, and the temporary name adds four.
 const PATH_BYTES_MAX: usize = 100;
 
 /// Returns a path to the socket that is short enough for the system. A long `path` is replaced by one through
@@ -43,13 +43,13 @@ fn short(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
 /// Connects to the socket at `path`.
 ///
 /// # Errors
-/// Those of the system: there is no socket, nothing listens, or it belongs to another user.
+/// Fails if the socket does not exist, nothing listens on it, or it belongs to another user.
 pub async fn connect(path: &Path) -> io::Result<UnixStream> {
     let (short, _directory) = short(path)?;
     UnixStream::connect(short).await
 }
 
-/// Refuses a path that has something else than a socket.
+/// Checks that `path` is either a socket or does not exist.
 ///
 /// # Errors
 /// `SOCKET_FOREIGN`.
@@ -68,10 +68,10 @@ fn key(path: &Path) -> io::Result<String> {
     Ok(format!("unix {} {}", file.dev(), file.ino()))
 }
 
-/// The socket that an earlier worker had at `path`, if the supervisor holds it.
+/// Claims the socket that a previous worker had at `path`, if the supervisor holds it.
 ///
 /// # Errors
-/// When the system refuses another descriptor.
+/// Fails if the descriptor cannot be duplicated.
 #[doc(hidden)]
 pub fn claim(path: &Path) -> io::Result<Option<UnixListener>> {
     let Ok(key) = key(path) else { return Ok(None) };
@@ -80,11 +80,11 @@ pub fn claim(path: &Path) -> io::Result<Option<UnixListener>> {
     UnixListener::from_std(socket.into()).map(Some)
 }
 
-/// Listens at `path`, closed to other users. The socket of the last worker is used again, and that
-/// of a dead process is replaced.
+/// Listens at `path` with owner-only permissions. Reuses the previous worker's socket, and replaces a stale socket left
+/// by a dead process.
 ///
 /// # Errors
-/// When another process listens there, the file is no socket, or the system refuses.
+/// Fails if another process listens there, if the file is not a socket, or on a system error.
 pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
     let shown = path.display();
     let failed = |error: io::Error| {
@@ -102,7 +102,8 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
             Failure::refused("SOCKET_IN_USE", message).hint("Stop that process, or set api.socket to another path")
         );
     }
-    // Created under another name, closed to others, then renamed: nobody ever finds it open or half made.
+    // Bind under a temporary name, restrict the permissions, and then rename, so that the socket never appears at its
+    // path while it is unprotected or incomplete.
     let mut aside = short.clone().into_os_string();
     aside.push(".new");
     let aside = PathBuf::from(aside);
@@ -115,7 +116,7 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
     Ok(listener)
 }
 
-/// Removes the socket of a node that stops, unless another worker follows.
+/// Removes the socket when the node stops, unless another worker takes over.
 pub fn remove(path: &Path) {
     lock(&KEPT).remove(path);
     if kept::outlasts_this_worker() {

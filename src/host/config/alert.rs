@@ -1,4 +1,4 @@
-//! `[alert]`: how people are notified of problems.
+//! The `[alert]` section, which configures notifications about problems.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -7,7 +7,7 @@ use postroad_cluster::alert::{message::Severity, notifier::Policy};
 pub use super::keys::mailbox::split_mailbox;
 use super::{Setting, number, text};
 
-/// The section as it was written. Each value is valid by itself, and the sender of alerts checks their combination.
+/// The section as written. Each value is valid on its own, and the alert sender validates the combination.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Alert {
     /// The URL to which each alert message is posted.
@@ -34,7 +34,7 @@ pub struct Alert {
 /// The format of the webhook's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WebhookFormat {
-    /// Our own.
+    /// Postroad's own format.
     Postroad,
     Alertmanager,
     Slack,

@@ -1,4 +1,4 @@
-//! The variables `POSTROAD_SECTION_KEY`, which override the file.
+//! Reads the `POSTROAD_SECTION_KEY` environment variables, which override the configuration file.
 
 use super::{
     ConfigError, Location, Sources, file,
@@ -6,7 +6,7 @@ use super::{
     secrecy,
 };
 
-/// Lets the environment's values override the file's.
+/// Overrides the file's values with values from the environment.
 pub(super) fn read(sources: &Sources, values: &mut file::Values) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     for key in KEYS {
@@ -31,9 +31,9 @@ pub(super) fn read(sources: &Sources, values: &mut file::Values) -> Vec<ConfigEr
     errors
 }
 
-/// Variables that look like those of keys, but match none.
+/// Returns a warning for each variable that has a section's prefix but matches no key.
 pub(super) fn unknown_variables(sources: &Sources) -> Vec<String> {
-    /// Variables of ours that are no keys.
+    /// Postroad variables that are not configuration keys.
     const OTHERS: &[&str] = &["POSTROAD_RELAY_RUN_USER"];
     let known: Vec<String> = KEYS.iter().map(Key::environment_variable).collect();
     let prefixes: Vec<String> =

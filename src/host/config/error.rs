@@ -1,4 +1,4 @@
-//! An error in a configuration, with its place: the line, carets under the text, and the reason.
+//! Configuration errors, displayed with their location, the source line, carets under the value, and a reason.
 
 use std::{
     fmt,
@@ -11,7 +11,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::secrecy::{Shown, covered};
 
-/// The longest line that an error repeats; for a longer one it only names the place.
+/// The longest source line that an error quotes. For longer lines, the error shows only the location.
 const SHOWN_COLUMNS_MAX: usize = 160;
 
 /// Where a value was set.
@@ -20,11 +20,11 @@ pub enum Location {
     /// In a file.
     File {
         path: PathBuf,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: usize,
-        /// The column in characters, from 1.
+        /// The 1-based column, in characters.
         column: usize,
-        /// The line without what may be secret; empty if it is too long to be shown.
+        /// The source line with possible secrets redacted. Empty if the line is too long to show.
         source: String,
         /// The number of characters.
         width: usize,
@@ -36,14 +36,14 @@ pub enum Location {
 }
 
 impl Location {
-    /// The place of the bytes `span` of `text`, the content of the file at `path`. Of the line's values, only these bytes
-    /// are shown.
+    /// Locates the byte range `span` in `text`, the content of the file at `path`. Any other value on the same line is
+    /// redacted.
     pub fn in_file(path: &Path, text: &str, span: &Range<usize>) -> Self {
         Lines::new(path, text).locate(span, Shown::Span)
     }
 }
 
-/// The lines of a file, so that one with thousands of errors is not searched for each of them.
+/// An index of line offsets, so that a file with thousands of errors is not scanned once per error.
 pub(super) struct Lines<'a> {
     path: &'a Path,
     text: &'a str,
@@ -56,7 +56,7 @@ impl<'a> Lines<'a> {
         Self { path, text, starts }
     }
 
-    /// The line that has this byte: its index, and its text without the line end.
+    /// Returns the index of the line that contains byte `at`, and the line's text without its line ending.
     pub(super) fn line_at(&self, at: usize) -> (usize, &'a str) {
         let index = self.starts.partition_point(|start| *start <= at) - 1;
         let end = self.starts.get(index + 1).map_or(self.text.len(), |next| next - 1);
@@ -88,7 +88,7 @@ impl fmt::Display for Location {
     }
 }
 
-/// One error.
+/// A single configuration error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     pub location: Location,
@@ -105,7 +105,7 @@ impl ConfigError {
         Self { location, message, reason: reason.into(), is_unknown_name: false }
     }
 
-    /// The error for scripts.
+    /// Returns the error as JSON, for scripts.
     pub fn json(&self) -> Value {
         let (file, line, column) = match &self.location {
             Location::File { path, line, column, .. } => (Some(path.display().to_string()), Some(line), Some(column)),

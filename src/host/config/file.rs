@@ -1,4 +1,4 @@
-//! Reads a configuration file into values by key, or reports every error in it.
+//! Parses a configuration file into values by key, and collects every error in the file.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +25,13 @@ use crate::{
     output::{errors::Failure, shell::quoted_path},
 };
 
-/// The longest message of an error, which repeats names from the file.
+/// The maximum length of an error message, which may quote names from the file.
 pub(super) const MESSAGE_CHARACTERS_MAX: usize = 1_000;
 
 /// The values of a file, by section and key, each with its line.
 pub type Values = BTreeMap<(&'static str, &'static str), (Value, Location)>;
 
-/// The lists of a file: by section, names and values.
+/// The list sections of a file. Each maps user-defined names to values.
 pub type Lists = BTreeMap<&'static str, BTreeMap<String, Value>>;
 
 /// The content of a file, and its errors.
@@ -41,15 +41,15 @@ pub struct Content {
     pub errors: Vec<ConfigError>,
 }
 
-/// The text of a file that is small enough to be a configuration: in UTF-8 or UTF-16, with the line ends of any system,
-/// and with comments in any encoding.
+/// Reads a configuration file, up to a size limit. Accepts UTF-8 and UTF-16, any style of line ending, and comments in
+/// any encoding.
 pub fn read_text(path: &Path) -> io::Result<String> {
     super::pinned::read(path, || read_from_disk(path))
 }
 
 fn read_from_disk(path: &Path) -> io::Result<String> {
     let bytes = input::read_bytes(path, CONFIG_BYTES_MAX)?;
-    // TOML has no zero bytes, so this is UTF-16 without its mark.
+    // TOML cannot contain zero bytes, so a zero byte indicates UTF-16 without a byte order mark.
     let mark: &[u8] = match bytes[..] {
         [1..0x80, 0, ..] => &[0xff, 0xfe],
         [0, 1..0x80, ..] => &[0xfe, 0xff],
@@ -62,7 +62,7 @@ fn read_from_disk(path: &Path) -> io::Result<String> {
     })
 }
 
-/// Whether a text is TOML of which only comments have lost letters in decoding.
+/// Whether `text` is valid TOML in which lossy decoding affected only comments.
 fn has_its_values(text: &str) -> bool {
     struct Lost(bool);
     impl<'doc> Visit<'doc> for Lost {
@@ -82,8 +82,8 @@ fn has_its_values(text: &str) -> bool {
     })
 }
 
-/// The failure to read `what`, such as "the media table". The command `example` prints such a file; it is advised only
-/// where it overwrites nothing.
+/// Builds the error for failing to read `what`, such as "the media table". `example` is the command that prints a
+/// template. The hint redirects its output to the file only if that would not overwrite anything.
 pub fn unreadable(what: &str, path: &Path, error: &io::Error, example: &str) -> Failure {
     let hint = match error.kind() {
         io::ErrorKind::NotFound => format!("Create one: {example} > {}", quoted_path(path)),
@@ -93,7 +93,7 @@ pub fn unreadable(what: &str, path: &Path, error: &io::Error, example: &str) -> 
     Failure::failed("CONFIG_UNREADABLE", format!("could not read {what} {}: {error}", path.display())).hint(hint)
 }
 
-/// Parses `text`, the content of the file at `path`. An error shows the value of a key that `is_harmless`.
+/// Parses `text`, the content of the file at `path`. An error shows a value only if `is_harmless` accepts its key.
 pub(super) fn parse<'a>(
     path: &Path,
     text: &'a str,
@@ -115,7 +115,7 @@ pub(super) fn parse<'a>(
     Err(ConfigError::new(lines.locate(&span, shown), message + &cause, String::new()))
 }
 
-/// What a web page, a chat or a word processor has put into a line. Most of it cannot be seen.
+/// Explains a character that was probably pasted from a web page, chat or word processor. Most of these are invisible.
 fn pasted_cause(line: &str) -> Option<String> {
     if line.trim_start().starts_with("```") {
         return Some("the line is a code fence of Markdown, so remove it".to_owned());
@@ -174,7 +174,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The place of a value. One that is a section may hold other keys, whose kinds are not known.
+    /// Locates a value. A table is redacted, because it may contain other keys that could be secret.
     fn locate_value(&self, kind: Kind, item: &Item) -> Location {
         let shown = if kind.is_secret() || item.is_table_like() { Shown::Nothing } else { Shown::Span };
         self.lines.locate(&item.span().unwrap_or(0..0), shown)
@@ -261,7 +261,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Names the section that has a key `name`, if one has.
+    /// Returns a hint that names the section containing the key `name`, if there is one.
     fn elsewhere(&self, name: &str) -> String {
         match self.schema.keys.iter().find(|key| key.name == name) {
             Some(key) => format!("; it belongs to [{}]", key.section),
@@ -270,7 +270,7 @@ impl Reader<'_> {
     }
 }
 
-/// The value of `item`; an error says what it is and what it must be.
+/// Validates `item` and returns its value. The error describes what was found and what was expected.
 pub(super) fn check(kind: Kind, item: &Item) -> Result<Value, String> {
     match (item.as_str(), item.as_integer(), item.as_bool()) {
         (Some(text), ..) if kind.is_secret() => kind.check_text(text).map_err(|wrong| format!("not shown, {wrong}")),
@@ -294,7 +294,7 @@ pub(super) fn check(kind: Kind, item: &Item) -> Result<Value, String> {
     }
 }
 
-/// Where a key was written.
+/// Returns the byte range of a key in the file.
 pub(super) fn key_span(table: &dyn TableLike, name: &str, item: &Item) -> Range<usize> {
     table.key(name).and_then(toml_edit::Key::span).or_else(|| item.span()).unwrap_or(0..0)
 }

@@ -1,4 +1,4 @@
-//! `[http]`: requests that this host passes on to workloads.
+//! The `[http]` section, which configures the ingress that proxies HTTP requests to workloads.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -6,31 +6,31 @@ use postroad_cluster::balancer::proxy_header::TrustedSources;
 
 use super::{Setting, number, sources, text};
 
-/// The section as it was written. Each value is valid by itself, and the ingress checks their combination.
+/// The section as written. Each value is valid on its own, and the ingress validates the combination.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Http {
-    /// Where it accepts them without TLS.
+    /// The listen address for plain HTTP.
     pub listen: Option<SocketAddr>,
-    /// Where it accepts them with TLS.
+    /// The listen address for HTTPS.
     pub listen_tls: Option<SocketAddr>,
-    /// The port to which clients without TLS are sent, if it is not that of `listen_tls`.
+    /// The port in redirects to HTTPS, if it differs from the port of `listen_tls`.
     pub redirect_port: Option<u16>,
-    /// The directory of the certificates that it shows there, each for its own names.
+    /// A directory of TLS certificates. Each is served for the names that it covers.
     pub certificates: Option<PathBuf>,
-    /// The certificate that it shows for all other names.
+    /// The fallback certificate for all other names.
     pub certificate: Option<PathBuf>,
     /// The certificate's key.
     pub key: Option<PathBuf>,
-    /// The directory of the pages for requests that nothing serves.
+    /// A directory of error pages for requests that cannot be served.
     pub error_pages: Option<PathBuf>,
-    /// The proxies that say who their clients are.
+    /// The proxies that are trusted to report their clients' addresses.
     pub trusted_proxies: TrustedSources,
     /// The TCP balancers whose connections begin with a PROXY header.
     #[doc(hidden)]
     pub proxy_protocol_from: TrustedSources,
-    /// Whether a failed PUT or DELETE is sent again.
+    /// Whether a failed PUT or DELETE is retried.
     pub repeats_writes: bool,
-    /// Whether a connection to a replica carries one request after the other.
+    /// Whether connections to replicas are kept alive and reused.
     pub reuses_connections: bool,
     pub interim_answers: InterimAnswers,
     /// Whether each request is logged.
@@ -38,7 +38,7 @@ pub struct Http {
     pub limits: HttpLimits,
 }
 
-/// Which clients get the answers with a status of 1xx that a replica sends before its final one.
+/// Which clients receive a replica's interim (1xx) responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InterimAnswers {
     On,
@@ -46,22 +46,22 @@ pub enum InterimAnswers {
     Off,
 }
 
-/// What clients and replicas may take of this host.
+/// Resource limits and timeouts for clients and replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpLimits {
-    /// The body of a request; any size if there is no limit.
+    /// The maximum size of a request body, or `None` for no limit.
     pub body_bytes: Option<u64>,
-    /// The request line and all headers.
+    /// The maximum size of the request line and all headers.
     pub header_bytes: usize,
-    /// Connections at a time on each port, and requests at a time on all.
+    /// The maximum number of concurrent connections per port, and of concurrent requests across all ports.
     pub connections: usize,
-    /// Requests of one client at a time.
+    /// The maximum number of concurrent requests per client.
     pub client_requests: usize,
     /// How long a connection without a request stays open.
     pub idle_timeout: Duration,
-    /// How long a client may take for the head of a request, pause in its body, or leave the answer unread.
+    /// How long a client may take to send the request head, pause while sending the body, or leave the response unread.
     pub client_timeout: Duration,
-    /// How long a replica has for the head of its answer.
+    /// How long a replica may take to send the response head.
     pub answer_timeout: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Every key of the configuration as data: what it is, its default, its bounds and the reason for them.
+//! Defines every configuration key as data: its description, default, bounds, and the reason for those bounds.
 
 mod alert;
 mod host;
@@ -336,17 +336,17 @@ pub const KEYS: &[Key] = &[
     update::KEYS,
 ];
 
-/// A section whose keys are names that the operator gives.
+/// A section whose keys are names chosen by the operator.
 #[derive(Debug)]
 pub struct List {
     pub section: &'static str,
-    /// What each value is.
+    /// The type of each value.
     pub kind: Kind,
-    /// Checks a name; an error says what it must be.
+    /// Validates a name. The error describes what is expected.
     pub name: fn(&str) -> Result<(), String>,
-    /// Valid lines.
+    /// Example lines.
     pub example: &'static str,
-    /// What it is, in a sentence.
+    /// A description of the section.
     pub says: &'static str,
     /// The reason for the rules of names and values.
     pub why: &'static str,
@@ -357,11 +357,11 @@ pub struct List {
 pub struct Schema {
     /// Every key, in the order of the example file.
     pub keys: &'static [Key],
-    /// Every list, after them.
+    /// The list sections, which follow the keys.
     pub lists: &'static [List],
-    /// What earlier releases called a key or a choice, and its present name. Both are read, and only the present one is shown.
+    /// Pairs of an old and a current name for a key or choice. Both are accepted, but only the current name is shown.
     pub aliases: &'static [(&'static str, &'static str)],
-    /// The beginning of the example file.
+    /// The header comment of the example file.
     pub heading: &'static str,
 }
 
@@ -397,7 +397,7 @@ impl Schema {
         sections
     }
 
-    /// The present name of a key or a choice.
+    /// Maps an old name of a key or choice to its current name.
     pub fn present_name<'a>(&self, name: &'a str) -> &'a str {
         self.aliases.iter().find(|(old, _)| *old == name).map_or(name, |(_, present)| present)
     }
@@ -407,7 +407,7 @@ impl Schema {
         self.keys.iter().find(|key| key.section == section && key.name == name)
     }
 
-    /// The whole file with every key, its default and its reason, ready to be edited.
+    /// Generates an example file that lists every key with its default and its reason.
     pub fn example(&self) -> String {
         let mut text = String::from(self.heading);
         for section in self.sections() {

@@ -1,9 +1,9 @@
-//! Reads a configuration that was written for a later release, only to find the node that it describes.
+//! Reads a configuration written for a newer release, just well enough to locate its node.
 
 use super::{Config, Sources, config, environment, file, keys, read_file, settle};
 
-/// The configuration without the keys and values that this release refuses. Nothing if the file is not valid TOML, since
-/// the defaults might then lead to another node.
+/// Loads the configuration, ignoring the keys and values that this release rejects. Returns `None` if the file is not
+/// valid TOML, because the defaults could then point to a different node.
 pub fn load(sources: &Sources) -> Option<Config> {
     let (path, text) = read_file(sources).ok()?;
     let text = text.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `[media]`: the port of this host's media balancer. Its [`table`] has a file of its own.
+//! The `[media]` section, which configures the media balancer's listener. The media [`table`] is a separate file.
 
 pub mod table;
 
@@ -6,12 +6,12 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use super::{Setting, text};
 
-/// The section as it was written. Each value is valid by itself, and the media port checks their combination.
+/// The section as written. Each value is valid on its own, and the media port validates the combination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Media {
-    /// Where it accepts clients.
+    /// The listen address for clients.
     pub listen: Option<SocketAddr>,
-    /// The certificate that it shows them.
+    /// The TLS certificate.
     pub certificate: Option<PathBuf>,
     /// The certificate's key.
     pub key: Option<PathBuf>,

@@ -1,17 +1,17 @@
-//! The configuration files of a process as it has read them at its start. A worker that follows a crash or a failed
-//! reload is given these texts, because the files on disk may be half edited or the cause of the failure.
+//! Pins the contents of the configuration files as they were read at startup. After a crash or a failed reload, the
+//! next worker gets these contents, because the files on disk may be half edited or may have caused the failure.
 
 use std::{io, path::Path, sync::Mutex};
 
 use postroad_runtime::locks::lock;
 use serde::{Deserialize, Serialize};
 
-/// The text of each file by its path, and no text for a file that did not exist.
+/// The content of each file by path, or `None` for a file that did not exist.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Texts(Vec<(String, Option<String>)>);
 
 impl std::fmt::Debug for Texts {
-    /// The texts may hold passwords.
+    /// Shows only the paths, because the contents may include passwords.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.0.iter().map(|(path, _)| path)).finish()
     }
@@ -19,12 +19,12 @@ impl std::fmt::Debug for Texts {
 
 static PINNED: Mutex<Option<Texts>> = Mutex::new(None);
 
-/// Until [`end`], these files are not read from the disk, and every other one is read only once.
+/// Starts pinning. Until [`end`], reads of these files return `texts`, and any other file is read from disk only once.
 pub fn begin(texts: Texts) {
     *lock(&PINNED) = Some(texts);
 }
 
-/// The files that were given or read since [`begin`].
+/// Stops pinning, and returns the files that were passed to [`begin`] or read since then.
 pub fn end() -> Texts {
     lock(&PINNED).take().unwrap_or_default()
 }

@@ -1,8 +1,8 @@
-//! The keys that `relay.protected` rules out, because each lets the cluster run programs on the host.
+//! Rejects the keys that conflict with `relay.protected` because they let the cluster run programs on the host.
 
 use super::{error::ConfigError, file::Values, keys::Value};
 
-/// An error for each such key that is set beside it.
+/// Returns an error for each conflicting key that is set.
 pub(super) fn conflicts(values: &Values) -> Vec<ConfigError> {
     let is = |value: &Value, word: &str| matches!(value, Value::Text(text) if text == word);
     if !values.get(&("relay", "protected")).is_some_and(|(value, _)| is(value, "on")) {

@@ -1,12 +1,12 @@
-//! Decides which parts of a configuration an error may quote. Errors go to logs, and the value of a mistyped key or a
-//! broken line may be a password. Everything is therefore hidden unless it is known to be harmless.
+//! Decides which parts of a configuration an error may quote. Errors end up in logs, and the value of a mistyped key or
+//! malformed line may be a password. Everything is therefore redacted unless it is known to be harmless.
 
 use std::ops::Range;
 
-/// The longest value that an error repeats.
+/// The longest value that an error quotes.
 const VALUE_CHARACTERS_MAX: usize = 200;
 
-/// What is shown of a line beside its key.
+/// How much of a line is shown in addition to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shown {
     Nothing,
@@ -15,7 +15,7 @@ pub(super) enum Shown {
     Line,
 }
 
-/// The line with a `*` for each hidden letter, so that columns stay. `span` is in its bytes.
+/// Replaces each hidden character with `*`, which keeps the columns aligned. `span` is a byte range within `line`.
 pub(super) fn covered(line: &str, span: &Range<usize>, shown: Shown) -> String {
     let before_comment = line.get(..span.end).filter(|_| line[span.end..].trim_start().starts_with('#'));
     let line = before_comment.filter(|_| shown == Shown::Span && !span.is_empty()).unwrap_or(line);
@@ -30,13 +30,13 @@ pub(super) fn covered(line: &str, span: &Range<usize>, shown: Shown) -> String {
     line.char_indices().zip(harmless.chars()).map(cover).collect()
 }
 
-/// The key of a line that sets one value and no other.
+/// Returns the key of a line that assigns exactly one value.
 pub(super) fn only_key(line: &str) -> Option<&str> {
     let (key, value) = line.split_once('=')?;
     (!value.trim_start_matches([' ', '=']).contains('=')).then(|| key.trim())
 }
 
-/// Where the heading of a section ends, or a key with its `=`.
+/// Returns the offset after a section header, or after a key and its `=`.
 fn key_end(line: &str) -> usize {
     let is_name = |text: &str| text.chars().all(|letter| letter.is_alphanumeric() || "_-./\"'[]".contains(letter));
     match line.split_once('=') {
@@ -47,15 +47,15 @@ fn key_end(line: &str) -> usize {
     }
 }
 
-/// A value in quotes, for a message.
+/// Quotes a value for an error message, redacted and truncated.
 pub(super) fn shown_value(text: &str) -> String {
     let harmless = without_credentials(text);
     let cut: String = harmless.chars().take(VALUE_CHARACTERS_MAX).collect();
     format!("{cut:?}{}", if cut.len() < harmless.len() { "…" } else { "" })
 }
 
-/// Hides the secrets of an address that was given to the wrong key: the account and the path of a URL, and the password
-/// of a database's connection string.
+/// Redacts secrets in an address that was assigned to the wrong key: the user info and path of a URL, and the password
+/// in a database connection string.
 fn without_credentials(text: &str) -> String {
     const PASSWORD: &str = "password=";
     let scheme_end = text.find("://").map(|at| at + "://".len());

@@ -15,19 +15,19 @@ use rustix::{
 
 use crate::output::format;
 
-/// How long a named pipe may be without a writer: time for one that was started at the same moment.
+/// How long to wait for a named pipe to get a writer, which may have been started at the same time as this process.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the writer of a pipe may take. It may be a password manager that asks its user first.
+/// How long a pipe's writer may take to finish. It may be a password manager that prompts its user first.
 const PIPE_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Reads a whole file. It may be a pipe, as `<(command)` makes one.
+/// Reads an entire file, which may be a pipe such as `<(command)`.
 ///
 /// # Errors
-/// [`ErrorKind::FileTooLarge`] as soon as it has more than `bytes_max`, [`ErrorKind::TimedOut`] for a pipe that nobody
-/// writes to, and the system's errors.
+/// Returns [`ErrorKind::FileTooLarge`] as soon as the file exceeds `bytes_max`, [`ErrorKind::TimedOut`] for a pipe that
+/// nobody writes to, or an I/O error.
 pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    // Without the first flag, opening a named pipe waits for a writer without end.
+    // Without `O_NONBLOCK`, opening a named pipe blocks until it has a writer.
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)?;
     let found = file.metadata()?;
     if found.is_dir() {
@@ -60,7 +60,7 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Waits until the file has more bytes or has ended.
+/// Waits until the file is readable or at EOF. Returns `false` if the deadline passes first.
 fn is_readable_by(file: &File, deadline: Instant) -> io::Result<bool> {
     while let Some(left) = deadline.checked_duration_since(Instant::now()) {
         let left = Timespec::try_from(left).map_err(io::Error::other)?;

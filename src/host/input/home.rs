@@ -1,4 +1,4 @@
-//! Expands `~` in paths. Only a shell does that by itself, and even a shell does not after `--flag=`.
+//! Expands `~` in paths. Normally only a shell does this, and even a shell does not expand it after `--flag=`.
 
 use std::{
     env, io,
@@ -7,12 +7,13 @@ use std::{
 
 use nix::unistd::{Uid, User};
 
-/// The path with the home directory for `~`, `~USER`, `$HOME` or `${HOME}` at its beginning.
+/// Replaces a leading `~`, `~USER`, `$HOME` or `${HOME}` with the home directory.
 ///
-/// It stays as it is if only the path as written exists: earlier releases kept a node's keys in a directory named `~`.
+/// If only the literal path exists, it is returned unchanged, because earlier releases stored a node's keys in a
+/// directory named `~`.
 ///
 /// # Errors
-/// When there is no such home directory.
+/// Fails if the home directory cannot be determined.
 pub fn expand_home(path: &Path) -> io::Result<PathBuf> {
     let mut parts = path.components();
     let Some(Component::Normal(first)) = parts.next() else { return Ok(path.to_owned()) };

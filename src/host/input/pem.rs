@@ -8,15 +8,15 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObj
 use super::{decode, read_bytes, trim_pasted};
 use crate::output::shell::quoted_path;
 
-/// The most that a PEM file may have. The bundle of all public authorities has about 250 KiB.
+/// The maximum size of a PEM file. The bundle of all public CAs is about 250 KiB.
 pub const BYTES_MAX: u64 = 4 << 20;
 
 const DAMAGED: &str = "its PEM is damaged or cut off; copy it again, with its BEGIN and END lines";
 
-/// Reads all certificates of a file, at least one.
+/// Reads all certificates in a file.
 ///
 /// # Errors
-/// When the file cannot be read, or has no certificate.
+/// Fails if the file cannot be read or contains no certificate.
 pub fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     let text = read(path)?;
     match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
@@ -26,10 +26,10 @@ pub fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>
     }
 }
 
-/// Reads the first private key of a file.
+/// Reads the first private key in a file.
 ///
 /// # Errors
-/// When the file cannot be read, or has no key that is usable without a password.
+/// Fails if the file cannot be read or contains no unencrypted key.
 pub fn read_private_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
     let text = read(path)?;
     match (PrivateKeyDer::pem_slice_iter(text.as_bytes()).next(), encrypted(&text, path)) {
@@ -44,8 +44,8 @@ fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// The text with each BEGIN at the start of a line. The parser skips any other without a word, and `cat` or pasting
-/// puts a byte order mark, spaces or the last END before it.
+/// Reads the file and moves each BEGIN marker to the start of a line. The parser silently skips markers elsewhere, and
+/// `cat` or pasting can put a byte order mark, spaces or the previous END marker in front of one.
 fn read(path: &Path) -> io::Result<String> {
     let bytes = read_bytes(path, BYTES_MAX)?;
     // The lines between the sections may be in any encoding.
@@ -66,7 +66,7 @@ fn encrypted(text: &str, path: &Path) -> Option<String> {
     })
 }
 
-/// The error of a text that has other sections than the wanted one.
+/// Builds the error for a file that does not contain the wanted kind of PEM section.
 fn lacks(wanted: &str, text: &str, path: &Path) -> io::Error {
     let convert = |command: &str| format!("; this prints it in PEM: openssl {command} -in {}", quoted_path(path));
     let others = [
@@ -88,7 +88,7 @@ fn lacks(wanted: &str, text: &str, path: &Path) -> io::Error {
     })
 }
 
-/// Names a binary format by the first fields of its ASN.1.
+/// Identifies a binary format from its first ASN.1 fields.
 fn binary_format(bytes: &[u8], path: &Path) -> Option<String> {
     const INTEGER: u8 = 0x02;
     const IDENTIFIER: u8 = 0x06;
@@ -107,7 +107,7 @@ fn binary_format(bytes: &[u8], path: &Path) -> Option<String> {
     Some(format!("it is {format}, not PEM; this prints it in PEM: openssl {command} -in {}", quoted_path(path)))
 }
 
-/// What follows the tag and the length of an ASN.1 sequence.
+/// Returns the bytes after the tag and length of an ASN.1 sequence.
 fn sequence(bytes: &[u8]) -> Option<&[u8]> {
     let [0x30, length, rest @ ..] = bytes else { return None };
     rest.get(usize::from(length.saturating_sub(0x80))..)

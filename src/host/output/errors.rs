@@ -1,3 +1,3 @@
-//! The failure of a command: what was tried, what was found, what to do, and the exit status.
+//! Re-exports the error type of commands, which holds a code, a message, a hint and the exit status.
 
 pub use postroad_api::Failure;

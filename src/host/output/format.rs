@@ -1,9 +1,9 @@
-//! Times and numbers as commands and pages write them, and the present time of this host.
+//! Formats times and numbers for commands and console pages, and reads this host's current time.
 
 pub use postroad_api::format::*;
 use postroad_core::time::WallTime;
 
-/// The present time, for relative times.
+/// Returns the current time, for formatting relative times.
 pub fn now() -> WallTime {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     WallTime(since.as_millis() as u64)

@@ -1,10 +1,11 @@
-//! The report of a media balancer, as its admin port and the console show it.
+//! Formats a media balancer's report for its admin port and the console.
 
 use postroad_cluster::media::{placement::RelayState, table::Table, view::BalancerReport};
 
 use super::metrics::Text;
 
-/// Shows the relays that the table drains as draining, as the agent would: a balancer's own sessions find them up.
+/// Marks the relays that the table drains as draining, as the agent would. The balancer's own sessions still see them
+/// as up.
 pub fn mark_drained(report: &mut BalancerReport, table: Option<&Table>) {
     for (name, _) in table.iter().flat_map(|table| &table.relays).filter(|(_, relay)| relay.drain) {
         if let Some(health) = report.relays.get_mut(name).filter(|health| health.state < RelayState::Draining) {
@@ -14,7 +15,7 @@ pub fn mark_drained(report: &mut BalancerReport, table: Option<&Table>) {
     }
 }
 
-/// The metrics of a balancer. Namespaces are no label: clients choose them.
+/// Renders a balancer's metrics. Namespaces are not used as labels, because clients choose them.
 pub fn metrics(report: &BalancerReport) -> String {
     let mut text = Text::default();
     let totals = report.totals;

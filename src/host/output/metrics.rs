@@ -1,4 +1,4 @@
-//! Prometheus' text format.
+//! Writes metrics in the Prometheus text format.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ impl Family<'_> {
         self.part("", labels, value);
     }
 
-    /// A sample of a family with parts, such as a histogram's buckets.
+    /// Writes a sample with a name suffix, such as a histogram's `_bucket`.
     fn part(&mut self, part: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
@@ -24,7 +24,7 @@ impl Family<'_> {
         let _ = writeln!(self.text, "{}{part}{labels} {value}", self.name);
     }
 
-    /// Durations that were counted within bounds.
+    /// Writes a histogram of durations. `within_ms` maps each bucket's upper bound to its count.
     pub fn histogram(&mut self, labels: &[(&str, &str)], within_ms: &BTreeMap<u64, u64>, count: u64, sum_seconds: f64) {
         for (ms, count) in within_ms {
             let le = (*ms as f64 / 1e3).to_string();
@@ -41,7 +41,7 @@ fn escaped(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
-/// Metrics as they are written.
+/// A buffer of metrics in the text format.
 #[derive(Default)]
 pub struct Text(pub String);
 

@@ -1,4 +1,4 @@
-//! Progress, a line at a time: on a terminal with a progress bar, in a pipe one line for each step.
+//! Prints the progress of long operations: one line per step, plus a progress bar on a terminal.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -7,30 +7,30 @@ use std::{
 
 use super::result::Style;
 
-/// Cells of the progress bar.
+/// The width of the progress bar, in characters.
 const CELLS: usize = 24;
 /// Clears the line of the progress bar.
 const CLEAR: &str = "\r\x1b[2K";
 
-/// Prints the progress. Write errors are ignored: the work continues when nobody reads.
+/// Prints progress. Write errors are ignored, so the operation continues even if nobody reads the output.
 #[derive(Clone, Debug)]
 pub struct ProgressOutput {
     style: Style,
     to_stderr: bool,
     terminal: bool,
-    /// Whether the cursor is behind a progress bar; locked while something is written.
+    /// Whether the current line shows a progress bar. The lock is held during each write.
     bar: Arc<Mutex<bool>>,
 }
 
 impl ProgressOutput {
-    /// Progress for people; with `json`, standard output is for the result, and the progress goes to standard error.
+    /// Creates the output. With `json`, progress goes to standard error, because standard output is for the result.
     pub fn new(style: Style, json: bool) -> Self {
         let terminal = if json { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
         let style = if json { Style { colour: style.colour && terminal } } else { style };
         Self { style, to_stderr: json, terminal, bar: Arc::default() }
     }
 
-    /// How to write.
+    /// Returns the output style.
     pub const fn style(&self) -> Style {
         self.style
     }
@@ -43,7 +43,7 @@ impl ProgressOutput {
         self.write(&format!("{}\n", line.as_ref()), false);
     }
 
-    /// The current step, overwritten by the next output; only on a terminal.
+    /// Shows the current step on a terminal. The next output overwrites it.
     pub fn progress(&self, share: f64, text: &str) {
         if self.terminal {
             self.write(&format!("    {} {text}", self.style.dim(bar(share))), true);

@@ -1,4 +1,4 @@
-//! The result of a command: text for people or JSON for scripts, and the exit status.
+//! Prints a command's result as human-readable text or JSON, and determines the exit status.
 
 use std::{
     borrow::Cow,
@@ -16,15 +16,15 @@ use serde_json::Value;
 
 use super::errors::Failure;
 
-/// How to write for people.
+/// The style of human-readable output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Style {
-    /// With colours.
+    /// Whether to use color.
     pub colour: bool,
 }
 
 impl Style {
-    /// The style of standard output: colours on a terminal, unless `NO_COLOR` is set to anything.
+    /// Returns the style for standard output. Color is used on a terminal, unless `NO_COLOR` is set and non-empty.
     pub fn of_terminal() -> Self {
         let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { colour: io::stdout().is_terminal() && !refused }
@@ -34,27 +34,27 @@ impl Style {
         self.paint("1", text)
     }
 
-    /// Good states.
+    /// Styles a healthy state.
     pub fn good(self, text: impl Display) -> String {
         self.paint("32", text)
     }
 
-    /// What needs attention.
+    /// Styles something that needs attention.
     pub fn warning(self, text: impl Display) -> String {
         self.paint("33", text)
     }
 
-    /// Errors.
+    /// Styles an error.
     pub fn bad(self, text: impl Display) -> String {
         self.paint("31", text)
     }
 
-    /// Less important text.
+    /// Styles less important text.
     pub fn dim(self, text: impl Display) -> String {
         self.paint("2", text)
     }
 
-    /// The text without anything that controls a terminal, apart from line ends, tabs and this style's own colours.
+    /// Sanitizes terminal control characters, except for newlines, tabs and this style's own color codes.
     pub(super) fn make_safe(self, text: &str) -> Cow<'_, str> {
         const OWN: [&str; 8] = ["\n", "\t", "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[31m", "\x1b[32m", "\x1b[33m"];
         if self.colour { plain_except(text, &OWN) } else { plain_text(text) }
@@ -65,8 +65,8 @@ impl Style {
     }
 }
 
-/// Prints the result of a command. JSON always goes to standard output, so that a script reads one stream; failures and
-/// warnings for people go to standard error.
+/// Prints a command's result. JSON always goes to standard output, so a script only has to read one stream.
+/// Human-readable errors and warnings go to standard error.
 pub fn print(result: &Result<Output, Failure>, json: bool) -> ExitCode {
     let exit = match result {
         Ok(output) => output.exit,
@@ -96,12 +96,12 @@ pub fn print(result: &Result<Output, Failure>, json: bool) -> ExitCode {
     }
 }
 
-/// A pipe gets the text as it is, because it may be a file that is read again, such as an export.
+/// Sanitizes the text for a terminal. Redirected output is unchanged, because it may be a file such as an export.
 fn for_stdout(text: &str) -> Cow<'_, str> {
     if io::stdout().is_terminal() { Style::of_terminal().make_safe(text) } else { Cow::Borrowed(text) }
 }
 
-/// JSON must escape only the first 32 control characters. This escapes the others too, which changes no value.
+/// JSON only requires escaping the first 32 control characters. This escapes the rest too, without changing any value.
 fn safe_json(value: &Value) -> String {
     let mut json = String::new();
     for letter in value.to_string().chars() {
@@ -114,7 +114,7 @@ fn safe_json(value: &Value) -> String {
     json
 }
 
-/// How to follow a change, for people at a terminal; scripts find the trace in the JSON.
+/// Returns a hint for tracing a change, shown only on a terminal. Scripts get the trace ID from the JSON.
 fn follow(output: &Output) -> String {
     let trace = output.trace.filter(|_| io::stdout().is_terminal() && !output.human.is_empty());
     trace.map_or_else(String::new, |trace| Style::of_terminal().dim(format!("See its steps: postroad trace {trace}")))
@@ -126,7 +126,7 @@ pub fn print_usage_error(error: &clap::Error, json: bool) -> ExitCode {
         return print(&Err(failure.clone()), json);
     }
     if !error.use_stderr() {
-        // A closed pipe is no error.
+        // A closed pipe is not an error.
         let _ = error.print();
         return ExitCode::SUCCESS;
     }

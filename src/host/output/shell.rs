@@ -1,15 +1,15 @@
-//! Quotes users' text in the commands that are printed for them to copy.
+//! Shell-quotes user input in the commands that are printed for users to copy.
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path};
 
 use postroad_cluster::printable::shell_word;
 
-/// The text as one word of a shell, which expands nothing in it.
+/// Quotes `text` as a single shell word, so that nothing in it is expanded.
 pub fn quoted(text: impl AsRef<OsStr>) -> String {
     shell_word(text.as_ref().as_bytes())
 }
 
-/// The same for a path, which no command takes for a flag then.
+/// Like [`quoted`], but also prefixes `./` to a path that could be mistaken for a flag.
 pub fn quoted_path(path: &Path) -> String {
     if path.as_os_str().as_bytes().starts_with(b"-") { quoted(Path::new(".").join(path)) } else { quoted(path) }
 }

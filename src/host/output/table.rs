@@ -1,11 +1,11 @@
-//! A table in text, with aligned columns.
+//! Renders text tables with aligned columns.
 
 use postroad_cluster::printable::plain_words;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::result::Style;
 
-/// The maximum width of what a command prints.
+/// The maximum width of a command's output.
 pub const COLUMNS_MAX: usize = 100;
 
 /// The minimum width of a column when the table is too wide.
@@ -14,33 +14,33 @@ const COLUMN_MIN: usize = 8;
 /// The maximum width of a column in the terminal console.
 const CONSOLE_COLUMN_MAX: usize = 48;
 
-/// How a table is cut.
+/// How a table's cells are truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Width {
     /// Its widest columns shrink until it fits [`COLUMNS_MAX`].
     Command,
-    /// Only very long cells are cut, since the terminal may be wider than that.
+    /// Only very long cells are truncated, because the terminal may be wider than [`COLUMNS_MAX`].
     Console,
-    /// Nothing is cut, for cells that mislead in part, such as addresses.
+    /// Nothing is truncated. Use this for cells that would mislead if incomplete, such as addresses.
     Whole,
 }
 
-/// A heading and rows of as many cells.
+/// A heading and rows, all with the same number of cells.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     heading: Vec<String>,
     rows: Vec<Vec<String>>,
-    /// Columns that align to the right: numbers.
+    /// Which columns are numeric, and therefore right-aligned.
     numeric: Vec<bool>,
 }
 
 impl Table {
-    /// An empty table. A heading that begins with `>` is a column of numbers and aligns to the right.
+    /// Creates an empty table. A heading that starts with `>` marks a numeric, right-aligned column.
     pub fn new<const COLUMNS: usize>(heading: [&str; COLUMNS]) -> Self {
         Self::of(heading.map(|name| (name.trim_start_matches('>'), name.starts_with('>'))))
     }
 
-    /// An empty table of these headings, each with whether its column is of numbers.
+    /// Creates an empty table from pairs of a heading and whether its column is numeric.
     pub fn of<'a>(columns: impl IntoIterator<Item = (&'a str, bool)>) -> Self {
         let (heading, numeric) = columns.into_iter().map(|(name, is_numeric)| (name.to_owned(), is_numeric)).unzip();
         Self { heading, numeric, rows: Vec::new() }
@@ -53,17 +53,17 @@ impl Table {
         self.rows.push(row);
     }
 
-    /// Whether it has no row.
+    /// Whether the table has no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// The table as a command prints it, with each line ended.
+    /// Renders the table for command output. Every line ends with a newline.
     pub fn render(&self, style: Style) -> String {
         self.render_at(Width::Command, style)
     }
 
-    /// Like [`Self::render`], but no cell is cut: for tables with addresses, which people copy.
+    /// Like [`Self::render`], but never truncates. Use this for tables with addresses that users copy.
     pub fn render_whole(&self, style: Style) -> String {
         self.render_at(Width::Whole, style)
     }
@@ -111,7 +111,7 @@ impl Table {
     }
 }
 
-/// The cell within so many columns of a terminal, where a letter takes none, one or two.
+/// Truncates a cell to `width` terminal columns. A character takes zero, one or two columns.
 fn cut(cell: &str, width: usize) -> String {
     if cell.width() <= width {
         return cell.to_owned();

@@ -1,4 +1,4 @@
-//! The certificate that this host shows to clients, read again when its files change.
+//! Loads this host's TLS server certificate, and reloads it when its files change.
 
 use std::{
     fs,
@@ -27,17 +27,17 @@ use crate::{
 /// A chain with its private key.
 pub type CertifiedKey = sign::CertifiedKey;
 
-/// How often the files are read again. Certificates are renewed days before they end.
+/// How often the files are reloaded. Certificates are renewed days before they expire.
 pub const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The files of a certificate, and the keys of the configuration that name them.
+/// The paths of a certificate and its key, and the configuration section that sets them.
 #[derive(Clone, Debug)]
 pub struct CertificateFiles {
     /// The section of the configuration.
     pub section: &'static str,
-    /// The code of a failure to use them.
+    /// The error code for unusable files.
     pub unusable: &'static str,
-    /// The code of a key that others can read.
+    /// The error code for a key that other users can read.
     pub exposed: &'static str,
     /// The chain, leaf first.
     pub certificate: PathBuf,
@@ -45,10 +45,10 @@ pub struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    /// Those of a console that is served with TLS.
+    /// Returns the console's certificate files, if the console is served over TLS.
     ///
     /// # Errors
-    /// When only one is set, or other machines would reach the console without TLS.
+    /// Fails if only one of the two is set, or if other machines could reach the console without TLS.
     pub fn of_console(console: &Console) -> Result<Option<Self>, Failure> {
         match (&console.certificate, &console.key) {
             _ if !console.serve => Ok(None),
@@ -74,10 +74,10 @@ impl CertificateFiles {
         }
     }
 
-    /// Reads both.
+    /// Loads the certificate and its key.
     ///
     /// # Errors
-    /// When they cannot be read, other users can read the key, or they do not belong together.
+    /// Fails if a file cannot be read, other users can read the key, or the key does not match the certificate.
     pub fn load(&self) -> Result<Arc<CertifiedKey>, Failure> {
         let Self { section, certificate, key, .. } = self;
         let wrong = |path: &Path, error: &dyn std::fmt::Display| {
@@ -122,10 +122,10 @@ impl CertificateFiles {
     }
 }
 
-/// Reads a private key and its chain from PEM that a program has written.
+/// Parses a private key and its chain from machine-generated PEM.
 ///
 /// # Errors
-/// Why they are unusable, for people.
+/// Returns a human-readable reason if they are unusable.
 pub fn from_pem(pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     // The parser's errors may quote a line of the key.
@@ -136,13 +136,13 @@ pub fn from_pem(pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     key.map(Arc::new).map_err(|error| error.to_string())
 }
 
-/// Whether the path is a named pipe, each read of which would block a thread that carries packets. The pipe of
-/// `<(command)` does not count: it has no name, and a read reaches its end.
+/// Whether the path is a named pipe. Every read of such a pipe would block a thread that forwards packets. The pipe
+/// from `<(command)` does not count, because it is anonymous and a read reaches EOF.
 fn is_named_pipe(path: &Path) -> bool {
     fs::canonicalize(path).and_then(fs::metadata).is_ok_and(|found| found.file_type().is_fifo())
 }
 
-/// A certificate with its key, as the files had it last.
+/// The most recently loaded certificate and key.
 pub struct ServerCertificate {
     files: CertificateFiles,
     current: RwLock<Arc<CertifiedKey>>,
@@ -155,10 +155,10 @@ impl std::fmt::Debug for ServerCertificate {
 }
 
 impl ServerCertificate {
-    /// Reads the files.
+    /// Loads the files once.
     ///
     /// # Errors
-    /// When they cannot be read, other users can read the key, or they do not belong together.
+    /// Fails if a file cannot be read, other users can read the key, or the key does not match the certificate.
     pub fn read(files: CertificateFiles) -> Result<Self, Failure> {
         Ok(Self { current: RwLock::new(files.load()?), files })
     }
@@ -182,7 +182,7 @@ impl ServerCertificate {
         Ok(served)
     }
 
-    /// Reads the files again. `failed` is why that has failed last.
+    /// Reloads the files. `failed` holds the previous error, so that the same error is logged only once.
     fn look(&self, failed: &mut Option<String>) {
         match self.files.load() {
             Ok(found) => {
@@ -202,10 +202,10 @@ impl ServerCertificate {
         }
     }
 
-    /// Accepts TLS connections for these application protocols.
+    /// Creates a TLS acceptor for these ALPN protocols.
     ///
     /// # Errors
-    /// Never with the protocol versions that are compiled in.
+    /// Cannot fail with the TLS versions that are compiled in.
     pub fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsAcceptor, Failure> {
         let served = Arc::clone(self);
         acceptor(protocols, move |_| Some(Arc::clone(&read(&served.current))))
@@ -213,11 +213,11 @@ impl ServerCertificate {
     }
 }
 
-/// Accepts TLS connections for these application protocols. `choose` gives the certificate for the name that a client
-/// asks for, and without one the handshake fails.
+/// Creates a TLS acceptor for these ALPN protocols. `choose` selects the certificate for the server name that a client
+/// requests. If it returns `None`, the handshake fails.
 ///
 /// # Errors
-/// Never with the protocol versions that are compiled in.
+/// Cannot fail with the TLS versions that are compiled in.
 pub fn acceptor(
     protocols: &[&str],
     choose: impl Fn(Option<&str>) -> Option<Arc<CertifiedKey>> + Send + Sync + 'static,
@@ -268,7 +268,7 @@ mod tests {
         let served = ServerCertificate::follow(files.clone()).unwrap();
         let shown = || read(&served.current).cert.clone();
         let (first, mut failed) = (shown(), None);
-        // As while it is being written.
+        // An empty file simulates a write in progress.
         fs::write(&files.certificate, "").unwrap();
         served.look(&mut failed);
         assert!(failed.is_some() && shown() == first);

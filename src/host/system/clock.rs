@@ -1,4 +1,4 @@
-//! The real clock: `CLOCK_BOOTTIME`, and one timerfd on it that wakes every sleeper in order, also after a suspend.
+//! The real clock, based on `CLOCK_BOOTTIME`. A single timerfd wakes all sleepers in order, even after a suspend.
 
 use std::{
     collections::BTreeMap,
@@ -18,12 +18,12 @@ use tokio::{io::unix::AsyncFd, task::JoinHandle};
 
 use crate::output::errors::Failure;
 
-/// The clock of this host. It runs while the host is suspended, which `std::time::Instant` and tokio's timers do
-/// not: leases are measured with it.
+/// This host's clock, which is used to measure leases. Unlike `std::time::Instant` and tokio's timers, it keeps running
+/// while the host is suspended.
 #[derive(Clone)]
 pub struct BootClock(Arc<Driven>);
 
-/// The sleepers and the task that wakes them; the task ends with the last clock and the last timer.
+/// The sleepers and the task that wakes them. The task stops when the last clock and timer are dropped.
 struct Driven {
     sleepers: Arc<Sleepers>,
     driver: JoinHandle<()>,
@@ -35,23 +35,23 @@ struct Sleepers {
 }
 
 struct Queue {
-    /// By deadline, then by arrival.
+    /// Ordered by deadline, then by arrival.
     waiting: BTreeMap<(MonotonicTime, u64), Waker>,
     /// The number of the next sleeper.
     next: u64,
-    /// What the timerfd is set to; never later than the first of `waiting`.
+    /// The timerfd's current deadline. It is never later than the first entry of `waiting`.
     armed: MonotonicTime,
 }
 
 impl BootClock {
-    /// Starts the clock. It must be called within a tokio runtime whose I/O is enabled.
+    /// Starts the clock. Must be called within a tokio runtime that has I/O enabled.
     ///
     /// # Errors
-    /// When the system provides no timerfd.
+    /// Fails if a timerfd cannot be created.
     pub fn start() -> io::Result<Self> {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
         let queue = Queue { waiting: BTreeMap::new(), next: 0, armed: MonotonicTime::NEVER };
-        // Its replacement is unsafe, for types that give their descriptor away; an `OwnedFd` never does.
+        // The replacement is unsafe because some types can give up their descriptor, but an `OwnedFd` never does.
         #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
         let timer = AsyncFd::new(timer)?;
         let sleepers = Arc::new(Sleepers { timer, queue: Mutex::new(queue) });
@@ -87,7 +87,7 @@ impl Drop for Driven {
     }
 }
 
-/// The present time, for callers without a clock.
+/// Returns the current time, for callers without a clock.
 fn boot_now() -> MonotonicTime {
     let time = clock_gettime(ClockId::Boottime);
     MonotonicTime((time.tv_sec as u64).saturating_mul(1_000_000_000).saturating_add(time.tv_nsec as u64))
@@ -123,7 +123,7 @@ impl Sleepers {
         }
     }
 
-    /// Sets the timerfd; a deadline in the past fires at once.
+    /// Arms the timerfd. A deadline in the past fires immediately.
     fn arm(&self, queue: &mut Queue, deadline: MonotonicTime) {
         queue.armed = deadline;
         if deadline == MonotonicTime::NEVER {
@@ -164,8 +164,8 @@ impl Future for Sleep {
             sleepers.arm(&mut queue, self.deadline);
         }
         drop(queue);
-        // The old waker is dropped only after the lock. It may hold the last reference to a task, whose own timers lock
-        // the queue when they are dropped.
+        // Drop the old waker only after releasing the lock. It may hold the last reference to a task whose own timers
+        // lock the queue when they are dropped.
         drop(replaced);
         Poll::Pending
     }
@@ -182,7 +182,7 @@ impl Drop for Sleep {
     }
 }
 
-/// Why the clock did not start, for people.
+/// Converts an error from starting the clock into a user-facing failure.
 pub fn no_clock(error: impl std::fmt::Display) -> Failure {
     Failure::failed("NO_CLOCK", format!("the system provides no timer: {error}"))
 }

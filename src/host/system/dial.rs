@@ -1,5 +1,5 @@
-//! Connections to servers outside of the cluster, made as any client makes them: names, TCP and QUIC, errors in plain
-//! words. [`tls`] has their encryption.
+//! Connects to servers outside the cluster like an ordinary client: name resolution, TCP and QUIC, and readable error
+//! messages. [`tls`] provides the encryption.
 
 pub mod tls;
 
@@ -19,21 +19,21 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-/// The addresses of one family that are kept of a name. Each family has its own count, since the resolver lists a whole
-/// family first, and this host may reach none of it. Trying so many of both takes 4 s.
+/// How many addresses of each family are kept for a name. The limit is per family because the resolver lists one whole
+/// family first, and this host may be unable to reach that family. Trying this many of both takes 4 s.
 const ADDRESSES_PER_FAMILY_MAX: usize = 8;
 
-/// What is said of a server that stayed silent.
+/// The error message for a server that does not respond.
 pub const NO_ANSWER: &str = "no answer in time";
 
 /// The limit on concurrent lookups. Each holds a thread until the system's resolver gives up, even if its caller no
 /// longer waits. The limit is half of tokio's 512 threads, so that a few unanswered names do not delay the others.
 static LOOKUPS: Semaphore = Semaphore::const_new(256);
 
-/// The addresses of `host:port`, by this host's resolver, in its order of preference.
+/// Resolves `host:port` with the system resolver, and returns the addresses in its order of preference.
 ///
 /// # Errors
-/// Why there are none, in plain words.
+/// Returns a readable reason if no address is found.
 pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -49,7 +49,7 @@ pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
         Ok(Ok(found)) if !found.is_empty() => Ok(found),
         Ok(Ok(_)) => Err(format!("{host} has no address")),
         Ok(Err(error)) => {
-            // The system's text begins with its own function: "failed to lookup address information: …".
+            // Strip the prefix "failed to lookup address information: " from the system's message.
             let text = error.to_string();
             Err(format!("{host}: {}", text.rsplit(": ").next().unwrap_or(&text)))
         }
@@ -67,11 +67,12 @@ fn first_of_each_family(found: impl Iterator<Item = SocketAddr>) -> Vec<SocketAd
     found.filter(has_room).collect()
 }
 
-/// Returns the first attempt that succeeds. They overlap as in [`race`], so an address that drops packets delays the next
-/// one only for a moment.
+/// Returns the first attempt that succeeds. Attempts overlap as in [`race`], so an address that drops packets only
+/// briefly delays the next address.
 ///
 /// # Errors
-/// Why the first one failed: the resolver prefers it, and others may be out of this host's reach.
+/// Returns the error for the first address, because the resolver prefers it and the others may be unreachable from this
+/// host.
 pub async fn first_of<T, F: Future<Output = Result<T, String>>>(
     addresses: &[SocketAddr],
     within: Duration,
@@ -79,7 +80,7 @@ pub async fn first_of<T, F: Future<Output = Result<T, String>>>(
 ) -> Result<T, String> {
     let deadline = Instant::now() + within;
     let bounded = |address| {
-        // Boxed, or the block below would hold a handshake twice.
+        // Without the box, the async block below would store the handshake future twice.
         let attempt = Box::pin(timeout_at(deadline, attempt(address)));
         async move { attempt.await.unwrap_or_else(|_| Err(NO_ANSWER.to_owned())) }
     };
@@ -87,16 +88,16 @@ pub async fn first_of<T, F: Future<Output = Result<T, String>>>(
     raced.map_err(|failure| failure.unwrap_or_else(|| "no address to connect to".to_owned()))
 }
 
-/// The local end of a connection: `source`, where it can reach the address, and any port.
+/// Returns the local address to bind, with any port. Uses `source` if it has the same family as `address`.
 pub fn local_end(source: Option<IpAddr>, address: SocketAddr) -> SocketAddr {
     let any = if address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     (source.filter(|source| source.is_ipv4() == address.is_ipv4()).unwrap_or(any), 0).into()
 }
 
-/// Connects over TCP to the first of the addresses that accepts, from `source` where it is given.
+/// Opens a TCP connection to the first address that accepts, from `source` if it is given.
 ///
 /// # Errors
-/// Why none did, in plain words.
+/// Returns a readable reason if no address accepts.
 pub async fn tcp(source: Option<IpAddr>, addresses: &[SocketAddr], within: Duration) -> Result<TcpStream, String> {
     let connect = |address: SocketAddr| async move {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -109,7 +110,7 @@ pub async fn tcp(source: Option<IpAddr>, addresses: &[SocketAddr], within: Durat
     first_of(addresses, within, attempt).await
 }
 
-/// An error of a connection in plain words, without the system's number.
+/// Describes a connection error in plain words, without the OS error number.
 pub fn plain(error: &io::Error) -> String {
     use io::ErrorKind::{
         BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable,

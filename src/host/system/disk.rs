@@ -1,4 +1,4 @@
-//! The real disk: a data directory that one process locks, and its files.
+//! The real disk port: a data directory that is locked by one process, and the files in it.
 
 use std::{
     fmt,
@@ -27,25 +27,25 @@ use crate::output::{errors::Failure, shell::quoted_path};
 /// The file whose lock keeps a second process out.
 const LOCK_FILE: &str = "lock";
 
-/// How long the worker of a supervisor that was killed may take to end. It holds the lock until then.
+/// How long to wait for the worker of a killed supervisor to exit. The worker holds the lock until then.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A data directory, locked for as long as this lives.
+/// A data directory, which stays locked until this value is dropped.
 pub struct DataDirectory {
     path: PathBuf,
     directory: File,
-    /// The lock ends with this. There is none where a supervisor holds it.
+    /// Releases the lock when dropped. `None` if a supervisor holds the lock.
     _lock: Option<Lock>,
 }
 
-/// Why a data directory was not opened.
+/// An error from opening a data directory.
 #[derive(Debug)]
 pub enum DiskError {
     /// Another process holds the lock.
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The holder, if it has written its id.
+        /// The process that holds the lock, if it has written its PID.
         pid: Option<u32>,
     },
     /// The directory, or a file in it, belongs to another user.
@@ -65,7 +65,7 @@ pub enum DiskError {
     },
     /// The path exists but is not a directory.
     NoDirectory(PathBuf),
-    /// The system refused.
+    /// A system call failed.
     System { tried: &'static str, path: PathBuf, error: io::Error },
 }
 
@@ -81,7 +81,7 @@ impl DiskError {
         }
     }
 
-    /// What to do about it.
+    /// Suggests how to fix the error.
     pub fn hint(&self) -> String {
         match self {
             Self::InUse { pid: Some(pid), .. } => {
@@ -133,19 +133,18 @@ impl From<DiskError> for Failure {
     fn from(error: DiskError) -> Self {
         let code = error.code();
         let message = error.to_string();
-        // Only errors of the system may be temporary; the others are our rules.
+        // Only system errors may be temporary. The others are violations of Postroad's own rules.
         let kind = if matches!(error, DiskError::System { .. }) { Kind::Failed } else { Kind::Refused };
         Self::new(kind, code, message).hint(error.hint())
     }
 }
 
 impl DataDirectory {
-    /// Opens the data directory at `path`, creating it (0700) if there is none, and takes its lock before anything
-    /// else.
+    /// Opens and locks the data directory at `path`, creating it with mode 0700 if necessary.
     ///
     /// # Errors
-    /// When another process holds it, when it or a file in it is another user's or open to others, or when the system
-    /// refuses.
+    /// Fails if another process holds the lock, if the directory or a file in it belongs to another user or is
+    /// accessible to others, or on a system error.
     pub fn open(path: &Path) -> Result<Self, DiskError> {
         let failed = |tried, error| DiskError::System { tried, path: path.to_owned(), error };
         create(path).map_err(|error| failed("create data directory", error))?;
@@ -165,19 +164,19 @@ impl DataDirectory {
         Ok(Self { path: path.to_owned(), directory, _lock: lock })
     }
 
-    /// The directory of a node that runs, without its lock. Only the headers of its files may be read.
+    /// Opens the directory of a running node without locking it. Only the headers of its files may be read.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the directory cannot be opened.
     pub fn open_unlocked(path: &Path) -> Result<Self, DiskError> {
         let failed = |error| DiskError::System { tried: "open data directory", path: path.to_owned(), error };
         Ok(Self { path: path.to_owned(), directory: File::open(path).map_err(failed)?, _lock: None })
     }
 
-    /// Finds what [`Self::open`] would refuse, apart from the lock, and changes nothing.
+    /// Runs the checks of [`Self::open`] without taking the lock or changing anything.
     ///
     /// # Errors
-    /// The same.
+    /// Returns the same errors as [`Self::open`], except for the lock.
     pub fn check(path: &Path) -> Result<(), DiskError> {
         let failed = |tried, error| DiskError::System { tried, path: path.to_owned(), error };
         let nearest = path.ancestors().find(|above| above.exists()).unwrap_or(Path::new("."));
@@ -208,7 +207,7 @@ impl DataDirectory {
             Err(Errno::NOENT) => {
                 let file =
                     openat(&self.directory, name, flags | OFlags::CREATE | OFlags::EXCL, Mode::RUSR | Mode::WUSR)?;
-                // The name must survive a power cut like the content.
+                // The directory entry must survive a power failure, just like the content.
                 self.directory.sync_all()?;
                 Ok(File::from(file))
             }
@@ -260,12 +259,12 @@ impl DiskFile for DataFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // fdatasync: it includes the length, and leaves out only times that nobody reads.
+        // fdatasync includes the file length, and skips only timestamps that nothing reads.
         self.0.sync_data()
     }
 }
 
-/// Creates the directory and its parents, and makes the new names durable.
+/// Creates the directory and its parents, and makes the new directory entry durable.
 fn create(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
@@ -279,7 +278,7 @@ fn create(path: &Path) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
-/// Closes an empty directory to others: it has nothing yet that they could have read.
+/// Restricts an empty directory to its owner. This is safe because it has no contents that others could have read.
 fn adopt_if_empty(path: &Path, directory: &File) -> Result<(), DiskError> {
     let failed = |tried, error| DiskError::System { tried, path: path.to_owned(), error };
     let empty = std::fs::read_dir(path).map_err(|error| failed("list data directory", error))?.next().is_none();
@@ -296,8 +295,8 @@ fn check_owner(path: &Path, owner: u32) -> Result<(), DiskError> {
     if owner == user { Ok(()) } else { Err(DiskError::OtherOwner { path: path.to_owned(), owner, user }) }
 }
 
-/// Every file of the directory must be ours and closed to others. An open directory in it is no fault, since others cannot
-/// reach it, and a standby of release 0.3.0 makes one.
+/// Checks that we own every entry in the directory and that others cannot access the files. Subdirectories may have any
+/// mode, because others cannot reach them, and a standby on release 0.3.0 creates one with open permissions.
 fn check_files(directory: &Path) -> Result<(), DiskError> {
     let failed = |tried, path: &Path, error| DiskError::System { tried, path: path.to_owned(), error };
     for entry in std::fs::read_dir(directory).map_err(|error| failed("list data directory", directory, error))? {
@@ -317,20 +316,20 @@ fn check_files(directory: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// A held lock. It is released by an explicit call and not by closing: a process that is just being started shares the
-/// open file until it runs its own program, and would hold the lock that long.
+/// A held lock. It is released explicitly instead of by closing the file, because a child process that is being spawned
+/// shares the open file until it calls exec, and would hold the lock until then.
 #[derive(Debug)]
 struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Closing does the same, a moment later.
+        // If this fails, closing the file releases the lock shortly afterwards.
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
 
-/// Takes the lock and writes a process id into it, for the error of a second process. A worker leaves the lock with its
-/// supervisor, so that no other process gets in between two workers.
+/// Takes the lock and writes a PID into the lock file, which a second process reports in its error. A worker leaves the
+/// lock with its supervisor, so that no other process can take it between two workers.
 fn lock(directory: &Path) -> Result<Option<Lock>, DiskError> {
     let path = directory.join(LOCK_FILE);
     let failed = |tried, error| DiskError::System { tried, path: path.clone(), error };
@@ -369,7 +368,7 @@ fn lock(directory: &Path) -> Result<Option<Lock>, DiskError> {
     Ok((!is_kept).then(|| Lock(file)))
 }
 
-/// Whether a process is gone, or only waits for its parent to ask for its status.
+/// Whether a process has exited or is a zombie.
 fn has_ended(pid: u32) -> bool {
     let is_gone =
         Pid::from_raw(pid.try_into().unwrap_or(0)).is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));

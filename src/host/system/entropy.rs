@@ -1,19 +1,19 @@
-//! The real entropy: the system's generator.
+//! The real entropy port, backed by the kernel's random number generator.
 
 use std::cell::RefCell;
 
 use postroad_core::time::Entropy;
 use rustix::rand::{GetRandomFlags, getrandom};
 
-/// Random numbers from the kernel's generator, which is good enough for keys.
+/// Cryptographically secure random numbers from the kernel.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemEntropy;
 
-/// Numbers that one system call returns: 256 bytes come whole and at once.
+/// How many numbers are fetched per system call. A request for 256 bytes is never cut short.
 const STORED: usize = 32;
 
-/// Unused random numbers of one thread: every turn of an actor takes one, and a system call for each would cost more
-/// than the turn.
+/// A per-thread buffer of random numbers. Every actor turn takes one number, and a system call each time would cost
+/// more than the turn itself.
 struct Store {
     numbers: [u64; STORED],
     left: usize,
@@ -34,7 +34,7 @@ impl Store {
             self.left = self.numbers.len();
         }
         self.left -= 1;
-        // Cleared, so that it cannot be found in memory afterwards.
+        // Clear the slot, so that the number does not remain in memory.
         std::mem::take(&mut self.numbers[self.left])
     }
 }

@@ -1,5 +1,6 @@
-//! The real files of a workload. Containers choose the names in them and change those while they are read, so every path is
-//! resolved by the kernel within its root, to a descriptor that opens nothing. All else is done through that descriptor.
+//! The real file system port for a workload's data. Containers control the file names and can change them during a
+//! read. The kernel therefore resolves every path within its root to an `O_PATH` descriptor, which does not open the
+//! file, and all other operations go through that descriptor.
 
 mod confined;
 mod metadata;
@@ -34,7 +35,7 @@ use self::{
     open::OpenFile,
 };
 
-/// Runs work on the runtime's threads for blocking calls.
+/// Runs work on tokio's blocking thread pool.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemThreads;
 
@@ -46,17 +47,17 @@ impl Threads for SystemThreads {
     }
 }
 
-/// It holds nothing open, so it keeps no disk from being unmounted, and sees a root that was replaced.
+/// A workload's files. No descriptors are kept open, so disks can be unmounted and a replaced root is noticed.
 #[derive(Debug)]
 pub struct SystemFiles {
     own: Option<PathBuf>,
     names: Vec<String>,
-    /// Without symbolic links, but for a last one that leads to no directory.
+    /// The roots' paths, with symbolic links resolved, except for a final link that does not point to a directory.
     paths: Vec<PathBuf>,
 }
 
 impl SystemFiles {
-    /// Makes the copier's own directory if it is missing. Links that lead to a root are followed now, and never again.
+    /// Creates the copier's own directory if it is missing. Symbolic links to a root are resolved once, here.
     pub fn new(own: Option<PathBuf>, roots: Vec<(String, PathBuf)>) -> io::Result<Self> {
         let own = own
             .map(|own| DirBuilder::new().recursive(true).mode(0o700).create(&own).and_then(|()| fs::canonicalize(own)));
@@ -72,7 +73,7 @@ impl SystemFiles {
         path.map(PathBuf::as_path).ok_or_else(|| io::Error::other("there is no such root"))
     }
 
-    /// A descriptor of the place itself, also if that is a symbolic link.
+    /// Returns an `O_PATH` descriptor for `place`, without following a symbolic link.
     fn find(&self, place: Place<'_>) -> io::Result<OwnedFd> {
         let root = find(self.path(place.root)?)?;
         if place.path.is_empty() {
@@ -82,7 +83,7 @@ impl SystemFiles {
         unix::openat2(root, place.path, FINDING, Mode::empty(), within).map_err(not_found_through_link)
     }
 
-    /// The directory that holds a place, and its name there.
+    /// Returns the parent directory of `place` and its file name.
     fn parent<'a>(&'a self, place: Place<'a>) -> io::Result<(OwnedFd, &'a OsStr)> {
         if place.path.is_empty() {
             let path = self.path(place.root)?;
@@ -97,7 +98,7 @@ impl SystemFiles {
         Ok((self.find(Place { path, ..place })?, OsStr::from_bytes(name)))
     }
 
-    /// A file without a name on the disk of a root, unless the node may write nowhere there.
+    /// Creates an unnamed temporary file on a root's file system. Returns `None` if the node may not write there.
     fn scratch(&self, root: Root) -> io::Result<Option<OwnedFd>> {
         let place = Place { root, path: b"" };
         let is_directory = self.about(place)?.is_some_and(|root| root.kind == Kind::Directory);
@@ -109,14 +110,14 @@ impl SystemFiles {
         }
     }
 
-    /// Changes the names in the directory that holds a place.
+    /// Runs an operation that modifies the entries of the parent directory of `place`.
     fn in_parent<T>(
         &self,
         place: Place<'_>,
         change: impl Fn(&OwnedFd, &OsStr) -> rustix::io::Result<T>,
     ) -> io::Result<T> {
         let (parent, name) = self.parent(place)?;
-        // The directory above a root is not the copier's to change.
+        // The copier must not change the permissions of a root's parent directory.
         if place.path.is_empty() { Ok(change(&parent, name)?) } else { with_rights(&parent, || change(&parent, name)) }
     }
 
@@ -130,7 +131,7 @@ impl SystemFiles {
 
 const FINDING: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// The type that `statfs` gives btrfs.
+/// The file system type that `statfs` reports for btrfs.
 const BTRFS_MAGIC: u32 = 0x9123_683E;
 
 fn find(path: &Path) -> io::Result<OwnedFd> {
@@ -145,7 +146,8 @@ fn not_found_through_link(error: Errno) -> io::Error {
     }
 }
 
-/// A directory is recognized by its inode wherever a link leads. A file is not, so a link to one is not followed.
+/// Resolves the symbolic links in a root's path. A directory is identified by its inode wherever a link points. A file
+/// is not, so a link to a file is not followed.
 fn resolved(path: &Path) -> io::Result<PathBuf> {
     if path.is_dir() {
         return fs::canonicalize(path);
@@ -163,16 +165,16 @@ fn expect(found: &OwnedFd, kinds: &[Kind]) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::NotFound, "it is another kind of file"))
 }
 
-/// Opens the very inode that was found, even if its name leads to another by now. It does not wait for a process that
-/// holds a file lease (`F_SETLEASE`) on it.
+/// Opens exactly the inode that was found, even if its name now refers to a different inode. Does not wait for a
+/// process that holds a file lease (`F_SETLEASE`) on it.
 fn reopen(found: &OwnedFd, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let open = |flags| unix::open(in_proc(found), flags | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty());
-    // Only root and the file's owner may leave the time of access alone.
+    // Only root and the file's owner may use `O_NOATIME`.
     open(flags | OFlags::NOATIME).or_else(|error| if error == Errno::PERM { open(flags) } else { Err(error) })
 }
 
-/// Runs `change`, and if access is denied, gives the file's owner all rights and runs it again. A node that is not root
-/// needs this for what is read-only in a copy. The mode is set again afterwards.
+/// Runs `change`. If access is denied, grants the file's owner full permissions and retries. A non-root node needs this
+/// for read-only entries in a copy. The mode is set again later.
 fn with_rights<T>(found: &OwnedFd, change: impl Fn() -> rustix::io::Result<T>) -> io::Result<T> {
     match change() {
         Err(Errno::ACCESS) => {
@@ -220,7 +222,7 @@ impl Files for SystemFiles {
                 Err(error) => return Err(error.into()),
             }
         }
-        // A name that is renamed meanwhile may come twice.
+        // An entry that is renamed during the listing may appear twice.
         listed.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         listed.dedup_by(|one, other| one.0 == other.0);
         Ok(listed)
@@ -298,13 +300,13 @@ impl Files for SystemFiles {
     }
 
     fn space(&self, root: Root) -> io::Result<Space> {
-        // A root that is missing will be made on the disk of the nearest directory above it.
+        // A missing root will be created on the file system of its nearest existing ancestor.
         let found = self.path(root)?.ancestors().find_map(|path| find(path).ok()).ok_or(Errno::NOENT)?;
         let system = unix::fstatvfs(&found)?;
         let about = stat(&found, c"")?;
         let total = system.f_blocks.saturating_mul(system.f_frsize);
         let is_btrfs = unix::fstatfs(&found)?.f_type as u32 == BTRFS_MAGIC;
-        // Subvolumes share their room although each has a device of its own, so their common size identifies the disk.
+        // btrfs subvolumes share their space but have separate device numbers, so the total size identifies the disk.
         let device = if is_btrfs { total } else { unix::makedev(about.stx_dev_major, about.stx_dev_minor) };
         Ok(Space { device, free: system.f_bavail.saturating_mul(system.f_frsize), total, copies_on_write: is_btrfs })
     }

@@ -1,13 +1,14 @@
-//! A worker's side of its supervisor, and what the two share. Without a supervisor, nothing is kept or handed over.
+//! The worker's interface to its supervisor, and the types that both processes share. Without a supervisor, no
+//! descriptors are kept and nothing is handed over.
 //!
-//! - [`worker`]: a worker's life, from its first message to its last
-//! - [`orders`]: when a worker is to stop, to read its files again, or to hand over
-//! - [`kept`]: listeners and locks that outlast a worker
-//! - [`parcels`]: connections that one worker leaves to the next
-//! - [`message`], [`channel`]: what the two processes tell each other, and how
-//! - [`store`]: the descriptors that a supervisor holds
-//! - [`inherit`]: what a process gets from the one that has executed it
-//! - `link`: the state of a worker's connection to its supervisor
+//! - [`worker`]: the worker's life cycle, from its first message to its last
+//! - [`orders`]: requests to stop, reload the configuration or hand over
+//! - [`kept`]: listeners and locks that outlive a worker
+//! - [`parcels`]: connections that one worker passes to the next
+//! - [`message`], [`channel`]: the messages between the two processes, and their transport
+//! - [`store`]: the descriptors that the supervisor holds
+//! - [`inherit`]: state that a process inherits across exec
+//! - `link`: the state of the worker's connection to its supervisor
 
 pub mod channel;
 pub mod inherit;

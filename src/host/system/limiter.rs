@@ -35,7 +35,8 @@ impl Limiter {
         Arc::new(Self { max, max_per_address, taken: Mutex::default() })
     }
 
-    /// Gives a permit, if there is one. An `is_shared` address is a proxy's, whose clients are many.
+    /// Returns a permit if the limits allow it. Set `is_shared` for a proxy, which is exempt from the per-address
+    /// limit.
     pub fn acquire(self: &Arc<Self>, address: IpAddr, is_shared: bool) -> Option<Permit> {
         let address = network(address);
         let mut taken = lock(&self.taken);
@@ -48,7 +49,7 @@ impl Limiter {
         Some(Permit { limiter: Arc::clone(self), address })
     }
 
-    /// Whether no address gets a permit.
+    /// Whether the total limit has been reached.
     pub fn is_full(&self) -> bool {
         lock(&self.taken).all >= self.max
     }
@@ -65,7 +66,8 @@ impl Drop for Permit {
     }
 }
 
-/// The address under which a client is counted. One customer has all addresses of an IPv6 network.
+/// Returns the address under which a client is counted. IPv6 clients are grouped by /64, because one customer controls
+/// the whole prefix.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),

@@ -1,4 +1,4 @@
-//! Logs: lines for people or JSON for machines, on standard error, so that standard output is free for results.
+//! Sets up logging as text or JSON. Logs go to standard error or a file, which leaves standard output free for results.
 
 mod output;
 mod recent;
@@ -32,10 +32,10 @@ static FILTER: OnceLock<(reload::Handle<EnvFilter, Registry>, LogSettings)> = On
 
 static OUTPUT: OnceLock<Output> = OnceLock::new();
 
-/// Starts logging as configured, once per process. The log is appended to `file`, or else goes to standard error.
+/// Starts logging, once per process. The log is appended to `file` if given, and otherwise goes to standard error.
 ///
 /// # Errors
-/// When it was started before, or the file cannot be opened.
+/// Fails if logging was already started or the file cannot be opened.
 pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
     let (sink, terminal): (Box<dyn Write + Send>, bool) = match file {
         Some(path) => {
@@ -67,7 +67,7 @@ pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes the lines of HTTP requests that are still waiting, before the process ends.
+/// Writes any buffered access log lines. Call this before the process exits.
 pub fn flush() {
     if let Some(output) = OUTPUT.get() {
         output.flush();
@@ -93,7 +93,7 @@ fn tell_supervisor(settings: LogSettings) {
     }
 }
 
-/// Changes the level of the log that was started.
+/// Changes the log level after logging has started.
 pub fn set_level(level: &str) {
     let Some((handle, started)) = FILTER.get() else { return };
     if let Err(error) = handle.reload(filter(level)) {
@@ -103,9 +103,9 @@ pub fn set_level(level: &str) {
 }
 
 fn filter(level: &str) -> EnvFilter {
-    // Info is for a quiet day, but the Raft library logs its every step, and warns of each message that a dead member
-    // misses; `status` shows what matters of it. It also takes each request that meets a reload for an error. The actor
-    // library puts its own numbers before every line, which mean nothing to users.
+    // The info level should be quiet, but openraft logs every step and warns about each message that a dead member
+    // misses. It also logs an error for each request that a reload interrupts. `status` shows what matters of this.
+    // ractor prefixes every line with its own IDs, which mean nothing to users.
     let library = match level {
         "info" => ",openraft=error,openraft::raft::raft_inner=off,ractor=warn",
         "debug" => ",openraft=info,ractor=warn",

@@ -1,4 +1,4 @@
-//! The real network: UDP with segmentation offload, TCP for the two ends of a flow, names from the system's resolver.
+//! The real network port: UDP with segmentation offload, TCP for both ends of a flow, and the system resolver.
 
 mod answering;
 mod icmp;
@@ -95,9 +95,9 @@ impl Network for SystemNetwork {
     }
 }
 
-/// Adds what was tried, and keeps the kind so that callers can tell errors apart.
+/// Adds the attempted operation to an error, and preserves the error kind so that callers can match on it.
 fn tried(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
-    // A kernel without IPv6 has none of its addresses, and the standard library has no kind for how it says so.
+    // A kernel without IPv6 returns `EAFNOSUPPORT`, for which the standard library has no error kind.
     let lacks_family = error.raw_os_error() == Some(libc::EAFNOSUPPORT);
     let kind = if lacks_family { io::ErrorKind::AddrNotAvailable } else { error.kind() };
     io::Error::new(kind, format!("{what}: {error}"))

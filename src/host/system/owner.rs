@@ -1,7 +1,7 @@
-//! Lets root work in a data directory that belongs to a service's user.
+//! Lets root work in a data directory that belongs to a service user.
 //!
-//! Root acts as that user there. The node can then read every new file, and a symbolic link that the user has put into
-//! the directory gains nothing of root's rights.
+//! Root switches to that user, so that the node can read every new file and a symbolic link planted by the user cannot
+//! exploit root's privileges.
 
 use std::{
     ffi::CString,
@@ -25,8 +25,8 @@ struct Owner {
 }
 
 impl Owner {
-    /// The owner of the directory, if this process is root and only root can have given the directory away. Anybody can
-    /// make a directory in `/tmp`, and must not get a node's keys by that.
+    /// Returns the directory's owner if this process is root and only root could have assigned that owner. Anyone can
+    /// create a directory in `/tmp`, and must not be able to obtain a node's keys that way.
     fn of(data: &Path) -> Option<Self> {
         let found = fs::metadata(data).ok().filter(|found| found.is_dir() && found.uid() != 0)?;
         let is_roots = |above: &Path| {
@@ -58,17 +58,18 @@ pub struct AsOwner {
 
 impl Drop for AsOwner {
     fn drop(&mut self) {
-        // The saved user is still root, which allows all three. A failure would only leave fewer rights.
+        // The saved user ID is still root, which permits all three calls. A failure would only leave fewer privileges.
         let _ = unistd::seteuid(Uid::from_raw(0));
         let _ = unistd::setegid(self.group);
         let _ = unistd::setgroups(&self.groups);
     }
 }
 
-/// For a command that opens the data directory and then ends. Nothing changes unless root meets another user's directory.
+/// Temporarily switches to the owner of the data directory, for a short-lived command. Does nothing unless the process
+/// is root and the directory belongs to another user.
 ///
 /// # Errors
-/// When the system refuses the change of user.
+/// Fails if the user cannot be changed.
 pub fn act_as(data: &Path) -> Result<Option<AsOwner>, DiskError> {
     let Some(owner) = Owner::of(data) else { return Ok(None) };
     let change = || -> nix::Result<AsOwner> {
@@ -81,11 +82,12 @@ pub fn act_as(data: &Path) -> Result<Option<AsOwner>, DiskError> {
     change().map(Some).map_err(|error| failed(data, error))
 }
 
-/// The same for a node, and for good, since it starts other programs. It keeps the two capabilities that its unit would
-/// give it. Call this before starting threads: only this thread and later ones have them.
+/// Permanently switches a node to the owner of the data directory, because a node starts other programs. Keeps the two
+/// capabilities that its systemd unit would grant. Call this before starting threads, because only this thread and
+/// later threads get the capabilities.
 ///
 /// # Errors
-/// When the system refuses the change of user.
+/// Fails if the user cannot be changed.
 pub fn run_as(data: &Path) -> Result<(), DiskError> {
     // A service runs as the user that its unit names, or not at all.
     let Some(owner) = Owner::of(data) else { return Ok(()) };
@@ -106,21 +108,21 @@ pub fn run_as(data: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// After [`run_as`] has changed the user: lets the programs that this thread executes keep its capabilities.
+/// Lets programs that this thread executes inherit its capabilities, after [`run_as`] has changed the user.
 ///
 /// # Errors
-/// When the system refuses.
+/// Fails if the capabilities cannot be changed.
 pub fn pass_on_capabilities() -> io::Result<()> {
     let sets = capabilities(None)?;
     set_capabilities(None, CapabilitySets { inheritable: sets.permitted, ..sets })?;
     sets.permitted.iter().try_for_each(|capability| Ok(configure_capability_in_ambient_set(capability, true)?))
 }
 
-/// Undoes [`pass_on_capabilities`] in a process that has got them. Call this before starting threads.
+/// Undoes [`pass_on_capabilities`] in a process that inherited them. Call this before starting threads.
 ///
 /// # Errors
-/// When the system refuses.
+/// Fails if the capabilities cannot be changed.
 pub fn withhold_capabilities() -> io::Result<()> {
-    // The kernel keeps no ambient capability that is not inheritable.
+    // The kernel drops any ambient capability that is not inheritable.
     Ok(set_capabilities(None, CapabilitySets { inheritable: CapabilitySet::empty(), ..capabilities(None)? })?)
 }

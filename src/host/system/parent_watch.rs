@@ -1,5 +1,4 @@
-//! Stops a node when the demonstration that started it exits or is killed. The node notices because its standard input
-//! closes.
+//! Stops a node when the demo that started it exits or is killed. The node detects this when its standard input closes.
 
 use std::io::{self, Read};
 
@@ -8,13 +7,13 @@ use tokio::sync::oneshot;
 /// If this is `1`, a node stops at the end of its standard input.
 pub const VARIABLE: &str = "POSTROAD_EXIT_WITH_STDIN";
 
-/// Completes when the process that started this one has closed the pipe or is gone; never unless [`VARIABLE`] is set.
+/// Completes when the parent process closes the pipe or exits. Never completes unless [`VARIABLE`] is set.
 pub async fn parent_exited() {
     if std::env::var_os(VARIABLE).is_none_or(|value| value != "1") {
         return std::future::pending().await;
     }
     let (ended, end) = oneshot::channel();
-    // A thread of its own, which is never joined: a blocking read cannot be cancelled.
+    // Use a dedicated thread that is never joined, because a blocking read cannot be canceled.
     let reader = std::thread::Builder::new().name("parent-watch".to_owned()).spawn(move || {
         drain(io::stdin().lock());
         let _ = ended.send(());
@@ -30,7 +29,7 @@ pub async fn parent_exited() {
     }
 }
 
-/// Reads until there is no more.
+/// Reads and discards input until EOF or an error.
 fn drain(mut input: impl Read) {
     let mut ignored = [0; 256];
     loop {

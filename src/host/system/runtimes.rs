@@ -1,47 +1,48 @@
-//! The threads of a process: a node's for its actors and for its packets, and a balancer's.
+//! Creates a process's tokio runtimes. A node has one for actors and one for packets, and a balancer has a single one.
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::handover::link::link;
 use crate::output::errors::Failure;
 
-/// Threads for actors, API and console: two, so that a long turn does not delay the others.
+/// The number of threads for actors, the API and the console. With two, one long turn does not delay the others.
 const ACTORS_THREADS: usize = 2;
 
-/// The runtimes of a node: threads for actors, API and console, and threads for packets and flows.
+/// A node's two runtimes: one for actors, the API and the console, and one for packets and flows.
 pub struct Runtimes {
     actors: Runtime,
     io: Runtime,
 }
 
 impl Runtimes {
-    /// Packets get one thread for every two cores: the kernel and the applications need the other half.
+    /// Starts both runtimes. Packets get one thread per two cores, because the kernel and the applications need the
+    /// other half.
     ///
     /// # Errors
-    /// When the system provides no threads.
+    /// Fails if the threads cannot be created.
     pub fn start() -> Result<Self, Failure> {
         Ok(Self { actors: runtime("actors", ACTORS_THREADS)?, io: runtime("packets", cores().div_ceil(2))? })
     }
 
-    /// Runs a node from start to stop; `main` gets the runtime for packets.
+    /// Runs a node to completion on the actor runtime. `life` receives the packet runtime.
     pub fn run<T, F: Future<Output = T>>(self, life: impl FnOnce(Handle) -> F) -> T {
         let lived = self.actors.block_on(life(self.io.handle().clone()));
-        // At most a name lookup still runs, whose answer nobody needs.
+        // At most a name lookup is still running, and its result is no longer needed.
         self.io.shutdown_background();
         self.actors.shutdown_background();
         lived
     }
 }
 
-/// Runs a balancer without a cluster: a thread for each core, as in the proxies that it replaces; at least
-/// two, so that a probe does not wait for a busy connection.
+/// Runs a standalone balancer with one thread per core, like the proxies that it replaces. Uses at least two threads,
+/// so that a probe does not have to wait for a busy connection.
 ///
 /// # Errors
-/// When the system provides no threads, or the balancer fails.
+/// Fails if the threads cannot be created or the balancer fails.
 pub fn run_balancer(balancer: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = runtime("balancer", cores().max(2))?;
     let result = runtime.block_on(balancer);
-    // At most a name lookup still runs, whose answer nobody needs.
+    // At most a name lookup is still running, and its result is no longer needed.
     runtime.shutdown_background();
     result
 }
@@ -65,7 +66,7 @@ mod tests {
 
     use super::*;
 
-    /// Not measured: only ends the wait if the test fails.
+    /// Not a timing assertion. It only bounds the wait if the test fails.
     const PATIENCE: Duration = Duration::from_secs(20);
 
     #[test]

@@ -1,4 +1,4 @@
-//! The signals that stop a process, and the one that makes it read its files again.
+//! Handles SIGTERM and SIGINT, which stop a process, and SIGHUP, which reloads its files.
 
 use std::{convert::Infallible, fmt::Debug, sync::LazyLock};
 
@@ -25,7 +25,7 @@ impl Signals {
         Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
     }
 
-    /// Waits for one, and returns its name.
+    /// Waits for a stop signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             biased;
@@ -38,7 +38,7 @@ impl Signals {
 /// Announces each reload. It is global, because a signal is for the whole process.
 static RELOADS: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
 
-/// Changes at each reload, for tasks that follow a file by themselves.
+/// Returns a receiver that is notified at each reload, for tasks that watch a file themselves.
 pub fn reloads() -> watch::Receiver<()> {
     RELOADS.subscribe()
 }
@@ -48,7 +48,7 @@ pub(super) fn announce_reload() {
     RELOADS.send_replace(());
 }
 
-/// SIGHUP, which ends a process until this exists.
+/// The SIGHUP handler. Until it is created, SIGHUP kills the process.
 pub struct ReloadSignal(Signal);
 
 impl ReloadSignal {
@@ -85,8 +85,8 @@ impl BalancerSignals {
         Ok(Self { stop: Signals::new()?, reload: ReloadSignal::new()? })
     }
 
-    /// Waits until the balancer is to stop, calls `reload` at each SIGHUP, and keeps systemd informed. It fails if the
-    /// balancer's actors have `ended` before.
+    /// Waits for a stop signal. Meanwhile, calls `reload` on each SIGHUP and keeps systemd informed. Fails if `ended`
+    /// completes first, which means that the balancer's actors have stopped.
     pub async fn until_stopped(mut self, reload: impl Fn(), ended: impl Future<Output: Debug>) -> Result<(), Failure> {
         systemd::ready();
         let watchdog = tokio::spawn(systemd::watchdog());

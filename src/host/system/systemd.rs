@@ -17,7 +17,7 @@ use std::{
 
 use super::handover::{link::link, message::Note};
 
-/// The shortest watchdog interval: one below a second would be a mistake in the unit.
+/// The minimum interval between watchdog notifications. A timeout below one second is a mistake in the unit file.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Whether this process runs as a service that systemd waits for.
@@ -25,7 +25,7 @@ pub fn is_service() -> bool {
     socket().is_some()
 }
 
-/// The node is ready.
+/// Reports that the node is ready.
 pub fn ready() {
     match link() {
         Some(link) => link.tell(&Note::Announce),
@@ -33,12 +33,12 @@ pub fn ready() {
     }
 }
 
-/// The line that `systemctl status` shows.
+/// Sets the status line that `systemctl status` shows.
 pub fn status(text: &str) {
     tell(&format!("STATUS={}", text.replace('\n', " ")));
 }
 
-/// It reloads its configuration; [`ready`] follows.
+/// Reports that the node is reloading its configuration. Call [`ready`] afterwards.
 pub fn reloading() {
     // systemd also requires the time of the monotonic clock.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
@@ -46,12 +46,12 @@ pub fn reloading() {
     tell(&format!("RELOADING=1\nMONOTONIC_USEC={microseconds}"));
 }
 
-/// The node is stopping.
+/// Reports that the node is stopping.
 pub fn stopping() {
     tell("STOPPING=1");
 }
 
-/// How long this process may be silent before systemd kills it; nothing if systemd does not watch it.
+/// How long this process may go without a notification before systemd kills it. `None` if the watchdog is disabled.
 pub fn watchdog_timeout() -> Option<Duration> {
     let ours = std::env::var("WATCHDOG_PID").ok().is_none_or(|pid| pid == std::process::id().to_string());
     let wanted = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
@@ -66,7 +66,7 @@ pub fn alive() {
     tell("WATCHDOG=1");
 }
 
-/// Notifies the watchdog twice in each of its intervals; ends at once if there is none.
+/// Notifies the watchdog twice per timeout period. Returns immediately if the watchdog is disabled.
 pub async fn watchdog() {
     let Some(timeout) = watchdog_timeout() else { return };
     let mut ticks = tokio::time::interval(timeout / 2);

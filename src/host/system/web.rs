@@ -1,4 +1,4 @@
-//! The client for other people's HTTP services: the receivers of alerts, Patroni, and certificate authorities.
+//! The HTTP client for third-party services: alert receivers, Patroni and certificate authorities.
 
 use std::{error::Error, io, iter, sync::Arc, time::Duration};
 
@@ -10,10 +10,11 @@ use super::{
     http::USER_AGENT,
 };
 
-/// Prepares a client whose requests end after `timeout`, and which checks `https` servers by `tls`.
+/// Prepares a client with a request timeout, which verifies `https` servers using `tls`.
 ///
-/// It follows no redirect, which could lead a signed message anywhere. It keeps no idle connection, so each request shows
-/// whether the server accepts one now. It uses the proxies of the environment, as curl does, unless the caller turns that off.
+/// The client does not follow redirects, because they could send a signed message anywhere. It keeps no idle
+/// connections, so each request tests whether the server currently accepts connections. Like curl, it uses the proxies
+/// from the environment unless the caller disables them.
 pub fn client(tls: ClientConfig, timeout: Duration) -> ClientBuilder {
     Client::builder()
         .tls_backend_preconfigured(tls)
@@ -23,10 +24,10 @@ pub fn client(tls: ClientConfig, timeout: Duration) -> ClientBuilder {
         .timeout(timeout)
 }
 
-/// Checks servers by these root certificates alone, which are in DER.
+/// Builds a TLS configuration that trusts only these DER-encoded root certificates.
 ///
 /// # Errors
-/// When one of them cannot be read.
+/// Fails if a certificate cannot be parsed.
 pub fn trusting(roots: &[Vec<u8>]) -> Result<ClientConfig, String> {
     let mut store = RootCertStore::empty();
     for root in roots {
@@ -38,7 +39,7 @@ pub fn trusting(roots: &[Vec<u8>]) -> Result<ClientConfig, String> {
     Ok(builder.with_root_certificates(store).with_no_client_auth())
 }
 
-/// Why a request failed, in plain words and without its address, which may hold a secret.
+/// Describes a failed request in plain words. The URL is omitted, because it may contain a secret.
 pub fn explain(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return NO_ANSWER.to_owned();

@@ -1,8 +1,8 @@
-//! The keys of `[alert]`: how people are notified of problems.
+//! The keys of `[alert]`, which configure notifications about problems.
 
 use super::{key::Key, kind::Kind};
 
-/// How `[alert]` begins. All keys are read on control nodes alone.
+/// The section name. Only control nodes read these keys.
 const SECTION: &str = "alert";
 
 pub(super) const WEBHOOK: Key = Key {

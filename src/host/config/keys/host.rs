@@ -1,5 +1,5 @@
-//! Checks the host names and addresses that users give. The cluster's own rule cannot become stricter, because old log
-//! entries must apply as they always did. The stricter checks are therefore here, where an address is entered.
+//! Validates host names and addresses entered by users. The cluster's own validation cannot become stricter, because
+//! old log entries must always apply the same way. The stricter checks therefore run here, on input.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -7,12 +7,12 @@ use postroad_cluster::{address::host_and_port, refusal::code};
 
 use crate::output::errors::Failure;
 
-/// Whether this is a `host:port` that others can dial.
+/// Whether `text` is a `host:port` that other hosts can connect to.
 pub(super) fn is_host_port(text: &str) -> bool {
     host_and_port("", text).is_ok() && why_impossible(text).is_none()
 }
 
-/// Why the host of a `host:port` cannot be one, where it looks like an address.
+/// If the host in a `host:port` looks like an IP address but cannot identify a host, returns the reason.
 pub(super) fn why_impossible(text: &str) -> Option<&'static str> {
     let (host, _) = text.rsplit_once(':')?;
     match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().map(|ip| ip.to_canonical()) {
@@ -26,7 +26,8 @@ pub(super) fn why_impossible(text: &str) -> Option<&'static str> {
     }
 }
 
-/// Refuses a host that is well spelled and cannot be dialled, with the code and the exit status of the cluster's own rule.
+/// Rejects a well-formed address that cannot be connected to. Uses the same error code and exit status as the cluster's
+/// own validation.
 ///
 /// # Errors
 /// `ADDRESS_INVALID`.
@@ -45,18 +46,18 @@ pub(super) fn wildcard_as_loopback(text: &str) -> String {
     }
 }
 
-/// Whether the last label is a number. No host name ends in one, and resolvers read some such texts as another address:
-/// `10.1` as 10.0.0.1, and `010.0.0.1` as 8.0.0.1.
+/// Whether the last label is numeric. That is never valid in a host name, and resolvers interpret some such strings as
+/// a different address: `10.1` as 10.0.0.1, and `010.0.0.1` as 8.0.0.1.
 fn ends_in_number(host: &str) -> bool {
     host.rsplit('.').next().is_some_and(|last| !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Whether this is a name of a host, or an IPv4 address.
+/// Whether `text` is a host name or an IPv4 address.
 pub(super) fn is_host(text: &str) -> bool {
     text.parse::<Ipv4Addr>().is_ok() || (!text.starts_with('[') && is_host_port(&format!("{text}:1")))
 }
 
-/// Whether this is a host, perhaps with a port, as it stands in a URL.
+/// Whether `text` is the host part of a URL, with an optional port.
 pub(super) fn is_url_host(text: &str) -> bool {
     let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "1"));
     let is_named = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {

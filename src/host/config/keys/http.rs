@@ -1,4 +1,4 @@
-//! The keys of `[http]`: requests that this host passes on to workloads.
+//! The keys of `[http]`, which configure the ingress that proxies HTTP requests to workloads.
 
 use super::{key::Key, kind::Kind};
 
@@ -34,7 +34,7 @@ const fn limit(
 /// The bounds of a timeout: from a second to a day.
 const SECONDS: (u64, u64) = (1, 86_400);
 
-/// The bounds of requests at a time. Each may have a flow, of which all links of a node share 100,000.
+/// The bounds of a concurrency limit. Each request may need a flow, and all of a node's links share 100,000 flows.
 const REQUESTS: (u64, u64) = (1, 100_000);
 
 pub(super) const LISTEN: Key = optional(

@@ -1,8 +1,8 @@
-//! What is known of each key of the configuration.
+//! The definition of a single configuration key.
 
 use super::kind::Kind;
 
-/// One key.
+/// A configuration key with its type, default and documentation.
 #[derive(Debug)]
 pub struct Key {
     pub section: &'static str,
@@ -10,13 +10,13 @@ pub struct Key {
     pub name: &'static str,
     /// The type of its value.
     pub kind: Kind,
-    /// Its default as text; none when it may be left out.
+    /// The default as text, or `None` if the key has no fixed default.
     pub default: Option<&'static str>,
     /// A valid value, for keys without a default.
     pub example: &'static str,
-    /// What it is, in a sentence.
+    /// A description of the key.
     pub summary: &'static str,
-    /// Why it is there, and why within these bounds.
+    /// Why the key exists and why it has these bounds.
     pub reason: &'static str,
 }
 
@@ -26,7 +26,7 @@ impl Key {
         format!("{}.{}", self.section, self.name)
     }
 
-    /// The environment variable that goes before the file.
+    /// The environment variable that overrides the file.
     pub fn environment_variable(&self) -> String {
         format!("POSTROAD_{}_{}", self.section, self.name).to_uppercase()
     }

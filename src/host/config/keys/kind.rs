@@ -1,4 +1,4 @@
-//! What the value of a key may be, and how that is checked.
+//! The types of configuration values, and their validation.
 
 use std::{
     fmt,
@@ -20,18 +20,18 @@ use super::{
 };
 use crate::input::{expand_home, trim_pasted};
 
-/// The longest name of a DNS zone: the names of its routes and servers still fit before it.
+/// The maximum length of a DNS zone name. It leaves space to prepend the names of routes and servers.
 const ZONE_BYTES_MAX: usize = 180;
 
-/// The longest path by which Linux connects to a socket.
+/// The longest socket path that Linux can connect to.
 const SOCKET_BYTES_MAX: usize = 107;
 
-/// A value of a key, after its checks.
+/// A validated configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A text of some kind.
+    /// A string.
     Text(String),
-    /// A whole number.
+    /// An integer.
     Number(u64),
     /// True or false.
     Flag(bool),
@@ -50,9 +50,9 @@ impl fmt::Display for Value {
 /// The type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A path of the file system.
+    /// A file system path.
     Path,
-    /// The absolute path of a socket, perhaps after `unix://`.
+    /// The absolute path of a socket, optionally prefixed with `unix://`.
     UnixSocket,
     /// A name: 1 to 63 of `a-z`, `0-9` and `-`.
     Name,
@@ -60,10 +60,10 @@ pub enum Kind {
     SocketAddress,
     /// A host, by name or address, and a port that others dial.
     HostPort,
-    /// A host and a port that this host alone dials, so that `0.0.0.0` and `[::]` can stand for the host itself.
+    /// A host and port that only this host connects to, so `0.0.0.0` and `[::]` can mean the local host.
     OwnPeer,
     DnsName,
-    /// A whole number within bounds.
+    /// An integer within bounds.
     Number {
         min: u64,
         max: u64,
@@ -72,26 +72,26 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// True or false.
     Flag,
-    /// A text that is not empty.
+    /// A non-empty string.
     Text,
-    /// A text that is never shown.
+    /// A string that is never displayed.
     Secret,
-    /// An address of the web, or of a mail server, that begins with one of these schemes. It is never shown, since many
-    /// hold a key or a password.
+    /// A web or mail server URL with one of these schemes. It is never displayed, because such URLs often contain a key
+    /// or password.
     Url(&'static [&'static str]),
-    /// Mail addresses, with commas.
+    /// Comma-separated email addresses.
     MailAddresses,
-    /// One mail address, with or without a name before it.
+    /// One email address with an optional display name.
     Mailbox,
     /// An address without a port.
     IpAddress,
-    /// An address and a port that only this host reaches.
+    /// A loopback address and port.
     Loopback,
-    /// Addresses and networks, with commas.
+    /// Comma-separated addresses and networks.
     Sources,
-    /// `any`, `none`, or addresses and networks with ports, with commas.
+    /// `any`, `none`, or comma-separated addresses and networks with optional ports.
     Targets,
-    /// Public keys in minisign's format, with commas.
+    /// Comma-separated public keys in minisign format.
     PublicKeys,
 }
 
@@ -101,7 +101,7 @@ impl Kind {
         matches!(self, Self::Secret | Self::Url(_))
     }
 
-    /// The one spelling of a text that people write in several ways.
+    /// Normalizes a value that can be written in several ways.
     fn spelling(self, text: &str) -> Result<String, String> {
         let trimmed = trim_pasted(text);
         Ok(match self {
@@ -138,7 +138,7 @@ impl Kind {
         })
     }
 
-    /// Checks a text of this kind; `Err` says what is wrong, to follow "KEY is VALUE, ".
+    /// Validates a string as this kind. The error is a phrase that continues "KEY is VALUE, ".
     pub fn check_text(self, text: &str) -> Result<Value, String> {
         let spelled = self.spelling(text)?;
         let text = spelled.as_str();
@@ -180,7 +180,7 @@ impl Kind {
         if valid { Ok(Value::Text(text.to_owned())) } else { Err(self.expected()) }
     }
 
-    /// Checks a whole number.
+    /// Validates an integer.
     pub fn check_number(self, number: i128) -> Result<Value, String> {
         match self {
             Self::Number { min, .. } if number < i128::from(min) => Err(format!("at least {min}")),
@@ -191,7 +191,7 @@ impl Kind {
         }
     }
 
-    /// What is valid, as "must be …".
+    /// Describes the valid values, as a phrase that starts with "must be".
     pub fn expected(self) -> String {
         match self {
             Self::Path => "must be a path".to_owned(),
@@ -243,7 +243,7 @@ impl Kind {
     }
 }
 
-/// What an address to bind must be, shown with this port.
+/// Describes a valid bind address, using `port` in the examples.
 fn with_address(port: u16) -> String {
     format!("must be ADDRESS:PORT, such as 0.0.0.0:{port} or [::]:{port}")
 }
@@ -257,7 +257,7 @@ fn or(words: &[&str]) -> String {
     }
 }
 
-/// Whether a word means on or off, if it means either.
+/// Parses the common spellings of on and off.
 fn switch(word: &str) -> Option<bool> {
     match word.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Some(true),
@@ -270,7 +270,7 @@ pub(crate) fn split_public_keys(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(trim_pasted).filter(|key| !key.is_empty())
 }
 
-/// The algorithm, 8 bytes of the key's id, and 32 of the key.
+/// A minisign key consists of the algorithm, an 8-byte key ID and the 32-byte key.
 fn is_public_key(text: &str) -> bool {
     BASE64.decode(text.as_bytes()).is_ok_and(|bytes| bytes.len() == 42 && bytes.starts_with(b"Ed"))
 }

@@ -1,6 +1,6 @@
-//! The sender of a mail, as people write it.
+//! Parses an email sender with an optional display name.
 
-/// The name, which may be empty, and the address in `Name <who@host>` or `who@host`. The name may stand in quotes.
+/// Splits `Name <who@host>` or `who@host` into the name and the address. The name may be empty or quoted.
 #[must_use]
 pub fn split_mailbox(text: &str) -> Option<(&str, &str)> {
     let (name, address) = text.strip_suffix('>').and_then(|rest| rest.rsplit_once('<')).unwrap_or(("", text));

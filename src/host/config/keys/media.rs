@@ -1,4 +1,4 @@
-//! The keys of `[media]`: the port of this host's media balancer.
+//! The keys of `[media]`, which configure the listener of this host's media balancer.
 
 use super::{http, key::Key, kind::Kind};
 

@@ -1,4 +1,4 @@
-//! Rules for every key.
+//! Tests the rules that every configuration key must follow.
 
 use super::{
     host::is_host_port,

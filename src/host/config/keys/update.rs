@@ -1,4 +1,4 @@
-//! The keys of `[update]`: whose releases this host installs.
+//! The keys of `[update]`, which determine whose signed releases this host installs.
 
 use super::{key::Key, kind::Kind};
 
@@ -7,7 +7,7 @@ pub(super) const KEYS: Key = Key {
     name: "keys",
     kind: Kind::PublicKeys,
     default: None,
-    // Its 32 bytes are no point of the curve, so nobody can sign for it.
+    // The example's 32 bytes are not a point on the curve, so nobody can sign with this key.
     example: "RWQAAAAAAAAAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA",
     summary: "The public keys, in minisign's format, whose signed releases this node installs in an update. If \
               unset, the node installs none.",

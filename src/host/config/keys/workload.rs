@@ -1,4 +1,4 @@
-//! The keys of `[workload]`: what this host runs for the cluster.
+//! The keys of `[workload]`, which determine what this host runs for the cluster.
 
 use super::{key::Key, kind::Kind};
 

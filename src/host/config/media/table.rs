@@ -1,4 +1,4 @@
-//! The file of a media table: how it is read, with every error at its place, and written.
+//! Reads and writes the media table file. The parser reports every error with its location.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,7 +60,7 @@ pub fn relay_settings(relay: &RelaySpec) -> [(&'static str, Option<Value>); 5] {
     ]
 }
 
-/// A mode as the file has it.
+/// Returns the name of a mode as it is written in the file.
 pub const fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Proxy => "proxy",
@@ -76,7 +76,7 @@ fn is_key(name: &str) -> bool {
     top_keys().contains(&name) || relay_settings(&RelaySpec::default()).iter().any(|(key, _)| *key == name)
 }
 
-/// The text that [`parse`] reads as this table.
+/// Serializes a table in the format that [`parse`] reads.
 pub fn write(table: &Table) -> String {
     let mut lines = Vec::from(settings(table).map(|(key, value)| format!("{key} = {value}\n")));
     for (name, relay) in &table.relays {
@@ -91,7 +91,7 @@ pub fn write(table: &Table) -> String {
     lines.concat()
 }
 
-/// Whether the file at `path` is meant to be a media table: most of its sections and keys are a table's.
+/// Guesses whether the file at `path` is a media table, by checking whether most of its top-level keys match.
 pub fn is_table(path: &Path) -> bool {
     // A pipe can be read only once.
     if !path.is_file() {
@@ -139,14 +139,14 @@ pub fn parse(path: &Path, text: &str) -> Result<Table, Failure> {
 /// A key of the file with its value.
 struct Entry<'a> {
     key: &'a str,
-    /// With the sections that it is in.
+    /// The full dotted path of the key.
     path: String,
     key_span: Range<usize>,
     item: &'a Item,
 }
 
 impl Entry<'_> {
-    /// Where its value is; for a section, its name.
+    /// The byte range of the value, or of the name for a section.
     fn span(&self) -> Range<usize> {
         self.item.as_value().and_then(Value::span).unwrap_or_else(|| self.key_span.clone())
     }
@@ -154,12 +154,12 @@ impl Entry<'_> {
 
 #[derive(Default)]
 struct Reader {
-    /// Where each path was written.
+    /// The byte range of each dotted path in the file.
     spans: BTreeMap<String, Range<usize>>,
-    /// The paths that could not be read. What the table lacks for that is no second error.
+    /// The paths that failed to parse. Their missing values are not reported as a second error.
     unread: BTreeSet<String>,
     errors: Vec<(Range<usize>, String)>,
-    /// Where the keys begin that do not exist.
+    /// The start offsets of unknown keys.
     unknown: BTreeSet<usize>,
 }
 
@@ -226,7 +226,7 @@ impl Reader {
                     self.errors.push((entry.key_span, format!("{} pins {namespace} a second time", entry.path)));
                 }
                 (Ok(namespace), relay) => {
-                    // The table knows it by this spelling.
+                    // The table's own errors use this normalized spelling.
                     self.spans.insert(format!("{}.{namespace}", section.path), entry.span());
                     pins.extend(relay.map(|relay| (namespace, relay)));
                 }
@@ -235,7 +235,7 @@ impl Reader {
         pins
     }
 
-    /// Adds what the table itself finds wrong.
+    /// Adds the errors from the table's own validation.
     fn validate(&mut self, table: &Table) {
         for error in table.errors() {
             let path = error.path.join(".");
@@ -275,7 +275,7 @@ impl Reader {
         list.iter().filter_map(element).collect()
     }
 
-    /// `T` has to hold every value of the kind.
+    /// `T` must be able to represent every value of `kind`.
     fn value<T: FromStr>(&mut self, entry: &Entry<'_>, kind: Kind) -> Option<T> {
         let checked = file::check(kind, entry.item);
         checked.map_err(|wrong| self.error(entry, entry.span(), &format!("is {wrong}"))).ok()?.to_string().parse().ok()

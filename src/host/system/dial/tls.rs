@@ -1,4 +1,4 @@
-//! TLS as web clients have it: certificates are checked against the authorities that this host trusts.
+//! A TLS client that verifies certificates against this host's trusted CAs, as a web client does.
 
 use std::{
     io,
@@ -25,29 +25,28 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::plain;
 
-/// How long the authorities are kept before they are read again: the host's packages renew them some times a year, and
-/// an operator who has just added one waits for that.
+/// How long the trusted CAs are cached. The host's packages update them a few times a year, but an operator who has
+/// just added a CA has to wait this long.
 const AUTHORITIES_KEPT: Duration = Duration::from_mins(5);
 
-/// The authorities that this host trusts: those in `$SSL_CERT_FILE` and `$SSL_CERT_DIR`, else the system's own.
+/// This host's trusted CAs, from `$SSL_CERT_FILE` and `$SSL_CERT_DIR` or else from the system store.
 #[derive(Debug, Default)]
 pub struct TrustStore(tokio::sync::Mutex<Option<(Instant, Arc<WebPkiServerVerifier>)>>);
 
 impl TrustStore {
-    /// Prepares handshakes with the server `host`, a name or an address, for this application protocol, if one is asked for
-    /// (ALPN).
+    /// Creates a client for the server `host`, which is a name or an address, with an optional ALPN protocol.
     ///
     /// # Errors
-    /// When this host trusts nobody, or no certificate could have that name.
+    /// Fails if this host has no trusted CAs, or if `host` is not a valid server name.
     pub async fn client(&self, host: &str, protocol: Option<&str>) -> Result<TlsClient, String> {
         TlsClient::new(host, protocol, Trusted::Authorities(self.authorities().await?))
     }
 
-    /// The configuration of a client for any server. Where this host trusts nobody, only handshakes fail, so that requests
-    /// without TLS still work.
+    /// Returns a client configuration for any server. If this host has no trusted CAs, the error is deferred to the
+    /// handshake, so that requests without TLS still work.
     ///
     /// # Errors
-    /// When the TLS library supports no version of the protocol.
+    /// Fails if the TLS library supports no protocol version.
     pub async fn config(&self, protocol: Option<&str>) -> Result<ClientConfig, String> {
         client_config(
             protocol,
@@ -90,13 +89,13 @@ fn read_authorities() -> Result<Arc<WebPkiServerVerifier>, String> {
     verifier.build().map_err(|error| error.to_string())
 }
 
-/// What the last whole handshake has seen of the server's certificate: when it ends, or why it was refused.
+/// The result of the last full handshake: the expiry of the server's certificate, or why it was rejected.
 type Seen = Arc<Mutex<Option<Result<Option<WallTime>, String>>>>;
 
 /// An encrypted connection.
 pub type Encrypted = TlsStream<TcpStream>;
 
-/// A client of one server, which resumes its last session: then the server shows no certificate again.
+/// A client for one server. It resumes its last session, in which case the server does not send its certificate.
 #[derive(Debug)]
 pub struct TlsClient {
     config: Arc<ClientConfig>,
@@ -105,10 +104,10 @@ pub struct TlsClient {
 }
 
 impl TlsClient {
-    /// One that accepts the certificate with this SHA-256, in hexadecimal digits, and no other.
+    /// Creates a client that accepts only the certificate with this hex-encoded SHA-256 fingerprint.
     ///
     /// # Errors
-    /// When no server could have that name.
+    /// Fails if `host` is not a valid server name.
     pub fn pinned(host: &str, protocol: Option<&str>, fingerprint: &str) -> Result<Self, String> {
         Self::new(host, protocol, Trusted::Fingerprint(fingerprint.to_owned()))
     }
@@ -121,10 +120,10 @@ impl TlsClient {
         Ok(Self { config: Arc::new(config), name, seen })
     }
 
-    /// Encrypts a connection.
+    /// Performs the TLS handshake on a connection.
     ///
     /// # Errors
-    /// Why the handshake failed, in plain words.
+    /// Returns a readable reason if the handshake fails.
     pub async fn encrypt(&self, stream: TcpStream) -> Result<Encrypted, String> {
         let connecting = TlsConnector::from(Arc::clone(&self.config)).connect(self.name.clone(), stream);
         connecting.await.map_err(|error| self.refusal().unwrap_or_else(|| plain(&error)))
@@ -135,9 +134,9 @@ impl TlsClient {
         Arc::clone(&self.config)
     }
 
-    /// Why a handshake over QUIC has failed. `unspoken` says that the server does not know the application protocol.
+    /// Explains a failed QUIC handshake. `unspoken` supplies the message if the server rejects the ALPN protocol.
     pub fn quic_failure(&self, error: &ConnectionError, unspoken: impl FnOnce() -> String) -> String {
-        /// QUIC's error for TLS's alert "no application protocol".
+        /// The QUIC error code for the TLS alert "no application protocol".
         const NO_PROTOCOL: u64 = 0x178;
         self.refusal().unwrap_or_else(|| match error {
             ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) == NO_PROTOCOL => unspoken(),
@@ -145,12 +144,12 @@ impl TlsClient {
         })
     }
 
-    /// Why the server's certificate was refused, if it was.
+    /// Returns why the server's certificate was rejected, if it was.
     pub fn refusal(&self) -> Option<String> {
         lock(&self.seen).as_ref()?.as_ref().err().cloned()
     }
 
-    /// When the server's certificate ends.
+    /// Returns when the server's certificate expires.
     pub fn certificate_ends(&self) -> Option<WallTime> {
         lock(&self.seen).as_ref()?.as_ref().ok().copied().flatten()
     }
@@ -166,8 +165,8 @@ fn client_config(protocol: Option<&str>, trusted: Trusted, seen: Seen) -> Result
     Ok(config)
 }
 
-/// Checks a certificate as web clients do, and records the result in `seen`. That is needed because after a refusal,
-/// rustls and quinn return no certificate, and give the reason only as a text.
+/// Verifies a certificate as web clients do, and records the result in `seen`. This is needed because after a
+/// rejection, rustls and quinn return no certificate and give the reason only as a string.
 #[derive(Debug)]
 struct Verifier {
     trusted: Trusted,
@@ -179,7 +178,7 @@ struct Verifier {
 enum Trusted {
     Authorities(Arc<WebPkiServerVerifier>),
     Fingerprint(String),
-    /// With the reason.
+    /// No CA is trusted, for the given reason.
     Nobody(String),
 }
 
@@ -232,7 +231,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Why a connection failed, in plain words, also where a handshake within it did.
+/// Describes a connection error in plain words, including a wrapped TLS handshake error.
 pub(in crate::system) fn explain(error: &io::Error) -> String {
     let inner = error.get_ref();
     match (inner.and_then(|inner| inner.downcast_ref()), inner.and_then(|inner| inner.downcast_ref())) {
@@ -264,7 +263,8 @@ fn refused(error: &Error) -> String {
             };
             format!("the certificate is for {}", some(presented.iter().map(name)))
         }
-        // The other two mean that a trusted authority has the issuer's name and another key, as among self-signed ones.
+        // The other two errors mean that a trusted CA has the issuer's name but a different key, which is common with
+        // self-signed certificates.
         CertificateError::UnknownIssuer
         | CertificateError::BadSignature
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
@@ -274,7 +274,7 @@ fn refused(error: &Error) -> String {
     }
 }
 
-/// Some time in the largest unit that it has.
+/// Formats a duration in the largest unit that fits.
 fn span(seconds: u64) -> String {
     let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
     let (unit, name) = units.into_iter().find(|(unit, _)| seconds >= *unit).unwrap_or((1, "second"));

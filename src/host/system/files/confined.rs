@@ -1,7 +1,9 @@
-//! The files of a process on a host that limits its users. The copier reaches them with the rights of the process's user.
+//! File access for a process workload on a host that restricts workload users. The copier accesses the files with the
+//! permissions of the workload's user.
 //!
-//! It uses the node's rights for three things that ordinary data needs, and that give the user no access to anything: the
-//! group of the user's own files, the time of files that the user may write, and an empty `lost+found`.
+//! The node's own privileges are used for three things that ordinary data needs and that grant the user no extra
+//! access: the group of the user's own files, the modification time of files that the user may write, and an empty
+//! `lost+found`.
 
 use std::{io, os::fd::OwnedFd};
 
@@ -50,12 +52,12 @@ impl ConfinedFiles {
         })
     }
 
-    /// Whether such a file is the user's own, and gives nobody a group that the user lacks.
+    /// Whether the user owns the file, and the file is not setgid to a group that the user is not in.
     fn is_own(&self, file: &About) -> bool {
         file.user == self.user.user && (file.mode & SET_GROUP == 0 || self.user.is_in(file.group))
     }
 
-    /// Whether this is the empty directory of root's that data has if it has a disk to itself.
+    /// Whether this is the empty, root-owned `lost+found` directory that exists when the data has its own file system.
     fn is_lost_and_found(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> bool {
         let is_as_made = (wanted.kind, wanted.user, wanted.group, wanted.mode) == (Kind::Directory, 0, 0, 0o700);
         if place.path != b"lost+found" || !is_as_made || !attributes.is_empty() {
@@ -67,8 +69,8 @@ impl ConfinedFiles {
         }
     }
 
-    /// Refuses unless the user may write the directory that holds this place, and returns that directory. The user can
-    /// make one of their own writable.
+    /// Checks that the user may write to the parent directory of `place`, and returns that directory's metadata. A
+    /// directory that the user owns always passes, because the user can make it writable.
     fn check_names_may_change(&self, place: Place<'_>) -> io::Result<About> {
         let (parent, _) = self.files.parent(place)?;
         let directory = about(&stat(&parent, c"")?);
@@ -79,7 +81,7 @@ impl ConfinedFiles {
         Ok(directory)
     }
 
-    /// Refuses the removal of one name, as the kernel would.
+    /// Checks that the user may unlink one entry, by the same rules as the kernel.
     fn check_unlink(&self, place: Place<'_>, entry: &About) -> io::Result<()> {
         let directory = self.check_names_may_change(place)?;
         if directory.mode & STICKY != 0 && ![directory.user, entry.user].contains(&self.user.user) {
@@ -88,7 +90,7 @@ impl ConfinedFiles {
         Ok(())
     }
 
-    /// Refuses every change to the metadata of somebody else's file, but for the new time that a write would give it.
+    /// Rejects any metadata change to another user's file, except for a modification time that a write could cause.
     fn check_foreign(&self, root: Root, found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
         let present = about(&stat(found, c"")?);
         let rights = |file: &About| (file.kind, file.user, file.group, file.mode);
@@ -118,7 +120,7 @@ impl Files for ConfinedFiles {
     }
 
     fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>> {
-        // Data that has a disk to itself has this directory of root's.
+        // If the data has its own file system, it contains this root-owned directory.
         if place.path == b"lost+found" && self.files.list(place).is_ok_and(|entries| entries.is_empty()) {
             return Ok(Vec::new());
         }
@@ -162,7 +164,8 @@ impl Files for ConfinedFiles {
     fn describe(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
         let found = self.act(place.root, || self.files.find(place))?;
         let present = about(&stat(&found, c"")?);
-        // The user may have swapped the name since it was opened, so only their own directory may change its rights.
+        // The user may have swapped the entry since it was opened, so permissions may change only if the user owns the
+        // directory.
         let may_change = present.user == self.user.user || (present.user, present.group, present.mode) == (0, 0, 0o700);
         if present.kind == Kind::Directory && may_change && self.is_lost_and_found(place, wanted, attributes) {
             return metadata::describe(&found, wanted, attributes);
@@ -171,7 +174,7 @@ impl Files for ConfinedFiles {
             self.check_foreign(place.root, &found, wanted, attributes)?;
             return metadata::set_modified(&found, wanted.stamp.modified);
         }
-        // `chown -R USER` leaves files in root's group, which the user could not give them.
+        // `chown -R USER` leaves files in root's group, and the user is not allowed to assign that group.
         if present.group != wanted.group {
             unix::chownat(&found, c"", None, Some(Gid::from_raw(wanted.group)), AtFlags::EMPTY_PATH)?;
         }
@@ -179,10 +182,10 @@ impl Files for ConfinedFiles {
     }
 
     fn try_describe(&self, root: Root, wanted: &About, attributes: &Attributes) -> io::Result<()> {
-        // The user may be unable to write the top directory, so the node makes the file, which has no name.
+        // The user may be unable to write to the top directory, so the node creates the unnamed file.
         let Some(scratch) = self.files.scratch(root)? else { return Ok(()) };
         unix::fchown(&scratch, Some(Uid::from_raw(self.user.user)), Some(Gid::from_raw(self.user.group)))?;
-        // `check_allowed` and `check_creatable` judge the owner.
+        // `check_allowed` and `check_creatable` validate the owner.
         let own = About { user: self.user.user, group: self.user.group, ..*wanted };
         self.act(root, || metadata::try_describe(&scratch, &own, attributes))
     }
@@ -219,13 +222,13 @@ impl Files for ConfinedFiles {
         Ok(())
     }
 
-    /// What the user makes is their own, and Linux lets them link no file of another (`fs.protected_hardlinks`).
+    /// The user owns every file that they create, and cannot hard-link another user's file (`fs.protected_hardlinks`).
     fn check_creatable(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
         if !self.is_own(wanted) && !self.is_lost_and_found(place, wanted, attributes) {
             return Err(self.refusal());
         }
         let parent = Place { path: place.path.rsplitn(2, |byte| *byte == b'/').nth(1).unwrap_or_default(), ..place };
-        // Any other parent is yet to be made, by the user.
+        // A parent that is not a directory yet will be created by the user.
         if self.about(parent)?.is_some_and(|parent| parent.kind == Kind::Directory) {
             self.check_names_may_change(place)?;
         }

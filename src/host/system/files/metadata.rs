@@ -1,4 +1,4 @@
-//! Reads and sets the metadata of an inode for which there is a descriptor.
+//! Reads and sets an inode's metadata through a file descriptor.
 
 use std::{
     ffi::CStr,
@@ -16,7 +16,7 @@ use rustix::{
 };
 
 const SECOND: i64 = 1_000_000_000;
-/// The longest value of an attribute and the longest list of their names that Linux allows.
+/// The Linux limit on the size of an extended attribute's value, and on the list of attribute names.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 /// Whether an extended attribute is specific to its host. The host's policy and its container engine set the security
@@ -25,7 +25,7 @@ fn is_local(name: &[u8]) -> bool {
     name == b"security.selinux" || name.starts_with(b"btrfs.")
 }
 
-/// A path that leads to the descriptor's own inode, and no further if that is a symbolic link.
+/// Returns a path that refers to the descriptor's own inode, even if that inode is a symbolic link.
 pub(super) fn in_proc(found: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", found.as_raw_fd())
 }
@@ -63,7 +63,8 @@ pub(super) fn about(stat: &Statx) -> About {
     }
 }
 
-/// A subvolume of btrfs counts as a mount, since it numbers its inodes anew.
+/// Returns the metadata of a directory entry. A btrfs subvolume counts as a mount, because it has its own inode
+/// numbers.
 pub(super) fn about_child(parent: &Statx, child: &Statx) -> About {
     let about = about(child);
     let is_elsewhere = (child.stx_dev_major, child.stx_dev_minor) != (parent.stx_dev_major, parent.stx_dev_minor);
@@ -73,7 +74,7 @@ pub(super) fn about_child(parent: &Statx, child: &Statx) -> About {
 }
 
 fn attribute_names(path: &str) -> io::Result<Vec<Vec<u8>>> {
-    // Few files have any, and those need no large buffer.
+    // Most files have no extended attributes, so probe with a tiny buffer first.
     match unix::listxattr(path, &mut [0_u8; 1][..]) {
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
         Ok(_) | Err(Errno::RANGE) => {}
@@ -100,13 +101,13 @@ pub(super) fn attributes(found: &OwnedFd) -> io::Result<Attributes> {
     Ok(attributes)
 }
 
-/// Tries the wanted metadata on the nameless file `scratch`, which stands in for a file of any kind.
+/// Tests whether the wanted metadata can be set, using the unnamed file `scratch` in place of a file of any kind.
 pub(super) fn try_describe(scratch: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
     let mut attributes = attributes.clone();
     for (name, value) in &mut attributes {
         if name == b"system.posix_acl_default" && wanted.kind == Kind::Directory {
-            // Only a directory takes a default ACL. So the value is checked as an access ACL, and then stored under
-            // another name, where it takes up its space.
+            // Only a directory accepts a default ACL. Validate the value as an access ACL instead, and then store it
+            // under another name so that it still takes up space.
             unix::fsetxattr(scratch, c"system.posix_acl_access", value, XattrFlags::empty())?;
             *name = b"user.acl".to_vec();
         } else if name.starts_with(b"user.") && !matches!(wanted.kind, Kind::File | Kind::Directory) {
@@ -117,7 +118,8 @@ pub(super) fn try_describe(scratch: &OwnedFd, wanted: &About, attributes: &Attri
     describe(scratch, &About { kind: Kind::File, ..*wanted }, &attributes)
 }
 
-/// A new owner clears setuid and capabilities, and an access list changes the mode. Hence this order.
+/// Applies the wanted metadata. The order matters: changing the owner clears setuid bits and capabilities, and setting
+/// an ACL changes the mode.
 pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
     let path = in_proc(found);
     let present = about(&stat(found, c"")?);
@@ -132,10 +134,10 @@ pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes)
     let has_mode = present.kind != Kind::Symlink;
     let names = attribute_names(&path)?;
     if has_mode && present.mode & 0o200 == 0 && !(names.is_empty() && attributes.is_empty()) {
-        // A node that is not root may change attributes only where it may write.
+        // A non-root node needs write permission to change extended attributes.
         unix::chmod(&path, Mode::from_raw_mode(present.mode | 0o200))?;
     }
-    // An old value must not take the room of a new one.
+    // Remove old values first, so that they do not use up the space for new values.
     let old = if names.is_empty() { Attributes::new() } else { self::attributes(found)? };
     for (name, _) in old.iter().filter(|old| !attributes.contains(old)) {
         unix::removexattr(&path, &name[..])?;

@@ -1,4 +1,4 @@
-//! An open regular file.
+//! Implements the copier's `File` trait for an open regular file.
 
 use std::{
     fs, io,
@@ -13,10 +13,10 @@ use rustix::{
 
 use super::metadata::{about, stat};
 
-/// A shorter hole frees no page.
+/// A hole smaller than a page frees no disk space.
 const PAGE: u64 = 4096;
 
-/// The type that `statfs` gives ZFS.
+/// The file system type that `statfs` reports for ZFS.
 const ZFS_MAGIC: u32 = 0x2FC1_2FC1;
 
 pub(super) struct OpenFile(pub(super) fs::File);
@@ -69,7 +69,7 @@ impl File for OpenFile {
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         match fallocate(&self.0, FallocateFlags::empty(), offset, length) {
-            // Files without extents, as on ext2 and ext3, get their room only when they are written.
+            // Files without extents, as on ext2 and ext3, are allocated only when they are written.
             Err(Errno::OPNOTSUPP) => Ok(()),
             allocated => Ok(allocated?),
         }

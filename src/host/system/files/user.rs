@@ -1,4 +1,4 @@
-//! Gives one thread of a node that runs as root the rights of another user, so that the kernel judges each access.
+//! Switches one thread of a root node to another user's credentials, so that the kernel checks each access.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use rustix::{
     },
 };
 
-/// The numbers of a user, its group and its supplementary groups.
+/// A user ID with its primary and supplementary group IDs.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct FileUser {
@@ -20,17 +20,17 @@ pub struct FileUser {
 }
 
 impl FileUser {
-    /// Does the work with this user's rights alone. Other threads keep their rights.
+    /// Runs `work` with only this user's permissions. Other threads are not affected.
     pub fn act<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
         let own_groups = getgroups()?;
         let own_capabilities = capabilities(None)?;
         set_thread_groups(&groups)?;
         let _own = OwnRights { user: geteuid(), group: getegid(), groups: own_groups, capabilities: own_capabilities };
-        // The real and the saved user stay, so the thread can return, and the user's programs cannot signal it.
+        // The real and saved user IDs stay unchanged, so the thread can switch back and the user cannot signal it.
         set_thread_res_gid(None, Gid::from_raw(self.group), None)?;
         set_thread_res_uid(None, Uid::from_raw(self.user), None)?;
-        // A service's secure bits can keep the kernel from clearing these with the change of user.
+        // A service's securebits can stop the kernel from clearing the capabilities when the user ID changes.
         set_capabilities(None, CapabilitySets { effective: CapabilitySet::empty(), ..own_capabilities })?;
         work()
     }
@@ -40,7 +40,7 @@ impl FileUser {
     }
 }
 
-/// Gives the thread its rights back when it is dropped, also after a panic.
+/// Restores the thread's credentials when dropped, even after a panic.
 struct OwnRights {
     user: Uid,
     group: Gid,
@@ -60,7 +60,7 @@ impl OwnRights {
 impl Drop for OwnRights {
     fn drop(&mut self) {
         if let Err(error) = self.restore() {
-            // The thread returns to a pool, where it would make the node's own files as that user.
+            // The thread would return to its pool and create the node's own files as that user.
             tracing::error!(%error, "a thread could not return to the node's user, so the worker ends");
             std::process::abort();
         }

@@ -1,7 +1,7 @@
-//! Messages with open descriptors between two processes, over a pair of Unix sockets.
+//! Passes messages and file descriptors between two processes over a Unix socket pair.
 //!
-//! A message is JSON of any size with any number of descriptors. It takes one packet or several, and the first byte of
-//! each packet says what the packet holds.
+//! A message is JSON of any size with any number of descriptors. It spans one or more packets, and the first byte of
+//! each packet identifies the packet's type.
 
 use std::{
     fs::File,
@@ -31,14 +31,14 @@ use serde::{Serialize, de::DeserializeOwned};
 /// The kernel's `SCM_MAX_FD`.
 const PACKET_DESCRIPTORS_MAX: usize = 253;
 
-/// A longer message travels in a file, so that no message fills the socket's buffer.
+/// Longer messages are sent in an in-memory file, so that no message can fill the socket's buffer.
 const INLINE_BYTES_MAX: usize = 4 << 10;
 
-/// The packet has only descriptors, and the message goes on.
+/// The packet contains only descriptors, and more packets follow.
 const MORE: u8 = b'+';
 /// The message follows in this packet.
 const INLINE: u8 = b'=';
-/// The message is in the file that is its last descriptor.
+/// The message is in a file, which is passed as the last descriptor.
 const IN_FILE: u8 = b'@';
 
 /// One end of a channel.
@@ -54,7 +54,7 @@ pub struct Channel {
 #[derive(Debug, Default)]
 struct Partial {
     descriptors: Vec<OwnedFd>,
-    /// The kernel has closed some, because this process may open no more files.
+    /// Whether the kernel dropped some descriptors because this process reached its open file limit.
     is_cut: bool,
 }
 
@@ -62,11 +62,11 @@ struct Partial {
 #[derive(Debug)]
 pub enum Received<T> {
     Message(T, Vec<OwnedFd>),
-    /// A message of a later release, or one that has lost descriptors. The rest of them are closed.
+    /// A message from a newer release, or a message that lost descriptors. Its remaining descriptors are closed.
     Unreadable(String),
-    /// No whole message has arrived yet.
+    /// No complete message has arrived yet.
     Nothing,
-    /// The other process has ended, and all of its messages were read.
+    /// The other process has exited, and all of its messages have been read.
     Closed,
 }
 
@@ -81,12 +81,12 @@ impl Channel {
         Self { socket, sending: Mutex::default(), partial: Mutex::default() }
     }
 
-    /// Makes [`Self::send`] fail if the other process has read nothing for so long.
+    /// Sets a timeout, after which [`Self::send`] fails if the other process is not reading.
     pub fn limit_sending(&self, timeout: Duration) -> io::Result<()> {
         Ok(set_socket_timeout(&self.socket, Timeout::Send, Some(timeout))?)
     }
 
-    /// Once this returns, the message and its descriptors outlast this process.
+    /// Sends a message. Once this returns, the message and its descriptors survive even if this process exits.
     pub fn send(&self, message: &impl Serialize, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
         let text = serde_json::to_vec(message)?;
         let file = (text.len() > INLINE_BYTES_MAX).then(|| memory_file([&text[..]])).transpose()?;
@@ -130,7 +130,7 @@ impl Channel {
             let flags = flags | RecvFlags::CMSG_CLOEXEC;
             let read = match recvmsg(&self.socket, &mut [IoSliceMut::new(&mut packet)], &mut control, flags) {
                 Ok(read) if read.bytes > 0 => read,
-                // A process that ends with unread messages causes one reset, and its own messages still follow.
+                // If the peer exits with unread messages, we get one reset, and can then still read what it sent.
                 Err(Errno::INTR | Errno::CONNRESET) => continue,
                 Err(Errno::AGAIN) => return Received::Nothing,
                 Ok(_) | Err(_) => return Received::Closed,
@@ -168,14 +168,14 @@ impl AsFd for Channel {
     }
 }
 
-/// A file without a name, in memory, that holds these parts.
+/// Creates an anonymous in-memory file that contains these parts.
 pub(super) fn memory_file<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> io::Result<OwnedFd> {
     let mut file = io::BufWriter::new(File::from(memfd_create("postroad-handover", MemfdFlags::CLOEXEC)?));
     parts.into_iter().try_for_each(|part| file.write_all(part))?;
     Ok(file.into_inner()?.into())
 }
 
-/// All of such a file. Its position is shared with other processes, so it is neither used nor moved.
+/// Reads an entire in-memory file. The file offset is shared with other processes, so it is neither used nor moved.
 pub(super) fn read_file(file: OwnedFd) -> io::Result<Vec<u8>> {
     let file = File::from(file);
     let mut bytes = vec![0; file.metadata()?.len() as usize];

@@ -1,9 +1,9 @@
-//! Listeners and locks that outlast a worker, because the supervisor holds a copy of each.
+//! Listeners and locks that outlive a worker, because the supervisor holds a duplicate of each descriptor.
 //!
-//! Each has a key. A worker first tries to claim the descriptor that an earlier worker has left under that key. If
-//! there is none, it makes a new one and has the supervisor keep a copy.
+//! Each descriptor has a key. A worker first tries to claim the descriptor that an earlier worker left under that key.
+//! If there is none, it creates a new descriptor and sends a duplicate to the supervisor.
 //!
-//! All copies of a descriptor share their options, such as `O_NONBLOCK`, so the supervisor never changes any.
+//! Duplicates share their options, such as `O_NONBLOCK`, so the supervisor never changes any options.
 
 use std::{
     io,
@@ -20,15 +20,15 @@ use super::{
     message::Note,
 };
 
-/// How many connections may wait to be accepted, also while there is no worker. The system limits it by
+/// The listen backlog, which also queues connections while no worker is running. The kernel caps it at
 /// `net.core.somaxconn`.
 pub(crate) const BACKLOG: i32 = 4_096;
 
 /// Stands for the network namespace of this process.
 pub(crate) const OWN_NAMESPACE: u64 = 0;
 
-/// A guard: the supervisor holds its copy of a descriptor for as long as this lives. If the guard is dropped while the
-/// worker starts or leaves, the supervisor goes on holding the copy for whoever claims it next.
+/// A guard that makes the supervisor hold its copy of a descriptor. If the guard is dropped while the worker is
+/// starting or handing over, the supervisor keeps the copy for whoever claims it next.
 #[derive(Debug)]
 #[must_use = "the supervisor closes its copy when this is dropped"]
 pub struct Keeping(Option<KeptDescriptor>);
@@ -53,7 +53,7 @@ impl Keeping {
         self.0.as_ref().is_some_and(|kept| kept.is_claimed)
     }
 
-    /// Leaves the descriptor open in the supervisor, and in this process until it ends. Returns whether a supervisor
+    /// Keeps the descriptor open permanently, both in the supervisor and in this process. Returns whether a supervisor
     /// holds it.
     pub(crate) fn for_good(mut self) -> bool {
         let Some(kept) = self.0.take() else { return false };
@@ -104,7 +104,7 @@ pub(crate) fn keep(key: &str, descriptor: BorrowedFd<'_>) -> io::Result<Keeping>
     Ok(Keeping(Some(KeptDescriptor { id, key: key.to_owned(), descriptor: copy, is_claimed: false })))
 }
 
-/// The descriptor that an earlier worker had under this key, or else a new one from `make`.
+/// Claims the descriptor that an earlier worker left under this key, or creates a new one with `make`.
 pub fn descriptor(key: &str, make: impl Fn() -> io::Result<OwnedFd>) -> io::Result<(OwnedFd, Keeping)> {
     if let Some(found) = claim(key)? {
         return Ok(found);

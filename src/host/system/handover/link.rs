@@ -1,4 +1,4 @@
-//! A worker's connection to its supervisor. A process has at most one, and a thread of its own reads it.
+//! The worker's connection to its supervisor. A process has at most one, and a dedicated thread reads from it.
 
 use std::{
     collections::VecDeque,
@@ -21,15 +21,16 @@ use super::{
     store::Store,
 };
 
-/// How long a bind waits for the supervisor to close a socket. The supervisor answers at once, unless it is stopped.
+/// How long a bind waits for the supervisor to close a socket. The supervisor replies immediately unless it is stopped.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Room for [`Order::Refresh`] and [`Order::HandOver`]. The supervisor sends one only once the last has been answered.
+/// The queue capacity for [`Order::Refresh`] and [`Order::HandOver`]. The supervisor waits for a reply to one such
+/// order before it sends the next.
 const TASKS_MAX: usize = 2;
 
 static LINK: OnceLock<Link> = OnceLock::new();
 
-/// Nothing in a process that is no worker.
+/// Returns the connection to the supervisor, or `None` if this process is not a worker.
 pub(crate) fn link() -> Option<&'static Link> {
     LINK.get()
 }
@@ -40,7 +41,7 @@ pub(crate) struct Link {
     pub(super) launch: Launch,
     pub(super) stock: Mutex<Stock>,
     pub(super) view: watch::Sender<View>,
-    /// How many [`Order::Stop`] have come, and whether the last was for SIGINT.
+    /// The number of [`Order::Stop`] messages received, and whether the last was caused by SIGINT.
     pub(super) stops: watch::Sender<(u32, bool)>,
     /// [`Order::Refresh`] and [`Order::HandOver`].
     tasks: mpsc::Sender<Order>,
@@ -55,7 +56,7 @@ pub(crate) struct Link {
 pub(super) struct Stock {
     pub(super) unused: Store,
     pub(super) last_id: u64,
-    /// The worker neither starts nor leaves, so a listener that it drops is not needed any more.
+    /// Whether the worker is neither starting nor handing over. If so, a listener that it drops is no longer needed.
     pub(super) is_settled: bool,
     /// Counts the changes of `is_settled`.
     pub(super) period: u64,
@@ -66,7 +67,7 @@ pub(super) struct Stock {
 #[derive(Debug, Default)]
 pub(super) struct View {
     report: Report,
-    /// This worker's requests that the report may still lack.
+    /// This worker's reload requests that may not be in the report yet.
     pub(super) unconfirmed: VecDeque<Reload>,
     pub(super) warnings: Vec<String>,
 }
@@ -96,8 +97,7 @@ impl Link {
         });
     }
 
-    /// Sends a note, and ignores a failure: sending fails only when the supervisor has ended, which ends this process
-    /// too.
+    /// Sends a note and ignores errors. Sending fails only if the supervisor has exited, which also kills this process.
     pub(crate) fn tell(&self, note: &Note) {
         let _ = self.send(note, &[]);
     }
@@ -110,14 +110,14 @@ impl Link {
         lock(&self.runtimes).push(runtime.clone());
     }
 
-    /// Follows orders until the supervisor has ended.
+    /// Handles orders until the supervisor exits.
     pub(super) fn listen(&'static self) {
         loop {
             match self.channel.receive() {
                 Received::Message(order, descriptors) => self.follow(order, descriptors),
                 Received::Unreadable(_) | Received::Nothing => {}
                 Received::Closed => {
-                    // The kernel sends the same signal, unless the supervisor ended before this process asked for it.
+                    // The kernel sends the same signal, unless the supervisor exited before this process requested it.
                     let _ = kill_process(getpid(), Signal::KILL);
                     return;
                 }
@@ -189,7 +189,7 @@ impl Link {
         }
     }
 
-    /// Waits until the supervisor has closed what it was told to.
+    /// Waits until the supervisor has processed all requests to close descriptors.
     pub(super) fn sync(&self) {
         let closes = lock(&self.stock).closes;
         if *lock(&self.synced.0) < closes {

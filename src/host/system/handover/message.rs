@@ -1,14 +1,15 @@
-//! What a supervisor and its worker tell each other.
+//! The messages between a supervisor and its worker.
 //!
-//! A worker's life has these steps:
+//! A worker's life cycle has these steps:
 //!
-//! 1. It gets [`Order::Launch`], checks its configuration, and sends [`Note::Checked`].
-//! 2. It gets [`Order::Start`] once no other worker runs, opens its data and its sockets, and sends [`Note::Ready`].
-//! 3. In a reload it gets [`Order::HandOver`]. It deposits its connections and sends [`Note::Leaving`], or it sends
-//!    [`Note::Deferred`] and goes on serving.
+//! 1. It receives [`Order::Launch`], validates its configuration, and sends [`Note::Checked`].
+//! 2. Once no other worker is running, it receives [`Order::Start`], opens its data and sockets, and sends
+//!    [`Note::Ready`].
+//! 3. During a reload, it receives [`Order::HandOver`]. It either deposits its connections and sends [`Note::Leaving`],
+//!    or sends [`Note::Deferred`] and continues to serve.
 //!
-//! The two may be of different releases. So a new field needs a default, nothing is renamed, and a message that its
-//! receiver does not know is ignored.
+//! The two processes may run different releases. A new field therefore needs a default, nothing may be renamed, and the
+//! receiver ignores unknown messages.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
@@ -25,21 +26,21 @@ pub const WORKER: &str = "worker";
 pub enum Order {
     /// The first message, with the configuration files that the worker is to use in place of those on disk.
     Launch(Launch, Texts),
-    /// The worker may open its data and its sockets. The descriptors are those of the index.
+    /// The worker may open its data and sockets. The index describes the attached descriptors.
     Start(Index),
     Report(Report),
     /// Confirms the worker's oldest unconfirmed [`Note::Replace`]: the last report that was sent includes it.
     Confirm,
-    /// Asks for a [`Note::Pong`]. A worker that does not answer in time is killed.
+    /// Requests a [`Note::Pong`]. A worker that does not reply in time is killed.
     Ping,
     /// Every note before that [`Note::Sync`] has taken effect.
     Synced(u64),
-    /// Read the configuration again, and apply it if that takes no new worker.
+    /// Reload the configuration, and apply it if that does not require a new worker.
     Refresh,
     HandOver {
         force: bool,
     },
-    /// The supervisor has got SIGTERM or SIGINT.
+    /// The supervisor received SIGTERM or SIGINT.
     Stop {
         is_interrupt: bool,
     },
@@ -49,11 +50,11 @@ pub enum Order {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Launch {
-    /// The worker is to replace a running one, which goes on serving if the new one finds an error.
+    /// Whether this worker is meant to replace a running worker, which keeps serving if this one finds an error.
     pub is_candidate: bool,
-    /// Another worker has run before it.
+    /// Whether another worker ran before this one.
     pub is_replacement: bool,
-    /// Root has started the supervisor, so root's default paths apply.
+    /// Whether root started the supervisor, in which case root's default paths apply.
     pub was_root: bool,
     /// The data directory of the node, which no reload may change.
     pub data: Option<PathBuf>,
@@ -65,21 +66,21 @@ pub struct Launch {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Note {
     Log(LogSettings),
-    /// The worker has found no error, has changed nothing yet, and waits for [`Order::Start`].
+    /// The configuration is valid. The worker has not changed anything yet, and is waiting for [`Order::Start`].
     Checked {
         release: String,
     },
-    /// The addresses that it is configured to open, by their keys. The next worker tells from them which of its own
-    /// are new.
+    /// The worker's configured listen addresses by key. The next worker uses them to tell which of its addresses are
+    /// new.
     Ports(BTreeMap<String, SocketAddr>),
-    /// It serves, with these configuration files.
+    /// The worker is serving, using these configuration files.
     Ready(Texts),
     /// The service manager may be told that the service is ready.
     Announce,
     Pong,
     /// Asks for an [`Order::Synced`] with the same number.
     Sync(u64),
-    /// Hold the descriptor of this message.
+    /// Hold the attached descriptor.
     Keep {
         id: u64,
         key: String,
@@ -87,7 +88,7 @@ pub enum Note {
     Close {
         id: u64,
     },
-    /// Hold the descriptors of this message for the next worker.
+    /// Hold the attached descriptors for the next worker.
     Deposit {
         kind: String,
     },
@@ -95,24 +96,24 @@ pub enum Note {
     Taken {
         kind: String,
     },
-    /// The configuration files are in force.
+    /// These configuration files are now in effect.
     Refreshed(Texts),
-    /// The configuration has changed in a way that takes a new worker.
+    /// The configuration changed in a way that requires a new worker.
     Outdated,
     /// The configuration has an error, or the worker is about to exit with one.
     Failed(Cause),
     /// Asks for a reload.
     Replace(Request),
-    /// The worker goes on instead of handing over.
+    /// The worker continues to serve instead of handing over.
     Deferred {
         reason: String,
     },
-    /// It has handed over, and exits.
+    /// The worker has handed over and is exiting.
     Leaving {
         kept: u64,
         reset: u64,
     },
-    /// It stops in order, because of a signal to it or to the supervisor.
+    /// The worker is shutting down gracefully, because it or the supervisor received a signal.
     Stopping,
 }
 
@@ -124,7 +125,7 @@ pub struct LogSettings {
     pub file: Option<PathBuf>,
 }
 
-/// Why something has failed.
+/// The cause of a failure.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cause {
     /// The code of the worker's error, if it has reported one.
@@ -132,92 +133,92 @@ pub struct Cause {
     pub reason: String,
 }
 
-/// Asks for a new worker, with the program and the configuration that are on disk.
+/// A request for a new worker that uses the binary and configuration currently on disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Request {
     /// Reset the connections that are not ready in time, instead of deferring the reload.
     pub force: bool,
-    /// By this the caller finds the [`Reload`] in the report.
+    /// Lets the caller find the matching [`Reload`] in the report.
     pub tag: String,
 }
 
-/// What a supervisor knows of its service.
+/// The supervisor's status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// Process ids.
+    /// The supervisor's process ID.
     pub supervisor: u32,
     pub worker: u32,
-    /// The path from which the worker's program was opened.
+    /// The path from which the worker's binary was opened.
     pub program: PathBuf,
     pub release: String,
-    /// Why that program was chosen.
+    /// Why that binary was chosen.
     pub why: String,
-    /// How many workers have ended without a handover.
+    /// How many workers exited without a handover.
     pub restarts: u64,
-    /// How the last of them ended.
+    /// The most recent of those exits.
     pub last_exit: Option<Exit>,
-    /// When the last of them ended, in milliseconds since 1970, oldest first.
+    /// The times of the most recent exits, in milliseconds since the Unix epoch, oldest first.
     pub exits_ms: Vec<u64>,
-    /// The last few, oldest first.
+    /// The most recent reloads, oldest first.
     pub reloads: Vec<Reload>,
     /// What the worker was configured to serve and could not. The worker adds these itself.
     pub warnings: Vec<String>,
 }
 
-/// The end of a worker that has not handed over.
+/// The exit of a worker that did not hand over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Exit {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
     pub reason: String,
 }
 
-/// One request for a reload, and what has become of it.
+/// A reload request and its outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reload {
     pub tag: String,
-    /// The program that was tried.
+    /// The binary that was tried.
     pub program: Option<PathBuf>,
-    /// When it was asked for, in milliseconds since 1970.
+    /// When the reload was requested, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     pub outcome: Outcome,
-    /// Why it has failed, for people.
+    /// A human-readable reason for the failure.
     pub reason: Option<String>,
     /// The code of the worker's error.
     pub code: Option<String>,
     /// How many connections were handed over.
     pub kept: u64,
-    /// How many could not be.
+    /// How many connections were reset instead.
     pub reset: u64,
 }
 
-/// How a reload has ended.
+/// The outcome of a reload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     #[default]
     UnderWay,
-    /// A new worker serves.
+    /// A new worker is serving.
     Done,
-    /// The worker has read its files again, and no new one was needed.
+    /// The worker reloaded its files, and no new worker was needed.
     Refreshed,
-    /// The program or the configuration has failed its check. Nothing has changed.
+    /// The binary or the configuration failed validation. Nothing changed.
     Refused,
     /// Some connections were not ready for the handover, or the disk is full. Nothing has changed.
     Deferred,
-    /// The new worker has failed, and the previous program runs with the previous configuration.
+    /// The new worker failed, and the previous binary is running with the previous configuration.
     RolledBack,
-    /// An outcome of a later release.
+    /// An outcome that was added in a newer release.
     #[serde(other)]
     Unknown,
 }
 
 impl Report {
-    /// The newest reload of that tag.
+    /// Returns the most recent reload with this tag.
     pub fn reload(&self, tag: &str) -> Option<&Reload> {
         self.reloads.iter().rfind(|reload| reload.tag == tag)
     }

@@ -1,4 +1,4 @@
-//! When a worker is to stop, to read its files again, or to hand over: by signals, and by orders of its supervisor.
+//! Turns signals and the supervisor's orders into instructions for a worker: stop, reload its files, or hand over.
 
 use std::{future::pending, pin::Pin};
 
@@ -19,38 +19,38 @@ use crate::{
     },
 };
 
-/// What a worker is to do next.
+/// The worker's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Instruction {
-    /// With the cause, for the log.
+    /// Stop. The string is the cause, for the log.
     Stop(&'static str),
-    /// [`worker::leave`] or [`worker::defer`] must follow.
+    /// Hand over. The worker must then call [`worker::leave`] or [`worker::defer`].
     HandOver { force: bool },
 }
 
-/// The files of a service that a reload reads.
+/// A service's reloadable configuration files.
 pub trait Refresh {
-    /// What the files hold now.
+    /// The parsed contents of the files.
     type Read;
 
-    /// Reads the files again. The names are those of the changed keys that only a new worker can apply.
+    /// Reads the files again. Also returns the names of the changed keys that only a new worker can apply.
     ///
     /// # Errors
-    /// What is wrong with the files.
+    /// Fails if the files are invalid.
     fn read(&self) -> Result<(Self::Read, Vec<String>), Failure>;
 
     /// Applies the other keys.
     fn apply(&self, read: Self::Read);
 }
 
-/// All that tells a worker what to do. From its creation on, no such signal ends the process.
+/// All sources of instructions for a worker. Once this is created, stop and reload signals no longer kill the process.
 pub struct Orders {
     stop: StopRequests,
     hangup: ReloadSignal,
 }
 
-/// Counts the requests to stop. A terminal and systemd signal worker and supervisor at once, so the worker's own
-/// signals and those that the supervisor forwards are counted separately.
+/// Counts stop requests. A terminal and systemd signal both the worker and the supervisor, so the worker's own signals
+/// are counted separately from those that the supervisor forwards.
 struct StopRequests {
     signals: Signals,
     own: u32,
@@ -96,14 +96,14 @@ impl StopRequests {
 }
 
 impl Orders {
-    /// It must be called within a tokio runtime.
+    /// Installs the signal handlers. Must be called within a tokio runtime.
     pub fn new() -> Result<Self, Failure> {
         let stop =
             StopRequests { signals: Signals::new()?, own: 0, forwarded: 0, parent_exited: Box::pin(parent_exited()) };
         Ok(Self { stop, hangup: ReloadSignal::new()? })
     }
 
-    /// Waits for the next instruction, and serves the reloads that need none. Do not call it after a stop.
+    /// Waits for the next instruction, and meanwhile handles in-place reloads. Must not be called after a stop.
     pub async fn next(&mut self, files: &impl Refresh) -> Instruction {
         loop {
             let task = async {
@@ -125,12 +125,12 @@ impl Orders {
         }
     }
 
-    /// Waits for a stop alone, and returns its cause. Do not call it after a stop.
+    /// Waits only for a stop request, and returns its cause. Must not be called after a stop.
     pub async fn stop(&mut self) -> &'static str {
         self.stop.first().await
     }
 
-    /// After a stop: waits until one of the two processes has had a second signal, and returns its name.
+    /// After a stop request, waits until either process receives a second signal, and returns the signal's name.
     pub async fn stop_at_once(&mut self) -> &'static str {
         let StopRequests { signals, own, forwarded, .. } = &mut self.stop;
         loop {
@@ -146,7 +146,7 @@ fn on_hangup(files: &impl Refresh) {
     if let Some(supervisor) = getppid()
         && link().is_some()
     {
-        // The supervisor has every reload in its report, and also looks for a new program.
+        // Forward the signal, because the supervisor records every reload and also checks for a new binary.
         _ = kill_process(supervisor, Signal::HUP);
     } else {
         systemd::reloading();

@@ -1,7 +1,9 @@
-//! What one worker leaves to the next: bytes and descriptors, under a kind that only their owner understands.
+//! Parcels: the bytes and descriptors that one worker passes to the next. They are filed under a kind, and only the
+//! owner of that kind interprets them.
 //!
-//! A deposit is a file in memory followed by the descriptors of all its parcels. The file begins with a line of JSON,
-//! the parcels' labels, and their bytes follow. While a socket waits, closing it resets its connection.
+//! A deposit is an in-memory file followed by the descriptors of all its parcels. The file starts with a line of JSON
+//! that holds the parcels' labels, followed by their bytes. Closing a socket while it is deposited resets its
+//! connection.
 
 use std::{
     io,
@@ -22,10 +24,10 @@ use super::{
 };
 use crate::system::net::adopt_connection;
 
-/// Descriptors, with all that the next worker must know to go on with them.
+/// Descriptors, and the state that the next worker needs to continue using them.
 #[derive(Debug, Default)]
 pub struct Parcel {
-    /// The next worker may be of another release, so these carry their own version.
+    /// The serialized state. It carries its own version, because the next worker may run a different release.
     pub bytes: Vec<u8>,
     pub descriptors: Vec<OwnedFd>,
 }
@@ -59,7 +61,7 @@ pub fn deposit(kind: &str, parcels: Vec<Parcel>) -> io::Result<()> {
     send(kind, &lent.collect::<Vec<_>>())
 }
 
-/// The same for connections of the network port.
+/// Like [`deposit`], for connections of the network port.
 #[allow(clippy::needless_pass_by_value, reason = "nothing may use the connections afterwards")]
 pub fn deposit_connections(kind: &str, parcels: Vec<Connections>) -> io::Result<()> {
     let lent = parcels.iter().map(|(bytes, connections)| {
@@ -123,7 +125,8 @@ fn receive(kind: &str) -> Vec<Unpacked> {
     let Some(link) = link() else { return Vec::new() };
     let deposits: Vec<_> = lock(&link.stock).unused.parcels.extract_if(.., |(known, _)| known == kind).collect();
     if !deposits.is_empty() {
-        // Before any use: the worker that follows a crash must not get the same connections with outdated counters.
+        // Do this before using them. After a crash, the next worker must not get the same connections with stale
+        // counters.
         link.tell(&Note::Taken { kind: kind.to_owned() });
     }
     let unpacked = deposits.into_iter().filter_map(|(_, descriptors)| {
@@ -132,7 +135,7 @@ fn receive(kind: &str) -> Vec<Unpacked> {
     unpacked.flatten().collect()
 }
 
-/// What earlier workers have left under this kind, in its order, and only once.
+/// Takes the parcels that earlier workers deposited under this kind, in order. Each parcel is returned only once.
 pub fn take(kind: &str) -> Vec<Parcel> {
     let parcel = |(bytes, all): Unpacked| Parcel {
         bytes,
@@ -141,7 +144,7 @@ pub fn take(kind: &str) -> Vec<Parcel> {
     receive(kind).into_iter().map(parcel).collect()
 }
 
-/// The same for connections of the network port, which then run on the present tokio runtime.
+/// Like [`take`], for connections of the network port. They are registered with the current tokio runtime.
 pub fn take_connections(kind: &str) -> Vec<Connections> {
     let adopt = |(socket, peer): (OwnedFd, Option<SocketAddr>)| {
         adopt_connection(socket, peer.ok_or_else(|| io::Error::other("it is no TCP connection"))?)

@@ -1,4 +1,5 @@
-//! The descriptors that outlast a worker. A supervisor holds them, and each new worker gets copies of all.
+//! The descriptors that outlive a worker. The supervisor holds them, and each new worker gets duplicates of all of
+//! them.
 
 use std::{
     collections::BTreeMap,
@@ -7,16 +8,16 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// Descriptors under names that only workers understand.
+/// Descriptors, filed under names that are opaque to the supervisor.
 #[derive(Debug, Default)]
 pub struct Store {
     /// Listeners and locks by their number, each with its key.
     pub kept: BTreeMap<u64, (String, OwnedFd)>,
-    /// What each deposit has brought, with its kind, oldest first.
+    /// The kind and descriptors of each deposit, oldest first.
     pub parcels: Vec<(String, Vec<OwnedFd>)>,
 }
 
-/// A store without its descriptors, which travel beside it in the same order.
+/// Describes a store without its descriptors, which are sent alongside in the same order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Index {
     kept: Vec<(u64, String)>,
@@ -34,7 +35,7 @@ impl Store {
         (index, kept.chain(deposited).map(OwnedFd::as_fd).collect())
     }
 
-    /// Takes as many descriptors as the index names.
+    /// Rebuilds a store, taking as many descriptors as the index lists.
     pub fn assemble(index: Index, descriptors: &mut impl Iterator<Item = OwnedFd>) -> Self {
         let kept = index.kept.into_iter().zip(&mut *descriptors).map(|((id, key), file)| (id, (key, file))).collect();
         let parcels = index.parcels.into_iter().map(|(kind, count)| (kind, descriptors.by_ref().take(count).collect()));

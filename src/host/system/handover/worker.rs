@@ -1,6 +1,6 @@
-//! What a worker tells its supervisor, and asks of it.
+//! The functions through which a worker reports to its supervisor and makes requests.
 //!
-//! A worker calls [`adopt`], [`begin`] and [`ready`] in this order, and at its end [`leave`] or [`fail`]. It asks for a
+//! A worker calls [`adopt`], [`begin`] and [`ready`] in that order, and finally [`leave`] or [`fail`]. It requests a
 //! reload with [`replace`].
 
 use std::{collections::BTreeMap, io, net::SocketAddr, thread, time::Duration};
@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{config::pinned, output::errors::Failure};
 
-/// How long a ready worker may still claim the last worker's listeners and parcels, before the rest is closed. Its
-/// actors claim theirs within milliseconds. Clients of an address that is out of use wait this long for their reset.
+/// How long a ready worker can still claim the previous worker's listeners and parcels before the rest are closed. Its
+/// actors claim theirs within milliseconds. Clients of an address that is no longer used wait this long for a reset.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn no_supervisor(error: impl std::fmt::Display) -> Failure {
@@ -25,17 +25,17 @@ fn no_supervisor(error: impl std::fmt::Display) -> Failure {
         .hint("Start a node with: postroad node")
 }
 
-/// Makes this process the worker of the supervisor at the other end of that descriptor. Call it on the main thread,
-/// before anything else.
+/// Makes this process the worker of the supervisor at the other end of `descriptor`. Call it on the main thread, before
+/// anything else.
 ///
 /// # Errors
-/// When no supervisor has started this process.
+/// Fails if this process was not started by a supervisor.
 pub fn adopt(descriptor: &str) -> Result<(), Failure> {
     let channel = inherit::channel(descriptor).map_err(no_supervisor)?;
-    // This process must end with the supervisor. The kernel sends the signal when the thread that has started the
-    // process ends, and the supervisor has only one thread.
+    // This process must die with the supervisor. The kernel sends the signal when the thread that spawned the process
+    // exits, and the supervisor has only one thread.
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(no_supervisor)?;
-    // Otherwise the process's name would be the number of the descriptor through which the program was executed.
+    // Otherwise the process name would be the number of the descriptor through which the binary was executed.
     let _ = rustix::thread::set_name(c"postroad-worker");
     let Received::Message(Order::Launch(launch, texts), _) = channel.receive() else {
         return Err(no_supervisor("it has ended, or is of a release that this one does not understand"));
@@ -55,17 +55,17 @@ pub fn is_replacement() -> bool {
     launch().is_some_and(|launch| launch.is_replacement)
 }
 
-/// Reports that the configuration has no error, and waits until the last worker has ended. Call it before the first
-/// thread is started, and before any file is written or socket bound.
+/// Reports that the configuration is valid, and waits until the previous worker has exited. Call it before starting any
+/// thread, writing any file or binding any socket.
 ///
 /// # Errors
-/// When the supervisor has ended.
+/// Fails if the supervisor has exited.
 pub fn begin(release: &str) -> Result<(), Failure> {
     let Some(link) = link() else { return Ok(()) };
     link.send(&Note::Checked { release: release.to_owned() }, &[]).map_err(no_supervisor)?;
     wait_for_start(link)?;
     inherit::ignore_hangup();
-    // This process has inherited the signals that the supervisor blocks, so they are unblocked here.
+    // This process inherited the supervisor's signal mask, so unblock the signals.
     SigSet::empty().thread_set_mask().map_err(|error| no_supervisor(io::Error::from(error)))?;
     let listener = thread::Builder::new().name("supervisor".to_owned());
     listener.spawn(move || link.listen()).map_err(no_supervisor)?;
@@ -89,7 +89,7 @@ fn wait_for_start(link: &'static Link) -> Result<(), Failure> {
     }
 }
 
-/// Adds a warning to the report: this worker starts without something that its configuration asks for.
+/// Adds a warning to the report that this worker started without something that its configuration requires.
 pub fn warn(warning: String) {
     if let Some(link) = link() {
         link.view.send_modify(|view| view.warnings.push(warning));
@@ -103,7 +103,7 @@ pub fn note_ports(ports: BTreeMap<String, SocketAddr>) {
     }
 }
 
-/// Reports that the worker serves. It must be called within a tokio runtime.
+/// Reports that the worker is serving. Must be called within a tokio runtime.
 pub fn ready() {
     let Some(link) = link() else { return };
     link.tell(&Note::Ready(pinned::end()));
@@ -127,15 +127,15 @@ pub fn keep_listeners() {
     }
 }
 
-/// Reports that the worker goes on instead of handing over. It must be called within a tokio runtime.
+/// Reports that the worker continues to serve instead of handing over. Must be called within a tokio runtime.
 pub fn defer(reason: String) {
     let Some(link) = link() else { return };
     link.tell(&Note::Deferred { reason });
     stop_keeping_unused(link);
 }
 
-/// Exits the process, after the worker has deposited its parcels. `kept` is the number of connections that it has
-/// handed over, and `reset` the number of those that end with it.
+/// Exits the process after the worker has deposited its parcels. `kept` is the number of connections that were handed
+/// over, and `reset` is the number that are lost with this process.
 #[allow(
     clippy::disallowed_methods,
     reason = "connections wait for this exit, and the lock and the sockets are to stay"
@@ -157,13 +157,13 @@ pub fn fail(failure: &Failure) {
     }
 }
 
-/// Asks the supervisor for a new worker in place of this one. [`outcome`] tells how that reload ends.
+/// Asks the supervisor to replace this worker. Use [`outcome`] to get the result of the reload.
 ///
 /// # Errors
-/// `NO_SUPERVISOR`, if this process is not a worker or its supervisor has ended.
+/// Returns `NO_SUPERVISOR` if this process is not a worker or its supervisor has exited.
 pub fn replace(request: Request) -> Result<(), Failure> {
     let Some(link) = link() else { return Err(no_supervisor("another program has started this node")) };
-    // The reload is listed at once, so that a caller finds its tag before the supervisor's next report arrives.
+    // List the reload immediately, so that a caller can find its tag before the supervisor's next report arrives.
     let reload = Reload { tag: request.tag.clone(), ..Reload::default() };
     link.view.send_modify(|view| view.unconfirmed.push_back(reload));
     if let Err(error) = link.send(&Note::Replace(request), &[]) {
@@ -181,8 +181,8 @@ pub fn report() -> Option<Report> {
     Some(link.view.borrow().report())
 }
 
-/// Waits until the newest reload with this tag has ended, and returns `None` if there is no such reload. If the reload
-/// replaces this worker, the process ends first, and the caller has to ask the next worker.
+/// Waits until the most recent reload with this tag finishes. Returns `None` if there is no such reload. If the reload
+/// replaces this worker, the process exits first, and the caller has to ask the next worker.
 pub async fn outcome(tag: &str) -> Option<Reload> {
     let mut view = link()?.view.subscribe();
     loop {

@@ -1,7 +1,8 @@
-//! Where the lines of the log go.
+//! Writes log lines to their destination, and batches the access log.
 //!
-//! A system call for each line of the HTTP ingress would be a fifth of what its request costs. So when such lines follow
-//! each other closely, they wait a moment and are written together. Any other line is written at once, after them.
+//! One system call per access log line would be a fifth of the cost of an ingress request. Access log lines that arrive
+//! in quick succession are therefore buffered briefly and written together. Any other line flushes the buffer and is
+//! written immediately.
 
 use std::{
     io::{self, Write},
@@ -14,13 +15,13 @@ use postroad_runtime::locks::lock;
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// How long a line may wait, and so how much of the log a process that is killed may lose.
+/// How long a line may stay buffered, and therefore how much of the log is lost if the process is killed.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// What a pipe takes in one piece (`PIPE_BUF`), so that no line of another process gets into the middle of one.
+/// The largest atomic write to a pipe (`PIPE_BUF`), so that output from another process cannot split a line.
 const BATCH_BYTES_MAX: usize = 4_096;
 
-/// Whether an event is the line of a request to the HTTP ingress.
+/// Whether an event is an access log line of the HTTP ingress.
 pub(super) fn is_of_request(event: &Metadata<'_>) -> bool {
     event.target().ends_with("::ingress::access")
 }
@@ -31,14 +32,14 @@ pub(super) struct Output(Arc<Shared>);
 struct Shared {
     batch: Mutex<Batch>,
     wait: Duration,
-    /// Writes the lines that no later one has pushed out. Only a process that has had such lines has this thread.
+    /// The thread that flushes the buffer if no later line does. It is started when the first line is buffered.
     writer: OnceLock<Option<Thread>>,
 }
 
 struct Batch {
     sink: Box<dyn Write + Send>,
     lines: Vec<u8>,
-    /// When the last line of a request came.
+    /// When the last access log line arrived.
     latest: Option<Instant>,
     is_writer_due: bool,
 }
@@ -59,14 +60,14 @@ impl Output {
         Self(Arc::new(Shared { batch: Mutex::new(batch), wait, writer: OnceLock::new() }))
     }
 
-    /// Writes the lines that wait. A log that cannot be written has nowhere to say so.
+    /// Writes the buffered lines. Errors are ignored, because there is nowhere to report them.
     pub(super) fn flush(&self) {
         let mut batch = lock(&self.0.batch);
         batch.is_writer_due = false;
         let _ = batch.write();
     }
 
-    /// Nothing if the host allows no further thread. Then no line waits.
+    /// Returns the flush thread, or `None` if it cannot be spawned. In that case, no lines are buffered.
     fn writer(&self) -> Option<&Thread> {
         let start = || {
             let output = self.clone();
@@ -136,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends what each call has written.
+    /// A sink that sends the output of each write call to a channel.
     struct Calls(Sender<String>);
 
     impl Write for Calls {

@@ -8,7 +8,7 @@ use tracing::{Level, Metadata};
 
 use super::output::is_of_request;
 
-/// The lines that a node keeps. With their length, they fit into one answer to another node.
+/// How many lines a node keeps. At their maximum length, they still fit in one response to another node.
 pub const RECENT_LOG_LINES_MAX: usize = 300;
 
 const LINE_CHARACTERS_MAX: usize = 500;
@@ -20,8 +20,8 @@ pub fn recent_lines() -> Vec<String> {
     lock(&LINES).iter().cloned().collect()
 }
 
-/// Debug lines and those of HTTP requests would push everything else out within a second. The latter also have the
-/// addresses of visitors, and paths that may be secret.
+/// Excludes debug and access log lines, which would push out everything else within a second. Access log lines also
+/// contain client addresses and possibly secret paths.
 pub(super) fn is_kept(event: &Metadata<'_>) -> bool {
     *event.level() <= Level::INFO && !is_of_request(event)
 }

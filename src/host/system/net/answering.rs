@@ -1,4 +1,4 @@
-//! A UDP socket for requests and their answers, one datagram each.
+//! A UDP server socket for protocols in which each request and each reply is one datagram.
 
 use std::{
     io::{self, IoSliceMut},
@@ -11,8 +11,8 @@ use tokio::{io::Interest, net::UdpSocket};
 
 use crate::system::handover::kept::{self, Keeping};
 
-/// Answers each request from the address that it was sent to. A plain socket on `0.0.0.0` answers from the address that the
-/// kernel's routes prefer, and a client that has asked another one drops that answer.
+/// Sends each reply from the address that the request was sent to. A plain socket on `0.0.0.0` replies from the address
+/// that the kernel's routes prefer, and a client that contacted a different address drops that reply.
 #[derive(Debug)]
 pub struct AnsweringSocket {
     socket: UdpSocket,
@@ -20,7 +20,7 @@ pub struct AnsweringSocket {
     _keeping: Keeping,
 }
 
-/// Both ends of a request.
+/// The source and destination addresses of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     address: SocketAddr,

@@ -1,4 +1,4 @@
-//! The ICMP errors that come back for the packets of a UDP socket, from its error queue (`IP_RECVERR`).
+//! Reads the ICMP errors for a UDP socket's packets from the socket's error queue (`IP_RECVERR`).
 
 use std::{
     convert::Infallible,
@@ -16,17 +16,17 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Room for the error, and for the other control messages that the socket asks for.
+/// The buffer size for the error and the other control messages that are enabled on the socket.
 const CONTROL_BYTES: usize = 512;
 
-/// So many errors within [`FLOOD_INTERVAL`] are a flood: a host sends a few in a second.
+/// This many errors within [`FLOOD_INTERVAL`] count as a flood. A host normally sends only a few per second.
 const FLOOD_ERRORS: usize = 1_000;
 const FLOOD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long errors are ignored then. Each may fail a send, and takes room in the receive buffer.
+/// How long errors are ignored after a flood. Each error can fail a send and takes up space in the receive buffer.
 const FLOOD_PAUSE: Duration = Duration::from_secs(10);
 
-/// Reports the packets that meet a closed port, until it is dropped.
+/// Reports packets that were sent to a closed port, until the future is dropped.
 pub(super) async fn watch(socket: Arc<AsyncFd<UdpSocket>>, mut refused: OnRefused) -> io::Result<Infallible> {
     let queue = ErrorQueue(socket.get_ref());
     loop {
@@ -45,7 +45,7 @@ pub(super) async fn watch(socket: Arc<AsyncFd<UdpSocket>>, mut refused: OnRefuse
     }
 }
 
-/// The error queue of a socket. It is turned off when this is dropped, or unread errors would fill the receive buffer.
+/// A socket's error queue. It is disabled on drop, because unread errors would fill the receive buffer.
 struct ErrorQueue<'a>(&'a UdpSocket);
 
 impl ErrorQueue<'_> {
@@ -59,12 +59,13 @@ impl ErrorQueue<'_> {
 
 impl Drop for ErrorQueue<'_> {
     fn drop(&mut self) {
-        // It fails only where it could not be turned on.
+        // This fails only if the queue could not be enabled in the first place.
         let _ = self.set_enabled(false);
     }
 }
 
-/// Takes the next error, and returns the first bytes of its packet if that met a closed port. `WouldBlock` if there is none.
+/// Takes the next error. If it is for a closed port, returns the first bytes of the packet that caused it. Returns
+/// `WouldBlock` if the queue is empty.
 fn take_refused(socket: &UdpSocket) -> io::Result<Option<Vec<u8>>> {
     let mut quoted = [0; HEADER_BYTES];
     let mut control = vec![0; CONTROL_BYTES];
@@ -80,7 +81,8 @@ fn take_refused(socket: &UdpSocket) -> io::Result<Option<Vec<u8>>> {
     Ok(is_refused.then(|| quoted[..length].to_vec()))
 }
 
-/// Whether ICMP may have caused this error. Linux fails the socket's next call with it, whatever that call is about.
+/// Whether ICMP may have caused this error. Linux reports an ICMP error on the socket's next call, even an unrelated
+/// call.
 pub(super) fn may_have_caused(error: &io::Error) -> bool {
     const ERRORS: [i32; 10] = [
         libc::EACCES,

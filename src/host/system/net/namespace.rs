@@ -1,7 +1,7 @@
-//! Sockets in the network namespace of another process, such as a container's.
+//! Creates sockets in the network namespace of another process, such as a container.
 //!
-//! A socket stays in the namespace in which it was made. So a thread enters the namespace, makes the socket and ends,
-//! and no thread that does other work ever leaves the host's network.
+//! A socket stays in the namespace in which it was created. A short-lived thread therefore enters the namespace,
+//! creates the socket and exits, so that no other thread ever leaves the host's network.
 
 use std::{
     fs::{self, File},
@@ -24,7 +24,7 @@ use crate::system::handover::kept::OWN_NAMESPACE;
 /// An address that every namespace has, and that rules for 127.0.0.1 do not match.
 const SECOND_LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
-/// The two ends of a connection within a namespace.
+/// The source and destination addresses of a connection within a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ends {
     from: IpAddr,
@@ -34,12 +34,12 @@ struct Ends {
 /// A network namespace. It lives at least as long as this value and its sockets.
 #[derive(Debug)]
 pub struct NetworkNamespace {
-    /// Nothing for the namespace of this process, which needs no entering.
+    /// `None` for this process's own namespace, which does not need to be entered.
     file: Option<Arc<File>>,
     id: u64,
-    /// The address that has last accepted a connection.
+    /// The address that most recently accepted a connection.
     accepting: Mutex<IpAddr>,
-    /// The result of [`ends_avoiding_loopback`] for its addresses, as they were last read.
+    /// The cached result of [`ends_avoiding_loopback`] for the namespace's addresses.
     ends: Mutex<Vec<Ends>>,
 }
 
@@ -52,17 +52,17 @@ impl NetworkNamespace {
         Ok(Self { file: (!is_own).then(|| Arc::new(file)), id, accepting, ends: Mutex::default() })
     }
 
-    /// No other namespace has this number while this one lives.
+    /// Returns an ID that is unique for as long as the namespace exists.
     pub const fn id(&self) -> u64 {
         self.id
     }
 
-    /// Whether this process is in it.
+    /// Whether this is the namespace of the current process.
     pub const fn is_own(&self) -> bool {
         self.file.is_none()
     }
 
-    /// Listens there, also while its loopback interface is still down. The connections run on the present tokio
+    /// Listens in the namespace, even if its loopback interface is still down. Connections run on the current tokio
     /// runtime.
     pub fn listen(&self, address: SocketAddrV4) -> io::Result<Arc<dyn TcpListener>> {
         let make = || {
@@ -79,15 +79,15 @@ impl NetworkNamespace {
         Ok(Arc::new(listener.map_err(|error| tried(&error, format_args!("listen on TCP {address}")))?))
     }
 
-    /// Connects to a port on whichever of the namespace's addresses accepts. Some programs listen only on `::1`, or on
-    /// the address of their host name. The caller bounds the wait.
+    /// Connects to `port` on whichever of the namespace's addresses accepts. Some programs listen only on `::1`, or on
+    /// the address of their host name. The caller must apply a timeout.
     pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         let first = *self.accepting.lock().unwrap_or_else(PoisonError::into_inner);
         let error = match self.connect_to((first, port).into()).await {
             Ok(tcp) => return Ok(tcp),
             Err(error) => tried(&error, format_args!("connect to TCP port {port}")),
         };
-        // On the host's other addresses the port may be another program's.
+        // On the host's other addresses, the port may belong to a different program.
         let others = if self.is_own() { Vec::new() } else { self.run(addresses).await.unwrap_or_default() };
         for address in others.into_iter().filter(|address| *address != first) {
             if let Ok(tcp) = self.connect_to((address, port).into()).await {
@@ -98,15 +98,15 @@ impl NetworkNamespace {
         Err(error)
     }
 
-    /// The same from the namespace's own address, because programs grant more to a peer at 127.0.0.1. Only a program
-    /// that listens on `::1` alone is reached from there.
+    /// Like [`Self::connect`], but connects from the namespace's own address, because programs give more privileges to
+    /// a peer at 127.0.0.1. The exception is a program that listens only on `::1`, which is reached from that address.
     #[doc(hidden)]
     pub async fn connect_avoiding_loopback(&self, port: u16) -> io::Result<TcpStream> {
         let known = self.ends.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(tcp) = self.connect_between(&known, port).await {
             return Ok(tcp);
         }
-        // On the host's other addresses the port may be another program's.
+        // On the host's other addresses, the port may belong to a different program.
         let own = if self.is_own() { Vec::new() } else { self.run(addresses).await? };
         let ends = ends_avoiding_loopback(&own);
         if ends != known {
@@ -118,13 +118,13 @@ impl NetworkNamespace {
         if !self.is_own()
             && let Ok(from_loopback) = self.connect_to((Ipv6Addr::LOCALHOST, port).into()).await
         {
-            // The program may have begun just now to listen on all addresses.
+            // The program may have just started listening on all addresses.
             return Ok(self.connect_between(&ends, port).await.unwrap_or(from_loopback));
         }
         Err(tried(&io::ErrorKind::ConnectionRefused.into(), format_args!("connect to TCP port {port}")))
     }
 
-    /// The connection between the first of these ends that accept one.
+    /// Tries each address pair in order, and returns the first connection that succeeds.
     async fn connect_between(&self, all: &[Ends], port: u16) -> Option<TcpStream> {
         for &Ends { from, to } in all {
             let Ok(socket) = self.run(move || bound_socket(from)).await else { continue };
@@ -147,7 +147,7 @@ impl NetworkNamespace {
     }
 }
 
-/// Does the work in a namespace, where the calling thread then stays.
+/// Runs `work` in a namespace. The calling thread stays in that namespace afterwards.
 fn within<T>(namespace: Option<&File>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(namespace) = namespace {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
@@ -169,10 +169,10 @@ fn bound_socket(from: IpAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// The ends that are tried in a namespace with these addresses, the best first.
+/// Returns the address pairs to try in a namespace with these addresses, in order of preference.
 ///
-/// A program that listens on all addresses is reached at [`SECOND_LOOPBACK`]. At 127.0.0.1 it may have a listener for
-/// its administration, and some frameworks take a connection whose ends are the same for a local one.
+/// A program that listens on all addresses is reached at [`SECOND_LOOPBACK`]. It may have an admin listener on
+/// 127.0.0.1, and some frameworks treat a connection as local if its source and destination are the same.
 fn ends_avoiding_loopback(addresses: &[IpAddr]) -> Vec<Ends> {
     let own: Vec<IpAddr> = addresses.iter().copied().filter(|address| !address.is_loopback()).collect();
     let source = own.iter().copied().find(IpAddr::is_ipv4);

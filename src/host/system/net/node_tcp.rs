@@ -1,7 +1,7 @@
-//! TCP connections between nodes, whose segments fit every path.
+//! TCP connections between nodes, with a segment size that fits every path.
 //!
-//! By default Linux learns of a narrow hop only from ICMP. Where that is dropped, a connection opens and then hangs at
-//! its first full segment. Probing for the size is a setting of the whole host, which is not ours to change.
+//! By default, Linux learns about a small path MTU only from ICMP. If ICMP is dropped, a connection opens and then
+//! hangs on its first full-size segment. MTU probing is a host-wide setting, which Postroad must not change.
 
 use std::{
     io,
@@ -19,8 +19,8 @@ pub(super) async fn connect(source: Option<IpAddr>, address: SocketAddr) -> io::
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     limit_segments(&socket, address)?;
     if let Some(source) = source {
-        // Otherwise one address could have no more connections than ports, whatever the number of relays.
-        // Only an emulator such as QEMU refuses the option, and a connection works without it.
+        // Without this, one source address could have only as many connections as it has ports, regardless of the
+        // number of relays. Only emulators such as QEMU reject the option, and connections work without it.
         let _ = setsockopt(&socket, IpBindAddressNoPort, &true);
         socket.bind(&SocketAddr::new(source, 0).into())?;
     }
@@ -28,15 +28,15 @@ pub(super) async fn connect(source: Option<IpAddr>, address: SocketAddr) -> io::
 }
 
 pub(super) fn listen(address: SocketAddr) -> io::Result<SystemListener> {
-    // After a reload this is the socket of the last worker, which may have been of an earlier release.
+    // After a reload, this is the previous worker's socket, and that worker may have run an older release.
     let listener = SystemListener::bind(address)?;
     limit_segments(&listener.socket(), address)?;
     Ok(listener)
 }
 
-/// The handshake announces the limit, so it binds the other end too.
+/// Sets the maximum segment size. The handshake announces it, so it also applies to the peer.
 fn limit_segments(socket: &Socket, address: SocketAddr) -> io::Result<()> {
-    // Loopback has no hop that the kernel does not know.
+    // On loopback, the kernel always knows the path MTU.
     if !address.ip().to_canonical().is_loopback() {
         socket.set_tcp_mss(TCP_SEGMENT_BYTES)?;
     }

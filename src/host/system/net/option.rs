@@ -1,4 +1,4 @@
-//! Socket options of Linux that no library of ours wraps.
+//! Linux socket options that none of our dependencies wrap.
 
 use std::{
     os::fd::{AsFd, AsRawFd},
@@ -9,14 +9,14 @@ use std::{
 /// are only ever added at the end.
 const TCP_INFO_BYTES: usize = 148;
 
-/// For how long the peer of a TCP socket has left bytes unanswered: zero while it answers, `None` if it has
-/// acknowledged all or the socket cannot be read.
+/// Returns how long the peer of a TCP socket has failed to acknowledge data, or zero while the peer is responsive.
+/// Returns `None` if everything is acknowledged or the socket cannot be queried.
 pub(super) fn unacknowledged_for(socket: impl AsFd) -> Option<Duration> {
     let mut info = [0_u8; TCP_INFO_BYTES];
     let mut length = TCP_INFO_BYTES as libc::socklen_t;
     let socket = socket.as_fd();
-    // SAFETY: the kernel writes at most `length` bytes to `info`, which is as long and lives through the call, and the
-    // true length to `length`. Every pattern of bits is a byte array, and the borrow keeps the descriptor open.
+    // SAFETY: the kernel writes at most `length` bytes to `info`, which has that size and outlives the call, and writes
+    // the actual size to `length`. Any bit pattern is a valid byte array, and the borrow keeps the descriptor open.
     #[allow(unsafe_code, reason = "no safe wrapper gives tcpi_notsent_bytes and tcpi_probes")]
     let failed = unsafe {
         libc::getsockopt(
@@ -42,8 +42,8 @@ fn read(info: &[u8; TCP_INFO_BYTES]) -> Option<Duration> {
     if unacknowledged == 0 && not_sent == 0 {
         return None;
     }
-    // Both counts restart with each acknowledgement, including one of a full window. One probe of a full window may be
-    // lost, or not answered because it came within half a second of another.
+    // Every acknowledgment resets both counters, even if the peer's window is full. A single zero-window probe may be
+    // lost, or go unanswered because it arrived within half a second of another probe.
     let silent = retransmits > 0 || probes > 1;
     Some(if silent { Duration::from_millis(number(56).into()) } else { Duration::ZERO })
 }

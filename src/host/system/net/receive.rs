@@ -1,7 +1,8 @@
-//! Reads of a TCP socket that know whether they have emptied it, so that a small message costs one system call.
+//! TCP reads that know whether they drained the socket, so that a small message costs only one system call.
 //!
-//! tokio assumes that a short read has emptied the socket. But a read also stops before an urgent byte (`MSG_OOB`), and no
-//! event follows for what has arrived behind it. With `TCP_INQ`, each read also returns how much is left.
+//! tokio assumes that a short read has drained the socket. But a read also stops before an urgent byte (`MSG_OOB`), and
+//! no readiness event follows for the data after that byte. With `TCP_INQ`, each read also reports how much data is
+//! left.
 
 use std::{
     io::{self, IoSlice},
@@ -23,22 +24,23 @@ struct Unread {
     bytes: libc::c_int,
 }
 
-/// Sets `TCP_INQ`. Linux before 4.18 refuses that, and such a socket is read until it would block.
+/// Enables `TCP_INQ`. Linux before 4.18 does not support it, in which case the socket is read until it would block.
 #[allow(unsafe_code, reason = "no safe wrapper knows TCP_INQ")]
 pub(super) fn report_unread(socket: impl AsFd) {
     let on: libc::c_int = 1;
     let length = size_of_val(&on) as libc::socklen_t;
     let descriptor = socket.as_fd().as_raw_fd();
-    // SAFETY: the kernel reads `length` bytes of `on`, which is as long and lives through the call.
-    // `socket` keeps the descriptor open.
+    // SAFETY: the kernel reads `length` bytes from `on`, which has that size and outlives the call. `socket` keeps the
+    // descriptor open.
     unsafe { libc::setsockopt(descriptor, libc::IPPROTO_TCP, libc::TCP_INQ, (&raw const on).cast(), length) };
 }
 
 /// Reads once. Returns how many bytes it has added, and whether the socket is known to be empty now.
 #[allow(unsafe_code, reason = "no safe wrapper knows TCP_INQ")]
 fn receive(stream: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Result<(usize, bool)> {
-    // SAFETY: zeros are valid for both structs. The message points to the buffer's room and to `unread` with their true
-    // lengths, and both live through the call. The kernel initializes as many bytes of that room as it returns.
+    // SAFETY: all zeros is a valid value for both structs. The message points to the unfilled part of the buffer and to
+    // `unread`, with their correct lengths, and both outlive the call. The kernel initializes as many bytes of the
+    // buffer as it returns.
     unsafe {
         let room = buffer.unfilled_mut();
         let mut slice = libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() };
@@ -57,7 +59,7 @@ fn receive(stream: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Result<(usize, b
     }
 }
 
-/// Reads what is there; 0 is the end of the stream. `WouldBlock` when there is nothing.
+/// Reads the available data. Returns 0 at the end of the stream, and `WouldBlock` if no data is available.
 pub(super) fn try_read(stream: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Result<usize> {
     let mut last = None;
     let read = stream.try_io(Interest::READABLE, || {
@@ -73,7 +75,7 @@ pub(super) fn try_read(stream: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Resu
     last.map_or(read, Ok)
 }
 
-/// The same into the room that `buffer` has after its bytes.
+/// Like [`try_read`], but appends to the spare capacity of `buffer`.
 #[allow(unsafe_code, reason = "zeroing the room would cost more than reading a small message")]
 pub(super) fn try_read_behind(stream: &TcpStream, buffer: &mut Vec<u8>) -> io::Result<usize> {
     let mut room = ReadBuf::uninit(buffer.spare_capacity_mut());
@@ -85,7 +87,7 @@ pub(super) fn try_read_behind(stream: &TcpStream, buffer: &mut Vec<u8>) -> io::R
     Ok(count)
 }
 
-/// A connection of tokio whose reads go on after an urgent byte.
+/// A tokio TCP connection whose reads do not stall at an urgent byte.
 #[derive(Debug)]
 pub struct TcpConnection(TcpStream);
 

@@ -1,4 +1,4 @@
-//! Bytes from socket to socket through a pipe in the kernel, by `splice(2)`.
+//! Moves bytes between sockets through a kernel pipe, using `splice(2)`.
 
 use std::{io, os::fd::AsFd};
 
@@ -10,16 +10,16 @@ use rustix::{
     process::{Resource, getrlimit},
 };
 
-/// One pipe for every so many descriptors that this process may have; connections come first.
+/// The pool gets one pipe per this many descriptors of the open file limit, which leaves most for connections.
 const DESCRIPTORS_PER_PIPE: u64 = 32;
 
-/// A pool for this process.
+/// Creates a pipe pool that is sized for this process's open file limit.
 pub(super) fn pipe_pool() -> PipePool {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     PipePool::new((descriptors / DESCRIPTORS_PER_PIPE).min(SPLICE_PIPES_MAX as u64) as usize)
 }
 
-/// Makes a pipe of [`SPLICE_PIPE_BYTES`], or of the system's usual size if that is refused.
+/// Creates a pipe of [`SPLICE_PIPE_BYTES`], or of the default size if the kernel rejects that size.
 pub(super) fn pipe() -> io::Result<PipeEnds> {
     let (drain, fill) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
     // A small pipe works too, with more calls.
@@ -27,7 +27,7 @@ pub(super) fn pipe() -> io::Result<PipeEnds> {
     Ok(PipeEnds { fill, drain })
 }
 
-/// From the socket into the empty pipe. At an urgent byte it returns what it would if the socket had no more data.
+/// Splices from the socket into the empty pipe. At an urgent byte, it behaves as if the socket had no more data.
 pub(super) fn fill(socket: impl AsFd, pipe: &mut Pipe, bytes_max: usize) -> io::Result<usize> {
     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
     let count = rustix::pipe::splice(socket, None, &pipe.ends().fill, None, bytes_max, flags)?;
@@ -35,8 +35,8 @@ pub(super) fn fill(socket: impl AsFd, pipe: &mut Pipe, bytes_max: usize) -> io::
     Ok(count)
 }
 
-/// After a [`fill`] that has moved nothing: copies the next byte, since only a read skips an urgent one. 0 is the end of
-/// the stream; `WouldBlock` means that the socket has no data.
+/// Copies one byte after a [`fill`] that moved nothing, because only a regular read skips an urgent byte. Returns 0 at
+/// the end of the stream, and `WouldBlock` if the socket has no data.
 pub(super) fn pass_urgent_byte(socket: impl AsFd, pipe: &mut Pipe) -> io::Result<usize> {
     let mut byte = [0_u8; 1];
     if rustix::net::recv(socket, &mut byte, RecvFlags::empty())?.0 == 0 {
@@ -47,7 +47,7 @@ pub(super) fn pass_urgent_byte(socket: impl AsFd, pipe: &mut Pipe) -> io::Result
     Ok(count)
 }
 
-/// What the pipe holds into the socket. `WouldBlock` means that the socket is full.
+/// Splices the pipe's contents into the socket. `WouldBlock` means that the socket's buffer is full.
 pub(super) fn drain(socket: impl AsFd, pipe: &mut Pipe) -> io::Result<usize> {
     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
     let count = rustix::pipe::splice(&pipe.ends().drain, None, socket, None, pipe.held(), flags)?;

@@ -1,4 +1,4 @@
-//! TCP connections of applications: halves that tell a reset from an end of file, in both directions.
+//! Application TCP connections, split into read and write halves that distinguish a reset from EOF in both directions.
 
 use std::{
     future::poll_fn,
@@ -20,9 +20,9 @@ use tokio::io::{Interest, ReadBuf};
 use super::{option, receive, splice};
 use crate::system::handover::kept::{self, BACKLOG, Keeping, OWN_NAMESPACE};
 
-/// A peer whose host vanished while the connection was idle is detected after 30 + 3 · 10 s.
-/// There is no `TCP_USER_TIMEOUT`: Linux would also apply it to a peer that answers but whose application reads
-/// nothing, and a full buffer is not a dead peer. [`TcpWrite::unanswered`] tells them apart.
+/// A peer whose host disappeared while the connection was idle is detected after 30 + 3 · 10 s. `TCP_USER_TIMEOUT` is
+/// not used, because Linux also applies it to a responsive peer whose application is not reading, and a full buffer
+/// does not mean that the peer is dead. [`TcpWrite::unanswered`] distinguishes the two cases.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
@@ -40,20 +40,20 @@ impl SystemListener {
         Self::bind_within(OWN_NAMESPACE, address, make)
     }
 
-    /// `make` returns a new socket of that network namespace.
+    /// Binds in a network namespace. `make` must return a new socket in that namespace.
     pub(super) fn bind_within(
         namespace: u64,
         address: SocketAddr,
         make: impl Fn() -> io::Result<Socket>,
     ) -> io::Result<Self> {
-        // Accepted connections inherit these from Linux, which saves seven calls for each.
+        // On Linux, accepted connections inherit these options, which saves seven system calls per connection.
         let set_options = |socket: &Socket| prepare(socket).and_then(|()| reset_on_close(socket));
         let (socket, keeping) = kept::socket("tcp", namespace, address, || {
             let socket = make()?;
             if address.is_ipv6() {
                 socket.set_only_v6(!address.ip().is_unspecified())?;
             }
-            // Otherwise a restart would have to wait for the connections of the last run.
+            // Without this, a restart would have to wait for the previous run's connections to expire.
             socket.set_reuse_address(true)?;
             set_options(&socket)?;
             socket.set_nonblocking(true)?;
@@ -61,7 +61,7 @@ impl SystemListener {
             socket.listen(BACKLOG)?;
             Ok(socket)
         })?;
-        // The last worker may have used the address for another purpose.
+        // The previous worker may have used the socket for another purpose.
         set_options(&socket)?;
         Ok(Self { listener: Arc::new(tokio::net::TcpListener::from_std(socket.into())?), _keeping: keeping })
     }
@@ -78,7 +78,7 @@ impl TcpListener for SystemListener {
             loop {
                 match listener.accept().await {
                     Ok((stream, peer)) => return Ok(halves(stream, peer)),
-                    // The connection was closed while it waited, which is no error of the listener.
+                    // The connection was closed while it was queued, which is not a listener error.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                     Err(error) => return Err(error),
                 }
@@ -91,12 +91,12 @@ impl TcpListener for SystemListener {
     }
 }
 
-/// Connects, however long the system takes.
+/// Connects without a timeout other than the kernel's.
 pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     connect_prepared(new_socket(address)?, address).await
 }
 
-/// The same with a socket that was made in another network namespace.
+/// Like [`connect`], but uses a socket that the caller created, for example in another network namespace.
 pub(super) async fn connect_socket(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
     socket.set_nonblocking(true)?;
     connect_prepared(socket, address).await
@@ -115,7 +115,7 @@ async fn establish(socket: Socket, address: SocketAddr) -> io::Result<tokio::net
     }
     let stream = tokio::net::TcpStream::from_std(socket.into())?;
     poll_fn(|context| stream.poll_write_ready(context)).await?;
-    // A peek takes the socket's error only if no byte comes before it.
+    // A peek consumes the socket's error only if no data is queued before it.
     match rustix::net::recv(&stream, &mut [0_u8; 1], RecvFlags::PEEK) {
         Ok(_) | Err(Errno::AGAIN) => Ok(stream),
         Err(error) => Err(error.into()),
@@ -129,12 +129,12 @@ async fn connect_prepared(socket: Socket, address: SocketAddr) -> io::Result<Tcp
     Ok(halves(stream, address))
 }
 
-/// Connects from a local address. Keepalives cost four calls, so they are set only once the connection lasts.
+/// Connects from a local address. Keepalives cost four system calls, so only long-lived connections enable them.
 pub(super) async fn connect_from(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = new_socket(address)?;
     if let Some(source) = source {
-        // Without this, the source address could have no more connections than ports, whatever the number of peers.
-        // Only an emulator such as QEMU refuses the option, and a connection works without it.
+        // Without this, the source address could have only as many connections as it has ports, regardless of the
+        // number of peers. Only emulators such as QEMU reject the option, and connections work without it.
         let _ = setsockopt(&socket, IpBindAddressNoPort, &true);
         socket.bind(&SocketAddr::new(source, 0).into())?;
     }
@@ -145,9 +145,9 @@ pub(super) async fn connect_from(source: Option<IpAddr>, address: SocketAddr) ->
     Ok(join(stream, address, false))
 }
 
-/// Goes on with a connection of the last worker. Its options are part of the socket, and so are still set.
+/// Takes over a connection from the previous worker. Options belong to the socket, so they are still set.
 pub(crate) fn adopt_connection(socket: OwnedFd, peer: SocketAddr) -> io::Result<TcpStream> {
-    // Earlier releases did not set this one.
+    // Earlier releases did not set this option.
     receive::report_unread(&socket);
     Ok(join(tokio::net::TcpStream::from_std(socket.into())?, peer, false))
 }
@@ -159,18 +159,18 @@ fn prepare(socket: &Socket) -> io::Result<()> {
     keep_alive(socket)
 }
 
-/// Makes a close reset the connection, until [`end_on_close`] is called. So if this process dies, the peer does not
-/// mistake that for an end of file.
+/// Makes closing the socket reset the connection, until [`end_on_close`] is called. If this process dies, the peer then
+/// cannot mistake that for EOF.
 fn reset_on_close(socket: &Socket) -> io::Result<()> {
     socket.set_linger(Some(Duration::ZERO))
 }
 
-/// Makes a close send all that was written, and then an end of file.
+/// Makes closing the socket send all buffered data, followed by EOF.
 fn end_on_close(socket: &Socket) -> io::Result<()> {
     socket.set_linger(None)
 }
 
-/// Turns on TCP keepalives, by which the system notices that the peer is gone.
+/// Enables TCP keepalives, so that the kernel detects a dead peer.
 pub fn keep_alive(socket: &Socket) -> io::Result<()> {
     let keepalive =
         TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_PROBES);
@@ -181,7 +181,7 @@ fn halves(stream: tokio::net::TcpStream, peer: SocketAddr) -> TcpStream {
     join(stream, peer, true)
 }
 
-/// The halves of a connection; its keepalives are set already, or once it lasts.
+/// Splits a connection into halves. Unless `kept_alive` is set, keepalives are enabled once it proves long-lived.
 fn join(stream: tokio::net::TcpStream, peer: SocketAddr, kept_alive: bool) -> TcpStream {
     let stream = Arc::new(stream);
     let read = Box::new(ReadHalf { stream: Arc::clone(&stream), error: None });
@@ -191,13 +191,12 @@ fn join(stream: tokio::net::TcpStream, peer: SocketAddr, kept_alive: bool) -> Tc
 
 struct ReadHalf {
     stream: Arc<tokio::net::TcpStream>,
-    /// The error that a splice has taken from the socket, perhaps ahead of bytes behind an urgent one.
+    /// An error that a splice consumed from the socket. Data after an urgent byte may still have to be read first.
     error: Option<io::ErrorKind>,
 }
 
 impl ReadHalf {
-    /// Turns an end of file into the error that a splice has taken. A socket reports its error only once, and an end of
-    /// file from then on.
+    /// Replaces EOF with the error that a splice consumed. A socket reports its error only once, and then reports EOF.
     fn restore_error(&self, count: usize) -> io::Result<usize> {
         match self.error {
             Some(kind) if count == 0 => Err(kind.into()),
@@ -235,11 +234,11 @@ impl TcpRead for ReadHalf {
 
 struct WriteHalf {
     stream: Arc<tokio::net::TcpStream>,
-    /// Keepalives are set.
+    /// Whether keepalives are enabled.
     kept_alive: bool,
-    /// Waits for the socket's error; created when it is first needed.
+    /// Waits for a socket error. It is created on first use.
     failure: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// The error has arrived.
+    /// Whether the socket has reported an error.
     failed: bool,
 }
 
@@ -264,14 +263,14 @@ impl TcpWrite for WriteHalf {
     }
 
     fn poll_finish(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Closing sends it: after all that was written, and without unread data, which would cause a reset.
+        // Closing the socket sends EOF after all written data. There is no unread data, which would cause a reset.
         Poll::Ready(end_on_close(&SockRef::from(&*self.stream)))
     }
 
     fn lasts(&mut self) {
         if !self.kept_alive {
             self.kept_alive = true;
-            // A socket that is no longer connected needs none.
+            // This can fail on a disconnected socket, which needs no keepalives.
             let _ = keep_alive(&SockRef::from(&*self.stream));
         }
     }
@@ -302,7 +301,7 @@ impl TcpWrite for WriteHalf {
     }
 
     fn limit_unsent(&mut self, bytes: u32) {
-        // A socket that is no longer connected takes nothing anyway.
+        // A disconnected socket accepts no data anyway.
         let _ = SockRef::from(&*self.stream).set_tcp_notsent_lowat(bytes);
     }
 
@@ -322,6 +321,6 @@ impl TcpWrite for WriteHalf {
 /// Completes when the kernel holds an error for the socket: a reset, a lost peer, a host that cannot be reached.
 /// Half-closes, in one direction or both, are not errors: they show as `EPOLLRDHUP` and `EPOLLHUP`, not `EPOLLERR`.
 async fn failed(stream: Arc<tokio::net::TcpStream>) {
-    // An error here means that the runtime is stopping, which ends the connection too.
+    // An error here means that the runtime is shutting down, which also closes the connection.
     let _ = stream.ready(Interest::ERROR).await;
 }

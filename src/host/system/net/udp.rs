@@ -1,4 +1,4 @@
-//! One UDP socket with GSO, GRO and large buffers.
+//! The real UDP socket, with segmentation offload (GSO and GRO) and large buffers.
 
 use std::{
     convert::Infallible,
@@ -19,16 +19,16 @@ use tokio::io::{Interest, unix::AsyncFd};
 use super::icmp;
 use crate::system::handover::kept::{self, Keeping};
 
-/// How often a send is repeated that may have failed for another packet's ICMP error. Only in a flood do several
-/// fail in a row, and then the packet is lost.
+/// How many times to retry a send that may have failed because of an ICMP error for another packet. Several sends fail
+/// in a row only during a flood, in which case the packet is dropped.
 const SEND_RETRIES: usize = 3;
 
 /// A bound UDP socket.
 #[derive(Debug)]
 pub(super) struct SystemUdp {
     socket: Arc<AsyncFd<std::net::UdpSocket>>,
-    /// A second descriptor, which is registered with tokio anew for each wait to write. After an ICMP error, tokio
-    /// would report a permanent registration as writable for ever.
+    /// A duplicate descriptor, which is registered with tokio again for each wait for writability. After an ICMP error,
+    /// tokio would report a permanent registration as writable forever.
     duplicate: Arc<std::net::UdpSocket>,
     writable: Mutex<Option<AsyncFd<Arc<std::net::UdpSocket>>>>,
     state: UdpSocketState,
@@ -36,7 +36,7 @@ pub(super) struct SystemUdp {
     _keeping: Keeping,
 }
 
-/// Binds a socket with large buffers. An unspecified IPv6 address takes IPv4 too.
+/// Binds a socket with large buffers. The unspecified IPv6 address also accepts IPv4.
 pub fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
@@ -49,7 +49,7 @@ pub fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
 
 impl SystemUdp {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
-        // Nobody dials a port that the system has chosen, so the next worker needs none of them.
+        // No peer connects to an ephemeral port, so the next worker does not need this socket.
         let (socket, keeping) =
             if address.port() == 0 { (bind_udp(address)?, Keeping::NOTHING) } else { kept::udp(address, bind_udp)? };
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
@@ -76,7 +76,7 @@ impl SystemUdp {
             let sent = self.send_one(&Transmit { contents: part, segment_size: several, ..transmit.clone() });
             match sent {
                 Ok(()) => rest = after,
-                // The first refusal of GSO by this interface turned it off: the part is sent again by segments.
+                // The interface rejected GSO, which is now disabled. Resend this part one segment at a time.
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock && several.is_some() && self.is_plain() => {}
                 // If a first part was already sent, the caller sends it again. That is harmless, because QUIC drops
                 // duplicates; a packet wrongly reported as sent would have to be detected as lost.
@@ -100,14 +100,14 @@ impl SystemUdp {
         loop {
             match self.state.try_send(UdpSockRef::from(&self.socket), transmit) {
                 Err(error) if icmp::may_have_caused(&error) && retries < SEND_RETRIES => retries += 1,
-                // The interface's queue has dropped it, which is a loss like any other.
+                // The interface's queue dropped the packet, which is ordinary packet loss.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => return Ok(()),
                 sent => return sent,
             }
         }
     }
 
-    /// Ready when the send buffer has room.
+    /// Polls until the send buffer has space.
     fn poll_room(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut writable = self.writable.lock().unwrap_or_else(PoisonError::into_inner);
         #[allow(deprecated, reason = "safe for a socket that owns its descriptor, while the replacement is unsafe")]
@@ -174,7 +174,8 @@ impl UdpSocket for SystemUdp {
     }
 }
 
-/// The tasks that wait to write: tokio keeps one waker a direction, and every connection of an endpoint has its own.
+/// The tasks that are waiting to write. tokio stores only one waker per direction, but every connection of an endpoint
+/// has its own waker.
 #[derive(Debug, Default)]
 struct Writers(Mutex<Vec<Waker>>);
 
@@ -207,11 +208,11 @@ impl Wake for Writers {
     }
 }
 
-/// Sets both buffers to [`UDP_BUFFER_BYTES`]: beyond the system's limit if this process may, else up to it.
+/// Sets both buffers to [`UDP_BUFFER_BYTES`]. Only a privileged process can exceed the system's limit.
 fn grow_buffers(socket: &Socket) {
     static WARNED: Once = Once::new();
     let fd = socket.as_fd();
-    // The sizes read back show what could not be set.
+    // Errors are detected by reading the sizes back.
     let _ = sockopt::set_socket_recv_buffer_size_force(fd, UDP_BUFFER_BYTES)
         .or_else(|_| sockopt::set_socket_recv_buffer_size(fd, UDP_BUFFER_BYTES));
     let _ = sockopt::set_socket_send_buffer_size_force(fd, UDP_BUFFER_BYTES)
