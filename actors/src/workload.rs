@@ -1,22 +1,32 @@
-//! Workloads, as a capability of a node: it runs replicas, votes on who may, and on control nodes plans for them.
+//! The workload capability of a node. It runs replicas, votes on which node may run them, and schedules workloads on
+//! control nodes.
 //!
-//! - `reconcile`: which of the following actors a snapshot asks for
-//! - `claimant`: the actor that wants the lease of one workload, or holds it, and runs the replica
-//! - `placement`: the actor that runs one of several replicas
-//! - `lifecycle`: what both do with a replica
-//! - `checker`: the actor that checks the health of either kind of replica; `readiness`: how it asks a port;
-//!   `container_health`: how it reads an engine's answer
+//! - `reconcile`: starts and stops the actors below to match the snapshot
+//! - `claimant`: the actor that acquires and holds a workload's lease, and runs the replica
+//! - `placement`: the actor that runs a replica without a lease
+//! - `lifecycle`: replica handling shared by those two actors
+//! - `checker`: the actor that runs health checks on either kind of replica
+//! - `readiness`: TCP and HTTP health checks
+//! - `container_health`: health checks based on the container engine's state
 //! - `preparer`: the actor that keeps the host ready to start containers
 //! - `data`: the actor that owns a workload's data on this host, or keeps a copy of it
-//! - `archivist`: the actor that backs that data up and restores it; `backups`: the actor that schedules backups
-//! - `voter`: the actor of a relay that votes on one workload; `spares`: the same for the spares of one without a lease
-//! - `planner`: the actor that has the cluster agree on who may run what, and who votes
-//! - `replicas`: the replicas of this node; `failures`: how they have failed; `secrets`: the values that they get
-//! - `one_offs`: processes and containers that run one command; `before_rollout`: the one that a rollout waits for
-//! - `handover`: what replicas need while the node replaces its worker, or stops
-//! - [`containers`]: the driver of replicas that consist of containers; [`kinds`]: how a driver is chosen
-//! - [`routing`]: which replica gets a connection
-//! - [`status`]: the workloads as people see them; `verdict`: what they survive; `problems`: what needs attention
+//! - `archivist`: the actor that backs up and restores that data
+//! - `backups`: the actor that schedules backups
+//! - `voter`: a relay's actor that votes on a workload's lease
+//! - `spares`: a relay's actor that votes on the spares of a workload without a lease
+//! - `planner`: the actor that proposes which nodes may run each workload, and which relays vote
+//! - `replicas`: the replicas on this node
+//! - `failures`: their latest failures
+//! - `secrets`: the secret values that they receive
+//! - `one_offs`: processes and containers that run a single command
+//! - `before_rollout`: the one-off that a rollout waits for
+//! - `handover`: keeps replicas running while the node replaces its worker or stops
+//! - [`containers`]: the driver for container replicas
+//! - [`kinds`]: selects the driver
+//! - [`routing`]: selects the replica for each connection
+//! - [`status`]: the workload status shown to users
+//! - `verdict`: predicts which failures a workload survives
+//! - `problems`: detects what needs attention
 
 mod archivist;
 mod backups;
@@ -104,26 +114,26 @@ use crate::{
     routed_link::LinkCarrier,
 };
 
-/// How many ordinary copies a host sends at once, and how many moves. Each keeps a disk and a core busy, which lengthens
-/// the others' pauses, but one first copy must not hold up all others for hours.
+/// How many regular copies, and separately how many moves, a host sends concurrently. Each keeps a disk and a core
+/// busy, which lengthens the pauses of the others, but one initial copy must not block all others for hours.
 const COPIES_AT_ONCE: usize = 2;
 
-/// What the actors of workloads share.
+/// The state shared by the workload actors.
 pub struct Workloads {
     node: Arc<NodeContext>,
     /// The member of the Raft group, on control nodes.
     consensus: Option<Consensus>,
     control: Arc<dyn ControlPlane>,
-    /// How voters are reached.
+    /// The client for requests to voters.
     relays: Arc<dyn RelayCaller>,
     /// This node's connections to workloads.
     pub routing: Arc<Routing>,
     replicas: Arc<Replicas>,
     failures: Failures,
     commands: Commands,
-    /// Each job of a command that runs on this host holds a reference.
+    /// Each remote job that runs on this host holds a reference.
     jobs: Arc<()>,
-    /// Notified when the control nodes should hear of a replica before the next report is due.
+    /// Notified when a replica change should be reported to the control nodes before the next regular report.
     report_soon: Arc<Notify>,
     /// How many snapshots have been applied. It is locked while actors are started, so that an older view never follows
     /// a newer one.
@@ -144,8 +154,8 @@ impl fmt::Debug for Workloads {
 }
 
 impl Workloads {
-    /// `runner` is there if this host runs workloads; `found` are the replicas that it runs already, and
-    /// `recorded` the workloads of whose data it has a record.
+    /// `runner` is set if this host runs workloads. `found` lists the replicas that are already running, and `recorded`
+    /// lists the workloads for which the host has a data record.
     #[allow(clippy::too_many_arguments, reason = "the list of components is the only caller")]
     pub(crate) fn new(
         node: Arc<NodeContext>,
@@ -188,7 +198,7 @@ impl Workloads {
         Arc::new(workloads)
     }
 
-    /// The workloads that this node may run, each with what its replica uses, if it runs one.
+    /// The workloads that this node may run, each with its replica's resource usage if one is running.
     pub fn own(&self) -> BTreeMap<Name, Option<ReplicaUsage>> {
         let usage = self.replicas.usage();
         let used = |(workload, report): (Name, ReplicaReport)| {
@@ -198,7 +208,7 @@ impl Workloads {
         self.reports().into_iter().map(used).collect_map()
     }
 
-    /// Stops all replicas of this host, whose node is no longer part of the cluster.
+    /// Stops all replicas on this host after its node has left the cluster.
     pub async fn stop_replicas(&self) {
         self.replicas.stop_starting();
         let mut ends: Vec<_> = self.replicas.stop_one_offs().iter().map(|keeper| keeper.ended()).collect();
@@ -213,7 +223,7 @@ impl Workloads {
                 end.await;
             }
         };
-        // Their keepers go on without this process.
+        // The keepers finish stopping them even if this process exits.
         tokio::select! {
             biased;
             () = ended => {}
@@ -221,18 +231,18 @@ impl Workloads {
         }
     }
 
-    /// What the replicas of a workload have written on this host after a position, or the newest part of it.
+    /// Reads a workload's output on this host after a position, or the newest part.
     pub fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
         self.replicas.output(workload, after)
     }
 
-    /// A part of the same with its times.
+    /// Reads a chunk of that output with timestamps.
     #[doc(hidden)]
     pub fn timed_output(&self, workload: &Name, place: OutputPlace) -> TimedOutputFuture {
         self.replicas.timed_output(workload, place)
     }
 
-    /// The few lines of that output which explain a failure, without the workload's secrets.
+    /// The last few output lines, which explain a failure. The workload's secrets are redacted.
     #[doc(hidden)]
     pub async fn last_output(&self, workload: &Name) -> Vec<String> {
         self.failures.last_output(&self.node, &self.replicas, workload).await
@@ -244,13 +254,13 @@ impl Workloads {
         self.replicas.start_command(workload, request)
     }
 
-    /// The last state that this control node's planner has published, and when it did so.
+    /// The state that this control node's planner last published, and when.
     #[doc(hidden)]
     pub fn published_planner(&self) -> Option<(Arc<Planner>, MonotonicTime)> {
         addresses::planner(&self.node.registry)?.published()
     }
 
-    /// The container engine that this host's configuration names.
+    /// The container engine configured on this host.
     pub fn engine(&self) -> Option<Arc<dyn Engine>> {
         self.replicas.driver().map(|driver| driver.engine())
     }
@@ -261,7 +271,7 @@ impl Workloads {
         self.replicas.data()
     }
 
-    /// Writes a Compose file with which a project runs on this host without Postroad, and returns its path.
+    /// Writes a Compose file that runs the project on this host without Postroad, and returns its path.
     #[doc(hidden)]
     pub fn export_project(&self, workload: &Name) -> Result<EngineFuture<String>, String> {
         self.replicas.export(workload)
@@ -288,19 +298,19 @@ impl Workloads {
         self.node.snapshot()?.content.workloads.workloads.get(workload).cloned()
     }
 
-    /// What the cluster wants here of a workload that has several replicas.
+    /// This node's desired placement for a workload that runs without a lease.
     fn placement(&self, workload: &Name) -> Option<PlacementView> {
         let accepted = self.node.snapshot()?;
         accepted.content.workloads.placements.get(workload).cloned()
     }
 
-    /// The workloads for which this node should accept connections and does not, each with the reason.
+    /// The workloads for which this node should accept connections but does not, with the reasons.
     fn closed(&self) -> BTreeMap<Name, ClosedIngress> {
         let closed = |reason: &str| ClosedIngress { reason: shortened(reason, REASON_BYTES_MAX) };
         self.routing.closed().into_iter().map(|(workload, reason)| (workload, closed(&reason))).collect_map()
     }
 
-    /// Whether the only replica has a health check that it does not pass.
+    /// Whether the lease holder's replica is failing its health check.
     fn is_unready(&self, workload: &Name) -> bool {
         addresses::claimant(&self.node.registry, workload).is_some() && self.replicas.is_unready(workload)
     }
@@ -373,25 +383,25 @@ impl Component for Workloads {
     }
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
-        // Also where nothing has changed: what could not be started or removed last time is tried again.
+        // Reconcile even if nothing changed, to retry whatever could not be started or removed last time.
         self.reconcile(&after.content.workloads, after.header.version.0);
         self.routing.forget_removed();
         self.routing.follow_spares(&after.content.workloads);
         self.routing.answers.follow(&after.content.workloads);
-        // A node counts as able to take over only once it and the voters have reported the lease's present policy.
+        // A node counts as able to take over only once it and the voters have reported the lease's current policy.
         let revision =
             |snapshot: &ActiveSnapshot, name| Some(snapshot.content.workloads.workloads.get(name)?.lease.revision);
         let mut leases = after.content.workloads.workloads.keys();
         if let (Some(before), Some(preparer)) = (before, addresses::preparer(&self.node.registry)) {
-            // The preparer checks again when a workload's data has a new revision. A move or a promotion must not rely
-            // on an old check, nor wait for the next retry after a refusal.
+            // The preparer checks again when a workload's data has a new revision. A move or a promotion must neither
+            // rely on an old check nor wait for the next retry after a failed check.
             let known = |workload| before.content.workloads.data.get(workload).map(|data| data.revision);
             let all = after.content.workloads.data.iter();
             for (workload, _) in all.filter(|(workload, data)| known(*workload) != Some(data.revision)) {
                 let _ = preparer.send(PreparerEvent::ReplicaChanged { workload: workload.clone() });
             }
         }
-        // A restored leader waits for what each host has recorded of its data.
+        // A restored leader waits for each host to report its data record.
         let has_changed = |before: &ActiveSnapshot| {
             before.content.workloads.data != after.content.workloads.data
                 || leases.any(|name| revision(before, name) != revision(after, name))

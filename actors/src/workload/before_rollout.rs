@@ -1,4 +1,4 @@
-//! Runs the commands before rollouts that the log has given to this process of the node, and reports their outcomes.
+//! Runs the `--before-rollout` commands that the log assigned to this worker, and reports their outcomes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -40,24 +40,24 @@ use crate::{
     },
 };
 
-/// What stands before the command's lines in the workload's output, as the name of a service does.
+/// The prefix of the command's lines in the workload's output, in the style of a service name.
 const LABEL: &str = "before-rollout";
 
-/// A longer line is broken, so that a command that never ends its line takes no more memory.
+/// Longer lines are split, which bounds the memory used by a command that never writes a newline.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-/// How long the last output may take after the command's end.
+/// How long to wait for remaining output after the command exits.
 const LAST_OUTPUT_WAIT: Duration = Duration::from_secs(5);
 
-/// How long the command waits for a replica that is between two starts, and how often it looks.
+/// How long the command waits for a replica that is restarting, and how often it polls.
 const REPLICA_WAIT: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The one-offs that must be gone before a run begins, and before its outcome is reported.
+/// The one-offs that must be gone before a run starts, and before its outcome is reported.
 const RIVALS: [Purpose; 2] = [Purpose::BeforeRollout, Purpose::Found];
 
 pub(super) struct Commands {
-    /// Distinguishes this process of the node from earlier and later ones.
+    /// Distinguishes this worker from earlier and later workers.
     pub(super) started: WallTime,
     runs: Mutex<BTreeMap<Name, Run>>,
 }
@@ -67,7 +67,7 @@ struct Run {
     outcome: Arc<OnceLock<CommandOutcome>>,
     /// The command is stopped when this is dropped.
     wanted: Option<oneshot::Sender<()>>,
-    /// It ends with the task that runs the command.
+    /// Becomes dangling when the task that runs the command finishes.
     task: Weak<()>,
 }
 
@@ -76,7 +76,7 @@ impl Commands {
         Self { started, runs: Mutex::default() }
     }
 
-    /// A workload whose command has an outcome that the log does not know yet, or none.
+    /// A workload whose command outcome has not been recorded in the log yet, if any.
     pub(super) fn under_way(&self) -> Option<Name> {
         lock(&self.runs).keys().next().cloned()
     }
@@ -85,7 +85,7 @@ impl Commands {
 /// Splits output into lines, and keeps the last ones.
 #[derive(Default)]
 struct Lines {
-    /// The open line of standard output, and that of standard error.
+    /// The incomplete lines of standard output and standard error.
     open: [Vec<u8>; 2],
     last: VecDeque<String>,
 }
@@ -117,7 +117,7 @@ impl Lines {
 }
 
 impl Workloads {
-    /// Begins the runs that are new, and stops those that are no longer wanted.
+    /// Starts new runs, and stops runs that are no longer wanted.
     pub(super) fn follow_commands(self: &Arc<Self>, view: &WorkloadView) {
         let mut runs = lock(&self.commands.runs);
         runs.retain(|workload, run| view.commands.get(workload).is_some_and(|command| command.id == run.id));
@@ -208,7 +208,7 @@ impl Workloads {
                 }
             };
             enclosure.0.order(Order::Kill);
-            // A stop is checked before the exit status, because a program may answer its stop signal with any status.
+            // Check for a stop before the exit status, because a program may exit with any status on its stop signal.
             match (enclosure.0.ended().await.failure, status) {
                 (Some(why), _) => Err(format!("was stopped: {why}")),
                 _ if is_broken_off.load(Ordering::Relaxed) => Err("was stopped with the replica beside it".to_owned()),
@@ -240,7 +240,7 @@ impl Workloads {
         CommandOutcome::with_output(self.node.wall(), &what, output)
     }
 
-    /// Waits until no earlier run is left, until the data may be used, and until the replica that the command needs has started.
+    /// Waits until earlier runs are gone, the data may be used, and the replica that the command needs has started.
     async fn await_turn(
         &self,
         workload: &Name,
@@ -250,7 +250,7 @@ impl Workloads {
         for keeper in self.replicas.one_offs(workload, &RIVALS) {
             keeper.ended().await;
         }
-        // The revision is not to blame for the host's data.
+        // A problem with the host's data is not the revision's fault, so wait instead of failing.
         while self.replicas.check_and_pass(workload).await.is_err() {
             sleep(&*self.node.clock, LOOK_INTERVAL).await;
         }
@@ -271,14 +271,14 @@ impl Workloads {
         })
     }
 
-    /// The services of a project may wait minutes for each other. The command's own time limit bounds that.
+    /// The services of a project may wait minutes for each other. The command's own timeout bounds this wait.
     async fn await_replica(&self, workload: &Name, follows_lease: bool) -> Result<RunningReplica, String> {
         let mut seen = self.node.now();
         let mut failure = None;
         while self.node.now().duration_since(seen) < REPLICA_WAIT {
             let wanted =
                 self.placement(workload).map(|placement| placement.replica).or_else(|| self.item(workload)?.replica);
-            // Beside an earlier revision, the command may be what mends a service that has failed.
+            // When it runs alongside an earlier revision, the command may be the fix for a failed service.
             let first = wanted.filter(|wanted| wanted.awaits_command).map(|wanted| wanted.version);
             let replica = self.replicas.get(workload).filter(|replica| !replica.is_ending);
             if let Some(replica) = replica
@@ -288,7 +288,7 @@ impl Workloads {
                 let Some(containers) = containers else { return Ok(replica) };
                 let exists = containers.await.is_ok_and(|containers| !containers.is_empty());
                 let is_due = exists && first.is_none_or(|version| replica.version >= version);
-                // What the main service waits for, such as a healthy database, the command needs too.
+                // The command has the same dependencies as the main service, such as a healthy database.
                 match replica.project().and_then(|project| project.standing().holdup) {
                     Some(Holdup::Failed(why)) if first.is_some() => failure = Some(why),
                     None | Some(Holdup::Command | Holdup::Failed(_)) if is_due => return Ok(replica),
@@ -303,7 +303,7 @@ impl Workloads {
         Err(failure.unwrap_or_else(|| "the replica beside which it was to run has stopped".to_owned()))
     }
 
-    /// Adds what the command writes to the workload's output.
+    /// Appends the command's output to the workload's output.
     async fn copy(&self, workload: &Name, mut output: CommandOutput, lines: &mut Lines) {
         while let Some(written) = output.recv().await {
             let whole = match written {

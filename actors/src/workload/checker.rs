@@ -1,4 +1,4 @@
-//! The actor that checks the health of this node's replica of one workload, with or without a lease.
+//! The actor that runs health checks on this node's replica of a workload, with or without a lease.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ use crate::{
 
 type Me = Handle<Checker>;
 
-/// Carries out the effects of a checker.
+/// Executes the checker's effects.
 #[derive(Clone)]
 pub(super) struct CheckerHandler {
     workloads: Arc<Workloads>,
@@ -38,14 +38,14 @@ pub(super) struct CheckerHandler {
     is_resumed: bool,
 }
 
-/// What the checker is told of a check. Nothing counts against a replica that the engine has not started.
+/// Converts a check result into an event. Failures do not count against a replica that the engine has not started.
 fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
     let epoch = replica.epoch;
     let delay = replica.handle.containers().and_then(ContainerHandle::delay);
     let unanswered =
         |why: String, is_started| Event::Unanswered { epoch, reason: shortened(&why, END_BYTES_MAX), is_started };
     let is_starting = || replica.project().is_some_and(|project| project.standing().is_main_starting);
-    // While somebody has stopped a service, the replica is neither restarted nor moved.
+    // While a service is manually stopped, the replica is neither restarted nor moved.
     if result.is_err()
         && let Some(service) = replica.project().and_then(|project| project.standing().stopped_by_hand)
     {
@@ -85,7 +85,7 @@ async fn ask_engine(node: &NodeContext, replica: &RunningReplica, timeout: Durat
 }
 
 impl CheckerHandler {
-    /// A checker that goes on where the one of the node's last worker has left off, if there was a handover.
+    /// Creates the checker. After a handover, it resumes where the previous worker's checker left off.
     pub(super) fn begin(workloads: &Arc<Workloads>, workload: &Name) -> (Checker, Self) {
         let mut checker = Checker::default();
         if let Some(watched) = workloads.replicas.watched(workload) {
@@ -100,13 +100,13 @@ impl CheckerHandler {
         (checker, Self { workloads: Arc::clone(workloads), workload: workload.clone(), is_resumed })
     }
 
-    /// The replica of this epoch, unless it is ending. The checker hears of that a moment later.
+    /// The replica with this epoch, unless it is stopping. The checker learns about a stop slightly later.
     fn replica(&self, epoch: Epoch) -> Option<RunningReplica> {
         self.workloads.replicas.get(&self.workload).filter(|replica| replica.epoch == epoch && !replica.is_ending)
     }
 
-    /// A check that fails across the pause of a copy is repeated after it. The repetition counts, so that frequent
-    /// copies cannot hide a replica that hangs.
+    /// A check that fails while the replica is paused for a copy is repeated afterward. The second result always
+    /// counts, so that frequent copies cannot hide a hung replica.
     fn check(&self, epoch: Epoch, probe: Probe, timeout: Duration, is_repeated: bool, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
         let handler = self.clone();
@@ -143,7 +143,7 @@ impl CheckerHandler {
                 Some(Holdup::Failed(why)) => return tell(Err(Miss::Failed(why))),
                 None => {}
             }
-            // Another program on the port would pass the check in the replica's place.
+            // Another program on the port could pass the check instead of the replica.
             let owned = match replica.host_port {
                 Some(port) => replica.handle.check_port(port).await,
                 None => Ok(()),
@@ -169,7 +169,7 @@ impl CheckerHandler {
                 Probe::Command(command) => tell(run(&replica, command, timeout).await),
                 Probe::Engine { port } => match (ask_engine(&node, &replica, timeout).await, port) {
                     (verdict @ Err(Miss::Failed(_)), _) | (verdict, None) => tell(verdict),
-                    // A port that refuses is a failure also while the engine is silent.
+                    // A refused connection is a failure even while the engine is unresponsive.
                     (verdict, Some(port)) => {
                         let tell_both = |result: Result<Pass, String>| tell(result.map_err(Miss::Failed).and(verdict));
                         readiness::check(&node, &replica, port, None, timeout, tell_both).await;
@@ -191,7 +191,7 @@ impl CheckerHandler {
         let Self { workloads, workload, .. } = self.clone();
         tracing::warn!(%workload, epoch = epoch.0, reason, "a replica of the workload is not healthy");
         me.spawn(async move {
-            // First, so that the output ends with what led to the failure, and not with the stop.
+            // Record the failure first, so that the output ends with its cause rather than with the stop.
             workloads.note_failure(&workload, &replica, reason.clone()).await;
             if remedy != Remedy::Wait {
                 workloads.replicas.stop_unhealthy(&workload, &replica, &reason, remedy);
@@ -202,7 +202,7 @@ impl CheckerHandler {
     fn reload(&self, epoch: Epoch, order: Version, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
         let Self { workloads, workload, .. } = self.clone();
-        // A replica of an earlier revision may have no such signal. Its successor starts after the order.
+        // A replica of an earlier revision may have no reload signal. Its successor starts after the order anyway.
         let Some(signal) = replica.program.settings.reload_signal else { return };
         me.spawn(async move {
             if let Err(error) = replica.handle.reload(signal).await {

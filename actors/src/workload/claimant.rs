@@ -1,6 +1,6 @@
-//! The actor of a node that wants a workload's lease, or holds it.
+//! The actor that acquires and holds a workload's lease.
 //!
-//! It carries out what [`Claimant`] decides: it sends requests to the voters, has the replica started, and tells the
+//! It executes the decisions of [`Claimant`]: it sends requests to the voters, starts the replica, and tells the
 //! replica's keeper how long the replica may run.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -24,21 +24,21 @@ use crate::ports::sleep;
 
 type Me = Handle<Claimant>;
 
-/// If a replica already runs when the actor starts, requests that fail are retried for this long. The node may only
-/// have begun to dial its relays, and the replica gets no new connection until a majority has answered.
+/// If a replica is already running when the actor starts, failed requests are retried for this long. The node may have
+/// only just started dialing its relays, and the replica gets no new connections until a quorum has responded.
 const RETRY_FOR: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// A node polls and renews at multiples of this time on its clock, so the requests of all its leases leave together. The
-/// interval of every lease is a multiple of it.
+/// A node polls and renews at multiples of this interval on its clock, so that the requests for all its leases are
+/// batched. Every lease's interval is a multiple of it.
 const BEAT: Duration = Terms::FAST.interval;
 
-/// The format level from which leases keep to the beat. An earlier relay holds back all answers of a call for as long as
-/// one of them waits for its disk.
+/// The format level from which lease requests are aligned to the beat. Older relays delay all responses in a batch
+/// while any one of them waits for the disk.
 const BEATS_FROM: Level = Level(4);
 
-/// The last beat before a wait has ended, or that end itself if the wait is shorter than a beat. It is never later, and
-/// an early poll or renewal does no harm.
+/// Rounds the end of a wait down to the last beat, unless the wait is shorter than a beat. The result is never later,
+/// and an early poll or renewal is harmless.
 fn on_beat(now: MonotonicTime, wait: Duration) -> MonotonicTime {
     let end = now.saturating_add(wait);
     if wait < BEAT {
@@ -47,13 +47,14 @@ fn on_beat(now: MonotonicTime, wait: Duration) -> MonotonicTime {
     MonotonicTime(end.0 - end.0 % BEAT.as_nanos() as u64)
 }
 
-/// Carries out the effects of a claimant.
+/// Executes the claimant's effects.
 pub(super) struct ClaimantHandler {
     workloads: Arc<Workloads>,
     workload: Name,
-    /// Until when a request that fails, for example for lack of a session, is retried.
+    /// Until when to retry a request that fails, for example because there is no session.
     retries_until: MonotonicTime,
-    /// Whether the present effect is a poll or a renewal that keeps to the beat. A timer right after it is for the next.
+    /// Whether the current effect is a poll or renewal aligned to the beat. A timer set right after it is for the next
+    /// beat.
     is_on_beat: bool,
 }
 
@@ -69,8 +70,8 @@ impl ClaimantHandler {
         let item = workloads.item(workload);
         let replica = item.as_ref().and_then(|item| item.replica.as_ref());
         let needs_preparation = replica.is_some_and(|replica| replica.program.workload_kind().needs_preparation());
-        // The claimant asks for no lease until the preparer has the workload's images, and the custodian allows a start
-        // on its data. `Event::Prepared` tells it so.
+        // The claimant does not request the lease until the preparer has the workload's images and the custodian allows
+        // a start on its data. `Event::Prepared` signals that.
         let is_unprepared = workloads.replicas.is_barred(workload) || needs_preparation;
         let policy = match item {
             Some(item) => item.lease,
@@ -91,8 +92,8 @@ impl ClaimantHandler {
         self.workloads.write_epoch(&self.workload, epoch, version, me, Event::Written { epoch });
     }
 
-    /// Sends a request to a voter, and passes the answer to the claimant as an event. Failures are not reported,
-    /// because the claimant asks again soon.
+    /// Sends a request to a voter, and passes the response to the claimant as an event. Failures are not reported,
+    /// because the claimant retries soon.
     fn send_to_voter(&self, voter: VoterId, kind: LeaseRequestKind, me: &Me) {
         let request = LeaseRequest { workload: self.workload.clone(), kind };
         let relays = Arc::clone(&self.workloads.relays);
@@ -122,7 +123,7 @@ impl ClaimantHandler {
         let _ = me.try_spawn_in_trace(call);
     }
 
-    /// Tells all voters that no replica of this epoch runs or will ever run.
+    /// Tells all voters that no replica of this epoch is running or will ever run.
     fn say_ended(&self, epoch: Epoch, me: &Me) {
         let ended = Ended { node: self.workloads.node.me, epoch };
         for voter in self.voters(me) {
@@ -130,7 +131,7 @@ impl ClaimantHandler {
         }
     }
 
-    /// The voters of the lease. A node that may not run the workload any more does not have it in its snapshot, so the
+    /// The voters of the lease. A node that may no longer run the workload does not have it in its snapshot, so the
     /// voters then come from the claimant's last policy.
     fn voters(&self, me: &Me) -> BTreeSet<VoterId> {
         if let Some(item) = self.workloads.item(&self.workload) {
@@ -151,13 +152,13 @@ impl ClaimantHandler {
         if is_started {
             self.watch_replica(me);
         } else {
-            // The node may not run the workload any more, or the state of its data forbids a start.
+            // The node may no longer run the workload, or the state of its data forbids a start.
             let _ = me.send(Event::Gone { epoch, cause: Cause::Kept });
         }
     }
 
-    /// Arranges that the claimant gets an event when the present replica is gone. Returns that replica's epoch, or
-    /// `None` if no replica runs.
+    /// Sends the claimant an event when the current replica is gone. Returns that replica's epoch, or `None` if no
+    /// replica is running.
     fn watch_replica(&self, me: &Me) -> Option<Epoch> {
         self.workloads.watch(&self.workload, me, |epoch, ending| match ending {
             Ending::Stopped(cause) => Event::Gone { epoch, cause },

@@ -1,17 +1,17 @@
-//! Turns what an engine says of containers into the result of a health check (AV-30, AV-31).
+//! Derives health check results from the container state that the engine reports (AV-30, AV-31).
 
 use std::time::Duration;
 
 use crate::ports::engine::{Container, ContainerState, EngineError, ExecOutput};
 
-/// Why a check has not passed.
+/// Why a check did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Miss {
     /// The replica is not healthy.
     Failed(String),
-    /// The engine has not said, which is not the replica's fault.
+    /// The engine did not respond, which is not the replica's fault.
     Unanswered(String),
-    /// The order of its project has not come to the service that is checked.
+    /// The project's start order has not reached the checked service yet.
     Waiting(String),
 }
 
@@ -21,8 +21,8 @@ impl From<EngineError> for Miss {
     }
 }
 
-/// Passes if every container runs and has lately passed its own check. What that check has written is left out, because
-/// it may hold passwords that the node cannot blank.
+/// Passes if every container is running and recently passed its own health check. That check's output is omitted,
+/// because it may contain passwords that the node cannot redact.
 pub(super) fn of_containers(containers: &[Container]) -> Result<(), Miss> {
     if containers.is_empty() {
         return Err(Miss::Failed("its containers have not all started".to_owned()));
@@ -31,7 +31,8 @@ pub(super) fn of_containers(containers: &[Container]) -> Result<(), Miss> {
     fault.map_or(Ok(()), |fault| Err(Miss::Failed(fault)))
 }
 
-/// The same for the main service of a project. The others have their own health, and take no work from it.
+/// Like `of_containers`, for the main service of a project. The health of other services is tracked separately, and
+/// does not take traffic away from the main service.
 pub(super) fn of_project(mut containers: Vec<Container>, main: Option<&str>) -> Result<(), Miss> {
     let Some(main) = main else {
         let runs = containers.iter().any(|container| container.pid().is_some());
@@ -54,7 +55,7 @@ fn fault(container: &Container) -> Option<String> {
     }
     let health = container.health.as_ref()?;
     match health.is_healthy {
-        // After a live restore, Docker 20.10 checks no more and goes on saying "healthy".
+        // After a live restore, Docker 20.10 stops running checks and keeps reporting "healthy".
         _ if health.age > health.age_max => {
             Some(format!("the engine's last health check of {which} is {} s old", health.age.as_secs()))
         }
@@ -64,7 +65,7 @@ fn fault(container: &Container) -> Option<String> {
     }
 }
 
-/// Passes if a check's command has exited with status 0.
+/// Passes if a check's command exited with status 0.
 pub(super) fn of_command(output: &ExecOutput, timeout: Duration) -> Result<(), Miss> {
     match output.exit_code {
         Some(0) => Ok(()),

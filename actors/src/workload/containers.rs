@@ -1,16 +1,20 @@
-//! The driver of replicas that consist of containers. It asks the engine to create and start them, and believes only
-//! the fence that they have stopped. It touches the world through those two ports, so the simulation runs it too.
+//! The driver for container replicas. It uses the engine to create and start containers, but trusts only the fence to
+//! confirm that they have stopped. All of its I/O goes through those two ports, so it also runs in the simulation.
 //!
-//! - `replica`: one replica as the node sees it; `replica_state`: its phases
-//! - `host`: what the replicas of a host share, and the removal of what they have left
-//! - `life`: the task that runs a replica. Its stages are `subject`, `room`, `launch` or `project_loop`, and `ending`
-//! - `observer`: inspects containers, and records their output
-//! - `project_loop`: keeps the services of a project running; `services`: its decisions; `project`: what the node asks
-//!   of it; `project_state`: what the two share; `project_notes`: what it keeps on the disk;
-//!   `project_overlaps`: what it does for services that have containers of two versions
-//! - `newcomers`: containers that somebody has started in the place of ours
-//! - `one_off`: a container that runs one command
-//! - `original`: what happens to an adopted container or project apart from being a replica
+//! - `replica`: the node's handle to one replica
+//! - `replica_state`: the phases of a replica
+//! - `host`: state shared by a host's replicas, and cleanup of their leftovers
+//! - `life`: the task that runs a replica. Its stages are `subject`, `room`, `launch` or `project_loop`, and `ending`.
+//! - `observer`: inspects containers and records their output
+//! - `project_loop`: keeps the services of a project running
+//! - `services`: the decision logic of that loop
+//! - `project`: the node's requests to the loop
+//! - `project_state`: the state shared by the node and the loop
+//! - `project_notes`: the loop's persistent state
+//! - `project_overlaps`: the loop's network handling for services with containers of two versions
+//! - `newcomers`: containers that someone started in place of ours
+//! - `one_off`: a container that runs a single command
+//! - `original`: manages an adopted container or project outside of its time as a replica
 
 mod ending;
 mod host;
@@ -58,11 +62,11 @@ use crate::ports::{
     replica::{FindFuture, FoundReplica, OutputFuture, ReplicaHandle, ReplicaRunner, ReplicaStart},
 };
 
-/// Runs containers on this host. When it is dropped, its replicas go on under their keepers.
+/// Runs containers on this host. When it is dropped, its replicas keep running under their keepers.
 #[derive(Debug)]
 pub struct ContainerRunner {
     host: Arc<Host>,
-    /// One for each replica.
+    /// One task per replica.
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
@@ -153,7 +157,7 @@ impl ContainerDriver for ContainerRunner {
     fn clean_up(&self, images: BTreeSet<PinnedImage>, originals: BTreeSet<Name>) -> EngineFuture<()> {
         let host = Arc::clone(&self.host);
         Box::pin(async move {
-            // One part's failure must not hold up the others. Containers go before the images that they use.
+            // A failure in one part must not block the others. Containers are removed before the images that they use.
             let forgotten = original::forget_others(&host, &originals).await;
             let swept = host.sweep(None).await;
             let kept = host.engine.keep_images(images.into_iter().collect()).await;

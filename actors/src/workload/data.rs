@@ -1,9 +1,9 @@
-//! The actor that looks after the data of one workload on this host. It carries out the effects of a [`Custodian`].
+//! The actor that replicates one workload's data on this host. It executes the effects of a [`Custodian`].
 //!
-//! - `jobs`: its calls of the copier
-//! - `copy_check`: how a standby notices that its copy was deleted
-//! - `start_check`: how a standby notices that it could not start the program
-//! - `writers`: how the processes that write the data are frozen for a copy, and awaited for a move
+//! - `jobs`: calls the copier
+//! - `copy_check`: detects that a standby's copy was deleted
+//! - `start_check`: detects that a standby could not start the program
+//! - `writers`: freezes the processes that write the data for a copy, and waits for them to exit for a move
 
 mod copy_check;
 mod jobs;
@@ -42,17 +42,17 @@ use crate::ports::data::DataHost;
 /// The key of the actor's only timer.
 const TIMER: u64 = 0;
 
-/// Carries out the effects of a custodian.
+/// Executes the custodian's effects.
 pub(super) struct CustodianHandler {
     runner: JobRunner,
-    /// The running job is cancelled when this is dropped.
+    /// Dropping this cancels the running job.
     keep_running: Option<oneshot::Sender<()>>,
-    /// Lets the copy of a move send its rest.
+    /// Allows a move to send its final changes.
     allow_rest: Option<oneshot::Sender<()>>,
 }
 
 impl CustodianHandler {
-    /// Makes a custodian and its handler, at each start of the actor.
+    /// Creates a custodian and its handler each time the actor starts.
     pub(super) fn begin(
         workloads: &Arc<Workloads>,
         workload: &Name,
@@ -66,7 +66,7 @@ impl CustodianHandler {
         (Custodian::new(workloads.node.me), handler)
     }
 
-    /// Starts the task that tells the custodian of each view, once that view is on the node's disk.
+    /// Starts the task that passes each view to the custodian, once that view is on the node's disk.
     fn watch_views(&self, me: &Handle<Custodian>) {
         let node = Arc::clone(&self.runner.workloads.node);
         let workload = self.runner.workload.clone();
@@ -74,7 +74,7 @@ impl CustodianHandler {
         me.spawn(async move {
             let mut last_told = None;
             loop {
-                // The waits begin before the snapshot is read, so that no change is missed.
+                // Subscribe before reading the snapshot, so that no change is missed.
                 let next_accepted = node.next_snapshot();
                 let next_stored = node.next_stored_snapshot();
                 let view = node.snapshot().and_then(|snapshot| snapshot.content.workloads.data.get(&workload).cloned());
@@ -124,7 +124,7 @@ impl CustodianHandler {
         }
     }
 
-    /// Hands the waiting stream back, with the error that the owner is to get.
+    /// Returns the waiting stream, along with the error to send to the owner.
     fn refuse_offer(&self, DataTrouble { kind, reason, .. }: DataTrouble) {
         let mut state = self.runner.custody.state();
         let Some(Arrival { stream, back }) = state.arrival.take() else { return };
@@ -173,7 +173,8 @@ impl Workloads {
         self.node.snapshot()?.content.workloads.data.get(workload).cloned()
     }
 
-    /// The data that needs a custodian: it has a standby or backups, or the host has a record that may forbid a start.
+    /// The data that needs a custodian, because it has a standby or backups, or because the host has a record that may
+    /// forbid a start.
     pub(super) fn kept_data(&self, view: &WorkloadView) -> BTreeMap<Name, Arc<Custody>> {
         let mut kept = BTreeMap::new();
         for workload in view.data.keys().chain(view.archivists.keys()) {
@@ -189,7 +190,7 @@ impl Workloads {
         kept
     }
 
-    /// What this host reports of the data of each workload.
+    /// This host's data report for each workload.
     pub(super) fn data_reports(&self) -> BTreeMap<Name, DataReport> {
         let mut reports = BTreeMap::new();
         let Some(snapshot) = self.node.snapshot() else { return reports };
@@ -211,7 +212,7 @@ impl Workloads {
             report.copy = None;
         }
         report.start_obstacle.clone_from(&state.start_obstacle);
-        // Without any name, the roots of the copy could not be read.
+        // An empty list means that the roots of the copy could not be read.
         let copied = &state.kept.roots;
         if let Some(data) = view.data.get(workload)
             && level >= Level(4)
@@ -229,7 +230,7 @@ impl Workloads {
         Some(report)
     }
 
-    /// A workload that is stopped for a move, and whose rest this host is sending or receiving.
+    /// A workload that is stopped for a move, and whose final changes this host is sending or receiving.
     pub(super) fn stopped_for_move(&self) -> Option<Name> {
         let snapshot = self.node.snapshot()?;
         for (workload, view) in &snapshot.content.workloads.data {
@@ -253,12 +254,12 @@ impl Workloads {
         None
     }
 
-    /// A job holds the lock of the site for as long as it runs.
+    /// A job holds the site's lock for as long as it runs.
     fn has_running_data_job(&self, workload: &Name) -> bool {
         self.replicas.custody(workload).is_some_and(|custody| custody.site.try_lock().is_err())
     }
 
-    /// A workload that a copy keeps frozen.
+    /// A workload that is frozen for a copy.
     pub(super) fn paused(&self) -> Option<Name> {
         for (workload, custody) in self.replicas.custodies() {
             if custody.state().paused_until > self.node.now() {

@@ -1,4 +1,4 @@
-//! The latest failure of each workload's program on this node, with the last lines that the failed replica wrote.
+//! Records the latest failure of each workload on this node, with the last lines that the failed replica wrote.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Mutex};
 
@@ -23,39 +23,39 @@ use super::{
 };
 use crate::context::NodeContext;
 
-/// The most failures in one report that carry their output, so that the report of a node on which everything fails stays
-/// small. Revisions on trial come first, and then the newest failures.
+/// The maximum number of failures in one report that include their output. This keeps the report small on a node where
+/// everything fails. Revisions on trial come first, followed by the newest failures.
 pub(super) const OUTPUTS_MAX: usize = 16;
 
-/// What stands in the place of a secret.
+/// The replacement text for a redacted secret.
 const BLANK: &str = "[secret]";
 
-/// A shorter line of a secret with several lines, such as a brace, gives nothing away.
+/// In a multi-line secret, a shorter line such as a brace reveals nothing, and is not redacted.
 const SECRET_LINE_BYTES_MIN: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Failures(Mutex<BTreeMap<Name, Known>>);
 
-/// A worker passes this on to the next, which may be of another release.
+/// A worker passes this to the next worker, which may run another release.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Known {
     #[serde(serialize_with = "with_output")]
     latest: Option<ReplicaFailure>,
-    /// How many strict replicas in a row have failed soon after their start.
+    /// The number of consecutive strict replicas that failed soon after starting.
     in_a_row: u32,
-    /// Where the output of the present replica begins.
+    /// Where the output of the current replica starts.
     output_from: Option<u64>,
 }
 
-/// The next worker gets the output too, which JSON otherwise leaves out.
+/// The next worker also gets the output, which JSON otherwise omits.
 #[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
 fn with_output<S: Serializer>(latest: &Option<ReplicaFailure>, serializer: S) -> Result<S::Ok, S::Error> {
     let whole = |ReplicaFailure { version, at, reason, output, count }: &ReplicaFailure| json!({ "version": version, "at": at, "reason": reason, "output": output, "count": count });
     latest.as_ref().map(whole).serialize(serializer)
 }
 
-/// The texts to hide in what a replica has written, the longest first; nothing if its secrets cannot be opened.
+/// The strings to redact from a replica's output, longest first. `None` if its secrets cannot be decrypted.
 fn hidden(node: &NodeContext, program: &ProgramSpec) -> Option<Vec<String>> {
     let mut texts = Vec::new();
     for secret in secrets::open(node, program).ok()? {
@@ -72,7 +72,7 @@ fn blank(text: &str, hidden: &[String]) -> String {
     hidden.iter().fold(text.to_owned(), |text, secret| text.replace(secret, BLANK))
 }
 
-/// The lines that a program has written, without its secrets; none if those cannot be opened.
+/// Redacts a program's secrets from its output. Returns no lines if the secrets cannot be decrypted.
 pub(super) fn without_secrets(node: &NodeContext, program: &ProgramSpec, lines: &[String]) -> Vec<String> {
     hidden(node, program).map(|hidden| lines.iter().map(|line| blank(line, &hidden)).collect()).unwrap_or_default()
 }
@@ -86,7 +86,8 @@ impl Failures {
         lock(&self.0).insert(workload.clone(), known);
     }
 
-    /// Notes where the output ends before a replica starts, so that its failure does not show the lines of earlier ones.
+    /// Records the output position before a replica starts, so that its failure does not show lines from earlier
+    /// replicas.
     pub(super) async fn mark_output(&self, replicas: &Replicas, workload: &Name) {
         let from = replicas.output_soon(workload, None).await.map(|part| part.position);
         lock(&self.0).entry(workload.clone()).or_default().output_from = from;
@@ -118,7 +119,7 @@ impl Failures {
         }
     }
 
-    /// The last lines of the present replica, without its secrets.
+    /// The last lines of the current replica, with its secrets redacted.
     async fn read_output(
         &self,
         node: &NodeContext,
@@ -137,7 +138,7 @@ impl Failures {
         without_secrets(node, &replica.program, last)
     }
 
-    /// The lines that led to the latest failure of the present version, or else the last ones of its replica.
+    /// The lines that led to the current version's latest failure, or else the last lines of its replica.
     pub(super) async fn last_output(&self, node: &NodeContext, replicas: &Replicas, workload: &Name) -> Vec<String> {
         let failure = self.get(workload).latest.unwrap_or_default();
         match replicas.get(workload) {
@@ -149,7 +150,7 @@ impl Failures {
         }
     }
 
-    /// Counts the end of a failed replica, and returns how many in a row have failed soon after their start.
+    /// Counts a failed replica, and returns how many consecutive replicas failed soon after starting.
     pub(super) fn count_in_a_row(&self, workload: &Name, was_steady: bool) -> u32 {
         let mut all = lock(&self.0);
         let known = all.entry(workload.clone()).or_default();
@@ -157,7 +158,7 @@ impl Failures {
         known.in_a_row
     }
 
-    /// The failures of the versions that this node is to run. Those of earlier versions are forgotten.
+    /// The failures of the versions that this node should run. Failures of earlier versions are discarded.
     pub(super) fn reports(&self, view: &WorkloadView) -> BTreeMap<Name, ReplicaFailure> {
         let wanted: BTreeMap<&Name, (Version, bool)> = view
             .replicas()

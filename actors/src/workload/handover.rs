@@ -1,5 +1,5 @@
-//! Replicas while their node replaces its worker, or stops. They run on under their keepers, so the node only has to
-//! give their leases enough time, let changes end that no other worker could finish, and pass on what it knows.
+//! Keeps replicas running while their node replaces its worker or stops. They continue under their keepers, so the node
+//! only has to extend their leases, wait for changes that no other worker could finish, and pass on its state.
 
 use std::{
     io,
@@ -24,14 +24,14 @@ use crate::{
 
 const KIND: &str = "replicas";
 
-/// How often a reload looks at what it waits for.
+/// The polling interval while a reload waits.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long the voters have for their longer promises. A holder that hears no majority for much longer loses its
+/// How long the voters have to grant extended leases. A holder that cannot reach a quorum for much longer loses its
 /// replica with or without a reload.
 const PROMISES_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a command has to fetch the result of its job. It asks ten times a second.
+/// How long a CLI command has to fetch the result of its job. It polls ten times per second.
 const RESULT_WAIT: Duration = Duration::from_millis(500);
 
 /// The content of one parcel, as JSON.
@@ -45,7 +45,7 @@ struct WorkloadNotes {
 }
 
 impl Workloads {
-    /// Counts a job of a command until the returned value is dropped. A reload waits for such jobs.
+    /// Counts a remote job until the returned guard is dropped. A reload waits for such jobs.
     #[must_use]
     pub fn count_job(&self) -> impl Send + Sized + use<> {
         Arc::clone(&self.jobs)
@@ -55,7 +55,7 @@ impl Workloads {
         Arc::strong_count(&self.jobs) > 1
     }
 
-    /// Gives the replicas of a node that stops no new connections, and lets the open ones end.
+    /// Drains the replicas of a stopping node: they get no new connections, and open connections can finish.
     pub async fn finish_requests(&self) {
         self.replicas.stop_starting();
         tokio::select! {
@@ -65,7 +65,7 @@ impl Workloads {
         }
     }
 
-    /// What a handover would break off now, as a sentence.
+    /// Describes the operation that a handover would interrupt now, if any.
     pub(super) fn change_under_way(&self) -> Option<String> {
         if let Some(workload) = self.commands.under_way() {
             return Some(format!("the command of --before-rollout of {workload} runs"));
@@ -81,7 +81,7 @@ impl Workloads {
             if replica.handle.containers().is_some_and(ContainerHandle::is_launching) {
                 return Some(format!("the containers of {workload} are being started"));
             }
-            // The next worker may not see the workload any more, and could then neither renew nor return its lease.
+            // The next worker may no longer see the workload, and could then neither renew nor release its lease.
             let has_lease = addresses::claimant(&self.node.registry, &workload).is_some();
             (replica.is_ending && has_lease).then(|| format!("the strict replica of {workload} is stopping"))
         };
@@ -99,7 +99,7 @@ impl Workloads {
         }
     }
 
-    /// A workload whose lease could end before the next worker renews it.
+    /// A workload whose lease could expire before the next worker renews it.
     fn short_lease(&self) -> Option<Name> {
         addresses::workloads(&self.node.registry, CLAIMANTS).into_iter().find(|workload| {
             let claimant = addresses::claimant(&self.node.registry, workload).and_then(|handle| handle.published());
@@ -119,7 +119,7 @@ impl Workloads {
         }
     }
 
-    /// Waits for the changes under way, and then for longer leases.
+    /// Waits for changes in progress, and then for extended leases.
     pub(super) async fn settle(&self) {
         let had_jobs = self.has_jobs();
         if self.outwait(RELOAD_WAIT, || self.change_under_way()).await.is_none() && had_jobs {
@@ -147,7 +147,8 @@ impl Workloads {
         if parcels.is_empty() { Ok(()) } else { self.node.handover.port.deposit(KIND, parcels) }
     }
 
-    /// Without its parcel, a replica goes on as after a crash: it counts as healthy until its first check.
+    /// Loads the previous worker's notes. Without them, a replica is treated as after a crash: it counts as healthy
+    /// until its first check.
     pub(super) fn take_notes(&self) {
         for parcel in self.node.handover.port.take(KIND) {
             match serde_json::from_slice(&parcel.bytes) {

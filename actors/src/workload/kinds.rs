@@ -1,4 +1,5 @@
-//! The runner of a host that has a container engine. It picks the driver by the kind of the program.
+//! The replica runner for a host with a container engine. It dispatches to the process or container driver, depending
+//! on the workload's kind.
 
 use std::sync::Arc;
 
@@ -45,7 +46,7 @@ impl ReplicaRunner for KindRunner {
         }
     }
 
-    /// Both kinds have their output in the same file.
+    /// Both kinds write their output to the same file.
     fn write_output(&self, workload: &Name, lines: Vec<String>) -> WakeFuture {
         self.processes.write_output(workload, lines)
     }

@@ -1,8 +1,8 @@
-//! Puts a strict replica that already runs without a lease under one.
+//! Brings a running strict replica that has no lease under a lease.
 //!
-//! The keepers of the replica and of its one-offs have distant deadlines. The node stops extending those, and asks the
-//! keepers to shorten them. It confirms the lease once the voters' promises reach beyond every deadline that a keeper
-//! may still have. So a keeper that does not answer only delays the confirmation.
+//! The keepers of the replica and its one-offs have distant deadlines. The node stops extending them, and asks the
+//! keepers to shorten them. It confirms the lease once the voters' promises extend beyond every deadline that a keeper
+//! may still have. An unresponsive keeper therefore only delays the confirmation.
 
 use std::collections::BTreeMap;
 
@@ -29,15 +29,16 @@ impl Workloads {
         if !may_run || addresses::claimant(&self.node.registry, workload).is_none() {
             return false;
         }
-        // With a longer grace, the keeper would begin to stop it before any promise reaches past this deadline.
+        // With a longer grace period, the keeper would start stopping the replica before any promise extends past this
+        // deadline.
         let Terms { grace, kill, .. } = Terms::FAST;
         let last = Deadline { grace, kill, ..placement::deadline(self.node.now()) };
         self.replicas.order(workload, Order::Extend(last));
         true
     }
 
-    /// Shortens the distant deadlines of a workload. This follows each renewal of its lease, so no deadline comes
-    /// nearer before a majority supports the replica.
+    /// Shortens the distant deadlines of a workload. This runs after each lease renewal, so no deadline is shortened
+    /// before a quorum supports the replica.
     pub(super) fn shorten_deadlines(&self, workload: &Name) {
         // The time is read before the snapshot. If a later snapshot ends the lease, the deadlines that follow from it
         // are later than those that are revoked here.

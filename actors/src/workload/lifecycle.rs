@@ -1,4 +1,4 @@
-//! Handling of a replica that is the same with and without a lease.
+//! Replica lifecycle handling that is shared by replicas with and without a lease.
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use postroad_store::StoreError;
 use super::{Workloads, replicas::RunningReplica};
 use crate::addresses;
 
-/// How a replica has ended.
+/// How a replica ended.
 pub(super) enum Ending {
     /// It was stopped, or it ran an outdated version.
     Stopped(Cause),
@@ -49,14 +49,14 @@ impl Workloads {
         let workloads = Arc::clone(self);
         let workload = workload.clone();
         me.spawn_in_trace(async move {
-            // First, because the replica starts as soon as the epoch is written.
+            // This comes first, because the replica starts as soon as the epoch is written.
             workloads.failures.mark_output(&workloads.replicas, &workload).await;
             workloads.replicas.check_roots(&workload).await;
             workloads.replicas.write(&workload, epoch, version, Box::new(done));
         });
     }
 
-    /// Tells the actor when nothing of the present replica is left, and returns which one that is.
+    /// Notifies the actor when the current replica is completely gone, and returns that replica's epoch.
     pub(super) fn watch<B: Behavior>(
         self: &Arc<Self>,
         workload: &Name,
@@ -71,7 +71,7 @@ impl Workloads {
         Some(epoch)
     }
 
-    /// Tells the actor when nothing of a replica is left.
+    /// Notifies the actor when a replica is completely gone.
     pub(super) fn watch_replica<B: Behavior>(
         self: &Arc<Self>,
         workload: &Name,
@@ -88,7 +88,7 @@ impl Workloads {
         });
     }
 
-    /// Waits until nothing of a replica is left, and takes note of how it has ended.
+    /// Waits until a replica is completely gone, and records how it ended.
     pub(super) async fn follow_to_end(&self, workload: &Name, watched: &RunningReplica) -> Ending {
         // Wake the preparer now. If the replica's image was pruned, the start waits until the preparer has fetched it
         // again.
@@ -114,7 +114,7 @@ impl Workloads {
         replica.map_or(Ending::Stopped(cause), |replica| self.ending(workload, &replica, cause))
     }
 
-    /// Takes note of what happens to the services of a project while its replica goes on.
+    /// Handles changes to a project's services while its replica keeps running.
     async fn follow_services(&self, workload: &Name, watched: &RunningReplica) -> Infallible {
         let Some(containers) = watched.handle.containers() else { return pending().await };
         loop {
@@ -122,8 +122,8 @@ impl Workloads {
             let present =
                 self.replicas.get(workload).filter(|replica| replica.epoch == watched.epoch && !replica.is_ending);
             let Some(replica) = present else { continue };
-            // The checks begin anew only if the replica was serving. Any other replica keeps its start period, so that
-            // this period runs out for a service that keeps exiting.
+            // Health checks start over only if the replica was serving. Any other replica keeps its start period, so
+            // that the period runs out for a service that keeps exiting.
             if news.has_main_ended && replica.serves {
                 self.replicas.check_anew(workload, replica.epoch);
             } else if news.has_switched && replica.serves {
@@ -148,7 +148,7 @@ impl Workloads {
         }
     }
 
-    /// Records a failure of the program with its last output, and has both reported at once.
+    /// Records a failure of the program with its last output, and triggers an immediate report.
     pub(super) async fn note_failure(&self, workload: &Name, replica: &RunningReplica, reason: String) {
         self.failures.note(&self.node, &self.replicas, workload, replica, reason).await;
         self.report_soon.notify_waiters();
@@ -164,7 +164,8 @@ impl Workloads {
         }
         let was_steady = self.node.wall().since(replica.since) >= STEADY_AFTER;
         let in_a_row = self.failures.count_in_a_row(workload, was_steady);
-        // By default a strict replica restarts at once: nobody serves meanwhile, and its node gives way if it fails often.
+        // By default, a strict replica restarts immediately, because nothing serves in the meantime, and its node
+        // yields to another if it fails often.
         let backoff = wanted.map(|wanted| wanted.restart).filter(|restart| *restart != RestartBackoff::default());
         let wait = backoff.map_or(Duration::ZERO, |backoff| backoff.wait(in_a_row));
         Ending::Failed { wait, moves: replica.remedy == Some(Remedy::Move) }

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// The keeper of a one-off, which kills what is left when this is dropped.
+/// A guard for a one-off's keeper. Dropping it kills any remaining processes.
 pub(super) struct Enclosure(pub(super) Arc<dyn ReplicaHandle>);
 
 impl Drop for Enclosure {
@@ -29,7 +29,7 @@ impl Drop for Enclosure {
     }
 }
 
-/// A command whose one-off ends with it.
+/// A command whose one-off is killed when the command exits.
 struct Enclosed {
     command: Arc<dyn CommandControl>,
     enclosure: Arc<Enclosure>,

@@ -1,4 +1,4 @@
-//! The actor that runs one of several replicas of a workload.
+//! The actor that runs this node's replica of a workload without a lease, or waits as a spare.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,19 +22,19 @@ type Me = Handle<Placement>;
 /// How long killing a replica may take.
 const KILL_WITHIN: Duration = Duration::from_secs(2);
 
-/// The deadline of a replica without a lease, which only its own node prolongs.
+/// The deadline of a replica without a lease, which only its own node extends.
 pub(super) const fn deadline(now: MonotonicTime) -> Deadline {
     Deadline { until: now.saturating_add(OUTLIVES_NODE), grace: STOP_GRACE, kill: KILL_WITHIN }
 }
 
-/// Carries out the effects of a placement.
+/// Executes the placement's effects.
 pub(super) struct PlacementHandler {
     workloads: Arc<Workloads>,
     workload: Name,
 }
 
 impl PlacementHandler {
-    /// A placement that goes on from the node's disk. `first` is what it begins with.
+    /// Creates a placement from the state on the node's disk. `first` is the view to use if the snapshot has none.
     pub(super) fn begin(
         workloads: &Arc<Workloads>,
         workload: &Name,
@@ -127,19 +127,18 @@ impl EffectHandler<Placement> for PlacementHandler {
         let Self { workloads, workload } = self;
         workloads.replicas.inform_starter(workload);
         if let Some(former) = workloads.replicas.former(workload) {
-            // Set the drain's timer again. It was lost with an earlier incarnation of this actor, or with the last
-            // worker.
+            // Set the drain timer again. It was lost when this actor or the worker restarted.
             if former.is_ending {
                 let after = workloads.placement(workload).map(|view| view.drain_time()).unwrap_or_default();
                 me.set_timer_after(after, 1, Event::Drained { epoch: former.epoch });
             }
             workloads.watch_replica(workload, former, me, |epoch, _| Event::Gone { epoch });
         }
-        // A replica that is ending is not checked, so no checker would say that it accepts no connections.
+        // A stopping replica is not checked, so no checker would report that it accepts no connections.
         if let Some(ending) = workloads.replicas.get(workload).filter(|replica| replica.is_ending) {
             let _ = me.send(Event::Checked { epoch: ending.epoch, accepts: false });
         }
-        // The replica may be of an earlier incarnation of this actor, or of the node.
+        // The replica may predate a restart of this actor or of the node.
         match workloads.watch(workload, me, |epoch, _| Event::Gone { epoch }) {
             Some(epoch) => Some(Event::Found { epoch, version: workloads.replicas.version(workload) }),
             None => Some(Event::Changed { view: Box::new(workloads.placement(workload)?) }),

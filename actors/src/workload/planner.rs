@@ -1,4 +1,4 @@
-//! The actor that plans for workloads. It runs on every control node, and is idle where another one leads.
+//! The actor that schedules workloads. It runs on every control node, and is idle except on the leader.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,13 +22,13 @@ use crate::{
     ports::sleep,
 };
 
-/// How long a proposal waits for the output of failed replicas. Their visitors wait for the rollback meanwhile.
+/// How long a proposal waits for the output of failed replicas. This delays the rollback for their clients.
 const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 
 /// The format level from which the log can store output with a stall.
 const STALLS_HAVE_OUTPUT: Level = Level(4);
 
-/// Carries out the effects of the planning.
+/// Executes the planner's effects.
 #[derive(Clone)]
 pub(super) struct PlannerHandler {
     node: Arc<NodeContext>,
@@ -45,8 +45,8 @@ impl PlannerHandler {
         agreement::propose(&self.node, &self.consensus, me, WorkloadAction::Plan { steps }, Event::ProposalDone);
     }
 
-    /// The node whose replica a step gives up without its output. A node reports output only with the failures that it
-    /// finds itself, and wrong answers or a lack of progress are found by the leader.
+    /// The node to ask for output, if a step fails a replica without any. A node reports output only with failures that
+    /// it detects itself, whereas the leader detects bad responses and stalls.
     fn node_to_ask(&self, workload: &Name, step: &Step) -> Option<NodeId> {
         match &step.change {
             Change::Rollout(RolloutStep::ReplicaFailed { node, failure }) if failure.output.is_empty() => Some(*node),
@@ -61,7 +61,7 @@ impl PlannerHandler {
         }
     }
 
-    /// Fetches the output that the steps lack, before the rollback replaces the replicas.
+    /// Fetches the missing output for the steps, before the rollback replaces the replicas.
     async fn add_output(&self, steps: &mut BTreeMap<Name, Step>) {
         let asked = steps.iter().filter_map(|(name, step)| Some((name.clone(), self.node_to_ask(name, step)?)));
         let asked: Vec<(Name, NodeId)> = asked.take(FAILURES_PROPOSED_MAX).collect();

@@ -1,4 +1,4 @@
-//! The end of a replica: finds the reason, reports the end to the node, and removes the containers that do not last.
+//! Handles the end of a replica: finds the reason, reports it to the node, and removes the non-persistent containers.
 
 use std::time::Duration;
 
@@ -18,28 +18,28 @@ use crate::ports::{
     replica::ReplicaEnd,
 };
 
-/// How long the report of a failure waits for its exit status and its last output. The next replica waits as long.
+/// How long a failure report waits for the exit status and the last output. This also delays the next replica.
 const EXPLAIN_MAX: Duration = Duration::from_millis(600);
 
-/// How long the last output is waited for, and then the removal. The next clean-up removes what is left after that.
+/// The timeout for the last output, and again for the removal. The next cleanup removes anything that is left.
 const TIDY_MAX: Duration = Duration::from_secs(30);
 
-/// The state of a container that was ended by SIGKILL.
+/// The state of a container that was killed by SIGKILL.
 const KILLED: ContainerState = ContainerState::Exited { status: 137, is_out_of_memory: false };
 
-/// The end of a replica that was stopped, which is no failure.
+/// The result for a replica that was stopped, which is not a failure.
 pub(super) const fn stopped() -> ReplicaEnd {
     ReplicaEnd { cause: Cause::Kept, failure: None, kill: None }
 }
 
-/// The end of a replica that has failed, which counts against a rollout.
+/// The result for a replica that failed, which counts against a rollout.
 pub(super) const fn failed(why: String) -> ReplicaEnd {
     ReplicaEnd { cause: Cause::Exited, failure: Some(why), kill: None }
 }
 
-/// Has the keeper kill a replica that cannot go on, and returns the refusal for [`close`].
+/// Tells the keeper to kill a replica that cannot continue, and returns the error for [`close`].
 ///
-/// If the replica is already ending, this does neither. Its keeper has closed the gate then, which makes any start
+/// If the replica is already stopping, this does neither, because its keeper has closed the gate, which makes any start
 /// fail. The exception is a container that the keeper does not hold, because the keeper's stop does not reach it.
 pub(super) fn give_up(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, refusal: Refusal) -> Option<Refusal> {
     let is_told_to_stop = replica.state().is_told_to_stop;
@@ -51,7 +51,7 @@ pub(super) fn give_up(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, 
     Some(refusal)
 }
 
-/// Closes a replica whose keeper has reported `end`. `given_up` is what [`give_up`] has returned, if it was called.
+/// Finalizes a replica whose keeper reported `end`. `given_up` is the result of [`give_up`], if it was called.
 pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up: Option<Refusal>) {
     let host = observer.host;
     let replica = observer.replica;
@@ -61,7 +61,7 @@ pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up:
     }
     original::prevent_late_starts(host, replica).await;
     project_notes::note_end(host, replica).await;
-    // A reason of the keeper's own, such as the end of the lease, goes before a refusal.
+    // The keeper's own reason, such as an expired lease, takes precedence over `given_up`.
     let has_own_reason = end.cause != Cause::Exited && end.failure.is_some();
     let end = match given_up {
         Some(Refusal::Failed(why) | Refusal::Unfenced(why)) if !has_own_reason => {
@@ -77,15 +77,15 @@ pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up:
 }
 
 async fn record_last_output(observer: &mut Observer<'_>) {
-    // A container that has exited at once may not have been seen yet, and then has no recorder.
+    // A container that exited immediately may not have been seen yet, and then has no recorder.
     let _ = observer.inspect().await;
     observer.all_output_recorded().await;
 }
 
-/// Adds what the engine says about the exit within [`EXPLAIN_MAX`] to the keeper's report.
+/// Adds the engine's explanation of the exit to the keeper's report, waiting at most [`EXPLAIN_MAX`].
 async fn explain_exit(observer: &mut Observer<'_>, mut end: ReplicaEnd) -> ReplicaEnd {
     let host = observer.host;
-    // The engine's latest answer counts also if the time runs out.
+    // The engine's latest response is used even on timeout.
     let mut answer = Ok(Vec::new());
     let asking = async {
         let mut pauses = host.pauses();
@@ -102,7 +102,7 @@ async fn explain_exit(observer: &mut Observer<'_>, mut end: ReplicaEnd) -> Repli
     host.within(EXPLAIN_MAX, asking).await;
     match answer {
         Ok(containers) => end.failure = first_exit_reason(&containers).or(end.failure),
-        // An engine that shuts down stops its containers, which is no fault of the revision (AV-33).
+        // An engine that shuts down stops its containers, which is not the revision's fault (AV-33).
         Err(error) if error.kind == EngineErrorKind::Unavailable => {
             end.cause = Cause::Kept;
             end.failure = end.failure.map(|failure| format!("{failure} while the container engine was down"));
@@ -112,8 +112,8 @@ async fn explain_exit(observer: &mut Observer<'_>, mut end: ReplicaEnd) -> Repli
     end
 }
 
-/// Why the replica has ended, if the engine can tell. When one of several containers exits, the keeper kills the
-/// others, so their exits are not the reason.
+/// Why the replica ended, if the engine can tell. When one of several containers exits, the keeper kills the others, so
+/// their exits are not the reason.
 fn first_exit_reason(containers: &[Container]) -> Option<String> {
     containers.iter().filter(|container| containers.len() == 1 || container.state != KILLED).find_map(exit_reason)
 }
@@ -132,21 +132,21 @@ pub(super) fn report_end(host: &Host, replica: &Replica, end: ReplicaEnd) {
     replica.change(|state| state.end(end));
 }
 
-/// Records the last output, and removes the containers that the node has created for this replica alone.
+/// Records the last output, and removes the containers that the node created only for this replica.
 async fn tidy(mut observer: Observer<'_>) {
     let host = observer.host;
     let replica = observer.replica;
     let (may_have_clones, is_detached) = {
         let state = replica.state();
-        // A project may have clones beside its originals.
+        // A project may have clones alongside its originals.
         (!state.is_original || state.project.is_some(), state.is_detached)
     };
-    // A detached original runs on, so its output has no end.
+    // A detached original keeps running, so its output never ends.
     if !is_detached {
         tokio::select! {
             biased;
             _ = host.within(TIDY_MAX, observer.all_output_recorded()) => {}
-            // The next replica records the same containers, and both would copy each line.
+            // The next replica records the same containers, so each line would be copied twice.
             () = next_replica(host, replica), if replica.is_lasting() => {}
         }
     }
@@ -155,7 +155,7 @@ async fn tidy(mut observer: Observer<'_>) {
     }
 }
 
-/// Completes when the workload of a replica that has ended has another one on this host.
+/// Completes when the ended replica's workload has another replica on this host.
 async fn next_replica(host: &Host, ended: &Replica) {
     let mut pauses = host.pauses();
     while host.replicas_of(&ended.id.workload).is_empty() {

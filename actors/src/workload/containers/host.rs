@@ -1,4 +1,4 @@
-//! What the replicas of one host share, and the removal of what they have left on its engine.
+//! The state shared by the container replicas on a host, and the cleanup of what they leave on its engine.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,10 +20,10 @@ use crate::ports::{
     sleep,
 };
 
-/// The first pause before a call is repeated. An engine notices the exit of a container within some such pauses.
+/// The initial retry delay. An engine notices a container's exit within a few such delays.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 
-/// The longest pause, and so the longest that a replica waits after its engine has come back.
+/// The maximum retry delay, which bounds how long a replica waits after its engine comes back.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -31,31 +31,31 @@ pub(super) struct Host {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) fence: Arc<dyn Fence>,
     pub(super) clock: Arc<dyn Clock>,
-    /// The replicas that have not ended. Everything else with this node's labels may be removed, unless it lasts.
+    /// The replicas that have not ended. Anything else with this node's labels may be removed, unless it is persistent.
     live: Mutex<BTreeMap<ReplicaId, Arc<Replica>>>,
-    /// The same for one-offs.
+    /// The one-offs that have not ended.
     pub(super) one_offs: Mutex<BTreeSet<ReplicaId>>,
     pub(super) originals: Mutex<BTreeMap<Name, KnownOriginal>>,
 }
 
-/// What this run of the node remembers of an original.
+/// This worker's in-memory state for an original.
 #[derive(Debug, Default)]
 pub(super) struct KnownOriginal {
-    /// The original, from the time that its restart policies are off until a keeper holds it.
+    /// The original, from when its restart policies are disabled until a keeper holds it.
     pub(super) unprotected: Option<Original>,
-    /// Whether its keeper has ended it, and the engine may not have noticed.
+    /// Whether its keeper has stopped it, which the engine may not have noticed yet.
     pub(super) is_winding_down: bool,
-    /// The containers that were stopped for having come in its place.
+    /// The containers that were stopped because they replaced it.
     pub(super) newcomers: BTreeSet<String>,
-    /// When the original itself was last stopped for having been started again.
+    /// When the original was last stopped because someone had restarted it.
     pub(super) stopped_again: Option<MonotonicTime>,
-    /// Whether a part of it was started again in order to give it back.
+    /// Whether part of it was restarted in order to give it back.
     pub(super) was_restarted: bool,
     /// The entry that added the workload whose original was given back.
     pub(super) given_back: Option<Version>,
 }
 
-/// Pauses that double.
+/// Exponential backoff.
 pub(super) struct Pauses<'a> {
     clock: &'a dyn Clock,
     next: Duration,
@@ -94,7 +94,7 @@ impl Host {
         Pauses { clock: &*self.clock, next: PAUSE_MIN }
     }
 
-    /// The work's result; nothing if it takes longer than the limit.
+    /// Runs `work` with a timeout, and returns `None` if it expires.
     pub(super) async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -103,7 +103,7 @@ impl Host {
         }
     }
 
-    /// Repeats a call until it succeeds. The caller bounds the wait.
+    /// Retries a call until it succeeds. The caller applies the timeout.
     pub(super) async fn insist<T, E, F: Future<Output = Result<T, E>>>(&self, call: impl Fn() -> F) -> T {
         let mut pauses = self.pauses();
         loop {
@@ -115,8 +115,8 @@ impl Host {
         }
     }
 
-    /// Removes the containers of replicas that have ended, of one workload or of all. Among them are those that a
-    /// reboot has left, and those that the engine has created after their replica had ended.
+    /// Removes the containers of ended replicas, for one workload or for all. This includes containers left by a
+    /// reboot, and containers that the engine created after their replica had ended.
     pub(super) async fn sweep(&self, only: Option<&Name>) -> Result<(), EngineError> {
         let mut outcome = Ok(());
         for replica in self.engine.replicas().await? {
@@ -132,7 +132,7 @@ impl Host {
         outcome
     }
 
-    /// Removes what outlasts replicas, of the projects that have no replica here and are not among `kept`.
+    /// Removes the persistent resources of projects that have no replica here and are not in `kept`.
     pub(super) async fn remove_lasting(&self, kept: &BTreeSet<Name>) -> Result<(), EngineError> {
         let mut outcome = Ok(());
         for replica in self.engine.replicas().await? {

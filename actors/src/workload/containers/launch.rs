@@ -1,7 +1,7 @@
-//! How the containers of a replica come to run behind an open gate.
+//! Creates and starts a replica's containers behind an open gate.
 //!
-//! A call that has timed out may be carried out later. So each attempt begins again with the creation, which finds what
-//! is there, and only the gate decides whether a late start still runs anything.
+//! The engine may still execute a call after it has timed out. Each attempt therefore starts over with the creation
+//! step, which finds existing containers, and only the gate decides whether a late start can still run anything.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -14,8 +14,8 @@ use crate::ports::{
     fence::{FenceHandle, FirstProcess},
 };
 
-/// How long the engine may go on calling a container running that its keeper cannot hold. One that has merely exited
-/// is reported as such within a second, also on a busy host.
+/// How long the engine may keep reporting a container as running while its keeper cannot hold it. A container that
+/// simply exited is reported within a second, even on a busy host.
 pub(super) const UNHELD_MAX: Duration = Duration::from_secs(5);
 
 pub(in crate::workload) fn plan(workload: Name, program: ProgramSpec, setup: &ContainerSetup) -> ContainerPlan {
@@ -42,12 +42,12 @@ pub(super) fn first_process(container: &Container) -> Option<FirstProcess> {
     })
 }
 
-/// What a message calls a container.
+/// How messages refer to a container.
 fn called(container: &Container) -> String {
     if container.service.is_empty() { "its container".to_owned() } else { format!("its service {}", container.service) }
 }
 
-/// Why a container has ended its replica, if the engine knows that it has.
+/// Why a container ended its replica, if the engine knows that it did.
 pub(super) fn exit_reason(container: &Container) -> Option<String> {
     match container.state {
         ContainerState::Exited { status: 0, .. } if container.is_one_off => None,
@@ -61,19 +61,19 @@ pub(super) fn exit_reason(container: &Container) -> Option<String> {
     }
 }
 
-/// Whether a creation or a start that has failed with this error is tried again. An image that is missing because
-/// somebody has pruned it comes back with the next preparation.
+/// Whether a create or start call that failed with this error should be retried. An image that someone pruned is
+/// fetched again by the next preparation.
 pub(super) fn is_worth_retrying(error: &EngineError) -> bool {
     error.is_transient() || error.kind == EngineErrorKind::Missing
 }
 
-/// Why the node gives up a replica.
+/// Why the node aborts a replica.
 pub(super) enum Refusal {
-    /// The engine has refused its containers, or one of them has exited.
+    /// The engine rejected its containers, or one of them exited.
     Failed(String),
-    /// A container runs where its keeper cannot reach it.
+    /// A container is running where its keeper cannot reach it.
     Unfenced(String),
-    /// It has stopped for a reason that is no fault of its revision.
+    /// It stopped for a reason that is not its revision's fault.
     Abandoned(String),
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Launch<'a, 'b> {
     pub(super) gate: Gate,
 }
 
-/// How an attempt has ended, unless a call to the engine has failed.
+/// The outcome of an attempt in which no engine call failed.
 enum Attempt {
     /// The containers run, and the keeper holds them.
     Running(Vec<Container>),
@@ -93,7 +93,7 @@ enum Attempt {
 }
 
 impl Launch<'_, '_> {
-    /// Tries until the containers run or are refused. The caller drops this when the replica ends.
+    /// Retries until the containers are running or rejected. The caller drops this future when the replica ends.
     pub(super) async fn run(mut self) -> Result<Vec<Container>, Refusal> {
         let host = self.observer.host;
         let replica = self.observer.replica;
@@ -140,20 +140,20 @@ impl Launch<'_, '_> {
         }
     }
 
-    /// Has the keeper hold containers while their start is still unanswered. The start of a project may wait minutes
-    /// for one service, and the answer to any start may be lost.
+    /// Tells the keeper to hold containers while their start call is still pending. Starting a project may take minutes
+    /// for one service, and the response to any start may be lost.
     async fn hold_as_they_start(&mut self) -> Infallible {
         let mut changed = self.observer.host.engine.changed();
         loop {
             changed.await;
             changed = self.observer.host.engine.changed();
-            // If this fails, the inspection after the start makes up for it.
+            // If this fails, the inspection after the start catches up.
             let _ = self.inspect_and_hold().await;
         }
     }
 
-    /// Asks the engine for the containers, and has the keeper hold those that run. Returns the containers, and the
-    /// reason if one that may be running is not held.
+    /// Inspects the containers, and tells the keeper to hold the running ones. Returns the containers, plus a reason if
+    /// a possibly running container is not held.
     async fn inspect_and_hold(&mut self) -> Result<(Vec<Container>, Option<String>), EngineError> {
         let containers = self.observer.inspect().await?;
         let mut unheld = None;

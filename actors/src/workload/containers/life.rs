@@ -1,16 +1,16 @@
 //! The task that runs one replica, from its start to its end.
 //!
-//! A new replica first chooses what its keeper is to hold (`subject`), and gets that keeper. It then runs in one of
+//! A new replica first chooses what its keeper will hold (`subject`), and starts that keeper. It then runs in one of
 //! three ways, until the keeper reports its end:
 //!
 //! | the keeper holds | function | what happens |
 //! |---|---|---|
 //! | a project | [`run_project`] | It waits for [`Room`], and then `project_loop` keeps the services running. |
-//! | an original | [`take_over`] | The containers run already, and nothing is started. |
+//! | an original | [`take_over`] | The containers are already running, so nothing is started. |
 //! | new containers | [`run_containers`] | It waits for [`Room`], and then `launch` creates and starts them once. |
 //!
-//! Each way leads to `ending`, which reports the end and removes the containers unless they last. Whatever is waiting
-//! for the engine is dropped when the keeper ends, so an engine that hangs cannot hold up that report for long.
+//! All three lead to `ending`, which reports the end and removes the containers unless they are persistent. Pending
+//! engine calls are dropped when the keeper ends, so a hung engine cannot delay that report for long.
 
 use std::{convert::Infallible, future::pending, sync::Arc};
 
@@ -40,7 +40,7 @@ use crate::ports::{
     replica::{ReplicaEnd, ReplicaStart},
 };
 
-/// Runs a new replica. `is_alone` says that the workload has no other on this host.
+/// Runs a new replica. `is_alone` means that the workload has no other replica on this host.
 pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: ReplicaStart, is_alone: bool) {
     let host = &*host;
     let replica = &*replica;
@@ -97,7 +97,7 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
     }
 }
 
-/// Goes on with a replica that the node's last process has left.
+/// Resumes a replica left by the previous worker.
 pub(super) async fn resume(host: Arc<Host>, replica: Arc<Replica>, found: FoundFence) {
     let host = &*host;
     let replica = &*replica;
@@ -114,8 +114,8 @@ pub(super) async fn resume(host: Arc<Host>, replica: Arc<Replica>, found: FoundF
             observer.note(&containers);
             replica.change(|state| state.start(containers));
         } else {
-            // This process cannot finish the start, because the secrets and the definition were only in the memory of
-            // the last one. The next epoch starts from the beginning.
+            // This worker cannot finish the start, because the secrets and the definition existed only in the previous
+            // worker's memory. The next epoch starts from scratch.
             keeper.order(Order::Kill);
         }
     };
@@ -168,7 +168,7 @@ async fn run_containers(
     close(observer, end, given_up).await;
 }
 
-/// Runs the original as the replica. If a part of it has already stopped, the rest is stopped too.
+/// Runs the original as the replica. If part of it has already stopped, the rest is stopped too.
 async fn take_over(
     host: &Host,
     replica: &Replica,
@@ -196,7 +196,7 @@ async fn take_over(
     close(observer, end, None).await;
 }
 
-/// A keeper holds the original, so the removal of its workload must not turn its restart policies on again.
+/// A keeper now holds the original, so removing its workload must not re-enable its restart policies.
 fn note_original_held(host: &Host, replica: &Replica) {
     host.known(&replica.id.workload, |known| known.unprotected = None);
 }
@@ -209,7 +209,7 @@ async fn deadline_too_near(host: &Host, replica: &Replica) {
     }
 }
 
-/// Waits for the keeper's end, and does the work meanwhile. Work that is unfinished by then is dropped.
+/// Runs `work` while waiting for the keeper to end. Unfinished work is dropped at that point.
 async fn until_ended(keeper: &dyn FenceHandle, work: impl Future<Output = ()>) -> ReplicaEnd {
     let work = async {
         work.await;

@@ -1,16 +1,17 @@
-//! Containers that somebody has started in the place of a workload's, as `docker compose up` does. They have no gate,
-//! and may use the same data.
+//! Stops newcomers: containers that someone started in place of a workload's containers, as `docker compose up` does.
+//! They have no gate, and may use the same data.
 
 use postroad_cluster::id::Name;
 
 use super::{host::Host, replica::Replica};
 use crate::ports::engine::{Container, EngineError, Selection};
 
-/// Stops a newcomer and keeps it. The Compose tool has stopped the workload's container to make room, so that one
-/// starts again.
+/// Stops a newcomer without removing it. Compose stopped the workload's container in order to replace it, so that
+/// container is started again.
 pub(super) async fn stop(host: &Host, workload: &Name, newcomer: &Container) -> Result<(), EngineError> {
     tracing::warn!(%workload, container = newcomer.name, "stopping a container that has come in the workload's place");
-    // The engine would start it again at the next boot. Podman cannot change a policy, and has to stop it all the same.
+    // Otherwise the engine would start it again at the next boot. Podman cannot change the policy, but must still stop
+    // it.
     let _ = host.engine.set_restart_policy(newcomer.id.clone(), "no".to_owned()).await;
     host.engine.stop(newcomer.id.clone()).await?;
     for replica in host.replicas_of(workload) {

@@ -1,4 +1,4 @@
-//! Inspects the containers of a replica, and keeps the replica's network and output in step with them.
+//! Inspects a replica's containers, and keeps the replica's network and output recording in sync with them.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ pub(super) struct Observer<'a> {
     pub(super) replica: &'a Replica,
     /// Which containers belong to the replica.
     selections: Vec<Selection>,
-    /// One for each container that has started, by the container's id.
+    /// One recorder per started container, by container ID.
     recorders: BTreeMap<String, Recorder>,
 }
 
 /// Copies the output of one run of a container, until it is dropped.
 struct Recorder {
-    /// The first process of that run. Nothing if the container had already exited when it was seen.
+    /// The first process of that run. `None` if the container had already exited when it was seen.
     pid: Option<u32>,
     task: JoinSet<()>,
 }
@@ -28,7 +28,7 @@ impl<'a> Observer<'a> {
         Self { host, replica, selections, recorders: BTreeMap::new() }
     }
 
-    /// Asks the engine for the containers, and takes note of them.
+    /// Queries the engine for the containers and records them.
     pub(super) async fn inspect(&mut self) -> Result<Vec<Container>, EngineError> {
         let mut containers = Vec::new();
         for selection in &self.selections {
@@ -38,11 +38,11 @@ impl<'a> Observer<'a> {
         Ok(containers)
     }
 
-    /// Tells the network of these containers, and records the output of each that has started.
+    /// Passes these containers to the network, and records the output of each that has started.
     pub(super) fn note(&mut self, containers: &[Container]) {
         let started: Vec<Container> =
             containers.iter().filter(|container| container.state != ContainerState::Created).cloned().collect();
-        // A service may wait for minutes until its start, and the loop announces that start to the network.
+        // A service may wait minutes for its start, and the loop announces that start to the network.
         let has_services = self.replica.state().project.is_some();
         self.replica.network.enter(if has_services { &started } else { containers });
         self.recorders.retain(|id, _| containers.iter().any(|container| container.id == *id));

@@ -1,5 +1,5 @@
-//! A one-off container, behind a gate and a keeper of its own. The engine knows it under an epoch that no replica has,
-//! so it is none of a replica's containers, and whatever removes the remains of replicas removes it too.
+//! Runs a one-off container with its own gate and keeper. The engine knows it by an epoch that no replica has, so it
+//! does not belong to any replica, but the cleanup of replica leftovers removes it too.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -19,10 +19,10 @@ use crate::ports::{
     replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaHandle},
 };
 
-/// How long the engine may go on calling a container running that its keeper cannot hold.
+/// How long the engine may keep reporting a container as running while its keeper cannot hold it.
 const UNHELD_MAX: Duration = Duration::from_secs(5);
 
-/// How long the removal is tried. The next clean-up makes up for it.
+/// How long the removal is retried. After that, it is left to the next cleanup.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -62,8 +62,8 @@ impl ReplicaHandle for Keeper {
     }
 }
 
-/// Lists a one-off as live, so that no clean-up removes it. Returns the keeper as the node orders it, and the task that
-/// removes the container after the keeper's end.
+/// Marks a one-off as live, so that no cleanup removes it. Returns the node's handle to the keeper, and the task that
+/// removes the container after the keeper ends.
 pub(super) fn register(
     host: &Arc<Host>,
     id: ReplicaId,
@@ -82,7 +82,7 @@ pub(super) fn register(
     (Arc::new(Keeper(keeper)), removal)
 }
 
-/// Opens the gate. The caller runs the task that is returned.
+/// Opens the gate. The caller must run the returned task.
 pub(super) async fn open(
     host: Arc<Host>,
     OneOffStart { own, epoch, neighbors, request }: OneOffStart,
@@ -111,7 +111,7 @@ pub(super) async fn open(
     Ok((OneOff { keeper, start: Box::pin(start) }, removal))
 }
 
-/// Has the keeper tie and signal the container, unless that has exited already.
+/// Tells the keeper to tie and signal the container, unless it has already exited.
 async fn hold(host: &Host, keeper: &dyn FenceHandle, network: &dyn ReplicaNetwork, id: String) -> Result<(), String> {
     let mut pauses = host.pauses();
     let give_up = host.clock.now().saturating_add(UNHELD_MAX);

@@ -1,5 +1,5 @@
-//! An adopted container or project, apart from being a replica: before its takeover, after its stop, and when it is
-//! given back. Nothing here removes or recreates an original.
+//! Manages an original (an adopted container or project) outside of its time as a replica: before the takeover, after
+//! it stops, and when it is given back. Nothing here removes or recreates an original.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,13 +26,14 @@ use crate::ports::{
 /// The restart policy with which the engine leaves a stopped container alone.
 const NO_RESTART: &str = "no";
 
-/// How long a seal is tried before that is a problem. The engine removes a container's cgroup soon after its exit.
+/// How long sealing is retried before it is reported as a problem. The engine removes a container's cgroup soon after
+/// it exits.
 pub(super) const SEAL_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a keeper may take to exit once it has let go.
+/// How long a keeper may take to exit after it has detached.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long it is reported that somebody has started the original. Nothing that they could do would end that report.
+/// How long to report that someone started the original. The report expires because no user action would clear it.
 const CONFLICT_SHOWN_FOR: Duration = Duration::from_mins(15);
 
 pub(super) async fn inspect(host: &Host, original: &Original) -> Result<Vec<Container>, EngineError> {
@@ -41,7 +42,7 @@ pub(super) async fn inspect(host: &Host, original: &Original) -> Result<Vec<Cont
         .await
 }
 
-/// Turns off the restart policies that are on, and returns whether there were any.
+/// Disables all enabled restart policies, and returns whether there were any.
 async fn turn_off_restarts(host: &Host, containers: &[Container]) -> Result<bool, EngineError> {
     let armed: Vec<&Container> = containers.iter().filter(|container| container.restart_policy != NO_RESTART).collect();
     for container in &armed {
@@ -50,16 +51,16 @@ async fn turn_off_restarts(host: &Host, containers: &[Container]) -> Result<bool
     Ok(!armed.is_empty())
 }
 
-/// Makes sure that the engine will not start the original again. Each container that is returned runs or has stopped.
+/// Ensures that the engine will not restart the original. Each returned container is either running or stopped.
 pub(super) async fn disarm(host: &Host, workload: &Name, original: &Original) -> Result<Vec<Container>, EngineError> {
     let mut containers = inspect(host, original).await?;
     if containers.iter().any(may_run) {
-        // Whatever is remembered is about an earlier workload of the same name.
+        // Any existing state belongs to an earlier workload with the same name.
         let unprotected = Some(original.clone());
         host.known(workload, |known| *known = KnownOriginal { unprotected, ..KnownOriginal::default() });
     }
     if turn_off_restarts(host, &containers).await? {
-        // A restart that was waiting already still happens.
+        // A restart that was already pending still happens.
         containers = inspect(host, original).await?;
     }
     for Container { name, state, restart_policy, .. } in &containers {
@@ -109,7 +110,7 @@ async fn keep(
         return Ok((OriginalState::Running, conflict));
     }
     for container in containers.iter().filter(|container| may_run(container)) {
-        // A replica that has just begun may start this container again.
+        // A replica that has just started may start this container again.
         if is_replica(host, workload) {
             return Ok((OriginalState::Running, conflict));
         }
@@ -151,8 +152,8 @@ async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
     }
 }
 
-/// Seals the originals of a replica whose keeper has ended, if the engine may still carry out a start of one. Only then
-/// is it proved that nothing of the replica can run.
+/// Seals the originals of a replica whose keeper has ended, if the engine may still execute a pending start. Only then
+/// is it proven that no part of the replica can run.
 pub(super) async fn prevent_late_starts(host: &Host, replica: &Replica) {
     let is_detached = replica.state().is_detached;
     if is_detached || replica.with_project(|project| project.unanswered_original_starts) == 0 {
@@ -162,7 +163,7 @@ pub(super) async fn prevent_late_starts(host: &Host, replica: &Replica) {
     let mut pauses = host.pauses();
     while host.fence.seal(&replica.id.workload).await.is_err() {
         for container in &held.originals {
-            // The next seal shows whether this has worked.
+            // The next seal attempt shows whether this worked.
             let _ = host.engine.stop(container.clone()).await;
         }
         pauses.pause().await;
@@ -174,13 +175,13 @@ async fn restore_names(host: &Host, workload: &Name) -> Result<(), EngineError> 
     engine.restore_names(workload.clone()).await
 }
 
-/// Stops the containers that have come in the original's place, and reports them for as long as they exist.
+/// Stops containers that replaced the original, and reports them for as long as they exist.
 async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Result<Option<String>, EngineError> {
     let is_project = original.containers.iter().any(|container| !container.service.is_empty());
     let name = original.name.clone();
     let running =
         host.engine.inspect(if is_project { Selection::Project(name) } else { Selection::Named(name) }).await?;
-    // A service that was not running at the adoption, such as a migration, takes the place of nothing.
+    // A service that was not running at adoption, such as a migration, does not replace anything.
     let is_newcomer = |container: &&Container| {
         original.containers.iter().all(|recorded| recorded.id != container.id)
             && (!is_project || original.containers.iter().any(|recorded| recorded.service == container.service))
@@ -211,7 +212,7 @@ async fn give_back(
     if host.known(workload, |known| known.given_back == Some(view.added)) {
         return Ok(OriginalState::GivenBack);
     }
-    // Check first that the engine answers. Otherwise the original would lose its keeper while its restart policies
+    // First check that the engine responds. Otherwise the original would lose its keeper while its restart policies
     // could not be restored.
     inspect(host, &view.original).await?;
     for replica in host.replicas_of(workload) {
@@ -261,7 +262,7 @@ async fn give_back(
     Ok(OriginalState::GivenBack)
 }
 
-/// Has the proxies of an original resolve their names again, if they have run on beside clones with other addresses.
+/// Makes an original's proxies resolve their names again, if they kept running alongside clones with other addresses.
 async fn reload_proxies(host: &Host, workload: &Name, original: &Original) -> Result<(), EngineError> {
     if !host.known(workload, |known| known.was_restarted) {
         return Ok(());
@@ -276,7 +277,8 @@ async fn reload_proxies(host: &Host, workload: &Name, original: &Original) -> Re
     Ok(())
 }
 
-/// Starts what has stopped, in the order of `depends_on`. It fails for now while a health check has no verdict.
+/// Starts the stopped containers in `depends_on` order. Returns a transient error while a health check has no result
+/// yet.
 async fn start_in_order(host: &Host, original: &Original) -> Result<(), EngineError> {
     let mut started = BTreeSet::new();
     loop {
@@ -313,12 +315,12 @@ async fn restore_policies(host: &Host, original: &Original) -> Result<(), Engine
     Ok(())
 }
 
-/// Lets go of the originals whose workloads were removed. One that was never taken over gets its policies back.
+/// Releases the originals of removed workloads. An original that was never taken over gets its restart policies back.
 pub(super) async fn forget_others(host: &Host, kept: &BTreeSet<Name>) -> Result<(), EngineError> {
     let mut all: BTreeSet<Name> = lock(&host.originals).keys().cloned().collect_set();
     all.extend(host.fence.originals());
     for workload in all.difference(kept) {
-        // The names are not free before the clones have gone. The caller's own sweep reports one that stays.
+        // The names are not free until the clones are gone. The caller's own sweep reports any clone that remains.
         let _ = host.sweep(Some(workload)).await;
         restore_names(host, workload).await?;
         host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;

@@ -1,5 +1,5 @@
-//! What the node asks of a replica of a Compose project. A request only changes the shared state and wakes the
-//! project's loop (`project_loop`), which then does the work.
+//! The node's requests to a Compose project replica. A request only changes the shared state and wakes the project's
+//! loop (`project_loop`), which then does the work.
 
 use postroad_cluster::workload::record::ProgramSpec;
 
@@ -13,8 +13,8 @@ use crate::ports::{
 };
 
 impl Replica {
-    /// Calls `with` under the lock of the state, after the services have got the replica's latest timing. For a replica
-    /// that is no project, it returns the default instead.
+    /// Calls `with` under the state lock, after giving the services the replica's latest timing. Returns the default
+    /// value if the replica is not a project.
     pub(super) fn with_project<T: Default>(&self, with: impl FnOnce(&mut Project) -> T) -> T {
         let mut outcome = T::default();
         self.change(|state| {
@@ -26,7 +26,7 @@ impl Replica {
         outcome
     }
 
-    /// Changes what the services are to do, and wakes the project's loop.
+    /// Changes the desired state of the services, and wakes the project's loop.
     fn request<T: Default>(&self, change: impl FnOnce(&mut Project) -> T) -> T {
         self.with_project(|project| {
             project.requests += 1;
@@ -39,7 +39,7 @@ impl Replica {
         engine.services(plan)
     }
 
-    /// Lets a service start again that has been stopped by hand.
+    /// Allows a manually stopped service to start again.
     pub(super) fn lift_stop(&self, service: &str) {
         self.request(|project| project.services.lift_stop(service));
     }
@@ -84,7 +84,7 @@ impl ProjectHandle for Replica {
     fn takes_requests(&self, service: &str) -> bool {
         let state = self.state();
         let Some(project) = &state.project else { return false };
-        // After a reload, these are known before the engine has answered.
+        // After a reload, the containers are known before the engine has responded.
         let mut containers = state.containers.iter();
         containers.any(|container| container.service == service && project.services.takes_requests(container))
     }
@@ -103,7 +103,7 @@ impl ProjectHandle for Replica {
     }
 
     fn note_passed(&self) {
-        // Most checks change nothing, and must not make the loop ask the engine.
+        // Most checks change nothing, and must not make the loop query the engine.
         let is_awaited = self.state().project.as_ref().is_some_and(|project| project.services.awaits_pass());
         if is_awaited {
             self.request(|project| project.services.note_passed());

@@ -1,16 +1,16 @@
 //! The loop that keeps the services of a Compose project running, from its keeper's start to the replica's end.
 //!
-//! Each *turn* inspects the containers, has the keeper hold those that run, writes down what has changed, and carries
-//! out the one step that `services` chooses. A turn ends in one of three ways:
+//! Each *turn* inspects the containers, tells the keeper to hold the running ones, persists any changes, and executes
+//! the single step that `services` chooses. A turn ends in one of three ways:
 //!
 //! | outcome | when | what follows |
 //! |---|---|---|
 //! | [`Turn::RestUntil`] | The step is done, or nothing is due. | the next turn, at that time |
-//! | an error | The engine is down or silent, or a container is not held yet. | the next turn, after a pause |
-//! | [`Turn::GiveUp`] | The engine refuses the first start, or a container stays unheld. | the replica's end |
+//! | an error | The engine is down or unresponsive, or a container is not held yet. | the next turn, after a pause |
+//! | [`Turn::GiveUp`] | The engine rejects the first start, or a container stays unheld. | the replica's end |
 //!
-//! The next turn comes earlier if the engine or the keeper announces a change, or the node makes a request. The loop
-//! also gives up if all containers have stopped while the engine is down. It does not watch for the replica's end,
+//! The next turn starts earlier if the engine or the keeper reports a change, or the node makes a request. The loop
+//! also aborts if all containers have stopped while the engine is down. It does not watch for the replica's end,
 //! because its caller drops it then.
 
 use std::{collections::BTreeMap, convert::Infallible, mem::take, sync::Arc, time::Duration};
@@ -37,14 +37,14 @@ use crate::ports::{
     sleep,
 };
 
-/// How long a failure and a restart wait for the last output of the container that has exited.
+/// How long a failure report or restart waits for the last output of the exited container.
 const OUTPUT_WAIT: Duration = Duration::from_millis(600);
 
-/// The pause after a step that was the same as the one before. A step without effect would otherwise keep a core busy.
+/// The delay after a step that repeats the previous step. Without it, a step with no effect would spin.
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a start waits for the engine's answer before it inspects the containers anyway. An earlier inspection could
-/// end the watch for a container's network namespace.
+/// How long a start waits for the engine's response before it inspects the containers anyway. An earlier inspection
+/// could end the watch for a container's network namespace.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) struct ProjectLoop<'a, 'b> {
@@ -55,14 +55,14 @@ pub(super) struct ProjectLoop<'a, 'b> {
     engine: Arc<dyn ProjectEngine>,
     site: Site,
     stored: Stored,
-    /// The plan for which the engine has last provided what existing containers need.
+    /// The plan for which the engine last provided what existing containers need.
     provided: Option<Arc<ContainerPlan>>,
-    /// What the keeper was last told of each running container, by the container's id.
+    /// What the keeper was last told about each running container, by container ID.
     held: BTreeMap<String, Held>,
     hold: Hold,
-    /// Whether the engine has been down since the services were last told of their containers.
+    /// Whether the engine has been down since the services last observed their containers.
     was_engine_down: bool,
-    /// The standing of the services at the latest turn. The node gets news when it changes.
+    /// The status of the services at the latest turn. The node is notified when it changes.
     last_standing: Standing,
     last_step: Option<Step>,
 }
@@ -73,23 +73,23 @@ struct Held {
     rule: StopRule,
 }
 
-/// Whether the keeper held every container that ran at the latest inspection.
+/// Whether the keeper held every running container at the latest inspection.
 enum Hold {
     Complete,
-    /// No step is taken in this state, and the loop gives up when it has lasted for [`UNHELD_MAX`].
+    /// No step is taken in this state, and the loop aborts once it has lasted for [`UNHELD_MAX`].
     Failing {
         since: MonotonicTime,
         why: String,
     },
 }
 
-/// How a turn has ended, unless it has ended in an error that may pass.
+/// The outcome of a turn that did not end in a transient error.
 enum Turn {
     RestUntil(MonotonicTime),
     GiveUp(Refusal),
 }
 
-/// The engine has not created or started a container.
+/// The engine failed to create or start a container.
 struct LaunchError {
     /// The service of that container, if it is known.
     service: Option<String>,
@@ -126,13 +126,13 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         }
     }
 
-    /// Takes turns until the replica cannot go on, and returns the reason.
+    /// Runs turns until the replica cannot continue, and returns the reason.
     pub(super) async fn run(mut self) -> Refusal {
         let host = self.host;
         let replica = self.replica;
         let mut pauses = host.pauses();
         loop {
-            // These three come before the turn, so that a change during the turn is not missed.
+            // These three are set up before the turn, so that a change during the turn is not missed.
             let engine_changed = host.engine.changed();
             let keeper_changed = self.keeper.changed();
             let requests = replica.with_project(|project| project.requests);
@@ -150,7 +150,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
                         self.was_engine_down = true;
                     }
                     let have_all_stopped = self.running_containers().is_empty() && !self.has_never_run();
-                    // An engine that shuts down stops its containers, which is no fault of the revision (AV-33).
+                    // An engine that shuts down stops its containers, which is not the revision's fault (AV-33).
                     if have_all_stopped && self.observer.inspect().await.is_err() {
                         return Refusal::Abandoned("its containers stopped while the container engine was down".into());
                     }
@@ -169,13 +169,14 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         }
     }
 
-    /// The ids of the containers whose first processes run. The keeper knows them also while the engine is silent.
+    /// The IDs of the containers whose first processes are running. The keeper knows them even while the engine is
+    /// unresponsive.
     fn running_containers(&self) -> Vec<String> {
         self.keeper.project().map(|project| project.running).unwrap_or_default()
     }
 
-    /// Returns whether the main service runs, or any service if the project has no main one. If the main service has
-    /// ended, the node is told at once, so that it sends no more connections there.
+    /// Returns whether the main service is running, or any service if the project has no main service. If the main
+    /// service has exited, the node is told immediately, so that it stops sending connections there.
     fn check_main_service(&self) -> bool {
         let running = self.running_containers();
         let main = self.last_standing.main.as_ref();
@@ -208,7 +209,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             return Err(EngineError::new(EngineErrorKind::Unanswered, why.clone()));
         }
         if is_ending {
-            // A keeper that has begun to stop has closed the gate, and the exits that follow are no failures.
+            // A keeper that has started stopping has closed the gate, and the exits that follow are not failures.
             return Ok(Turn::RestUntil(MonotonicTime::NEVER));
         }
         for container in &containers {
@@ -240,7 +241,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         let mut errors = Vec::new();
         match step {
             Step::Rest(until) => {
-                // On the original's host, the preparer does this, also while no replica runs.
+                // On the original's host, the preparer does this, even while no replica is running.
                 if plan.original.is_none() {
                     newcomers::stop_in_project(host, self.replica).await?;
                 }
@@ -258,7 +259,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         self.end_turn(errors, next_turn)
     }
 
-    /// Asks the engine for the containers, and has the keeper hold those that run.
+    /// Inspects the containers, and tells the keeper to hold the running ones.
     async fn inspect_and_hold(&mut self) -> Result<Vec<Container>, EngineError> {
         let containers = self.observer.inspect().await?;
         self.held.retain(|id, _| containers.iter().any(|container| container.id == *id && container.pid().is_some()));
@@ -290,13 +291,13 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         Ok(containers)
     }
 
-    /// Asks the engine why containers have exited, by their ids.
+    /// Asks the engine why containers exited. The result is keyed by container ID.
     async fn ask_exit_causes(&self, containers: &[Container]) -> Result<BTreeMap<String, ExitCause>, EngineError> {
         let mut causes = BTreeMap::new();
         for container in self.replica.with_project(|project| project.services.new_exits(containers)) {
             let id = container.id.clone();
             let cause = match self.engine.exit_cause(container).await? {
-                // Not every engine can tell that it has shut down.
+                // Not every engine can report that it shut down.
                 ExitCause::Own if self.was_engine_down => ExitCause::Shutdown,
                 cause => cause,
             };
@@ -305,16 +306,17 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         Ok(causes)
     }
 
-    /// Lets the node and `docker start` start the originals that a reboot or the last replica's end has sealed.
+    /// Unseals the originals that a reboot or the end of the last replica sealed, so that the node and `docker start`
+    /// can start them.
     async fn unseal_idle_originals(&self) {
         for id in self.replica.with_project(|project| project.services.idle_originals()) {
-            // A seal that stays makes the start fail, and that is reported.
+            // If a seal remains, the start fails, and that failure is reported.
             let _ = self.host.fence.unseal_container(&self.replica.id.workload, &id).await;
         }
     }
 
-    /// Tells the services of their containers, and the node of what has changed. Returns the next step with the plan,
-    /// or nothing if there is no plan yet.
+    /// Passes the containers to the services, and notifies the node of changes. Returns the next step and the plan, or
+    /// `None` if there is no plan yet.
     fn choose_step(
         &mut self,
         containers: Vec<Container>,
@@ -343,11 +345,11 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         next
     }
 
-    /// Stops containers. If an update replaces services that have connections, this first only waits for those.
+    /// Stops containers. If an update replaces services that have connections, this call only waits for them to drain.
     async fn stop(&mut self, stops: Vec<(String, Duration)>) -> Result<(), EngineError> {
         let quiet = self.replica.with_project(|project| take(&mut project.quiet));
         if !quiet.is_empty() {
-            // The next turn chooses again, and the same step is no repetition then.
+            // The next turn chooses again, and the same step then does not count as a repeat.
             self.last_step = None;
             for service_is_quiet in quiet.into_values() {
                 service_is_quiet.await;
@@ -363,7 +365,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         let replica = self.replica;
         let seal = || host.fence.seal_container(&replica.id.workload, container);
         if host.within(SEAL_WITHIN, host.insist(seal)).await.is_none() {
-            // One more try, for the reason of the failure.
+            // Try once more to get the error.
             seal().await.map_err(|why| EngineError::new(EngineErrorKind::Unanswered, why))?;
         }
         replica.with_project(|project| project.services.note_sealed(container));
@@ -438,20 +440,21 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         errors
     }
 
-    /// Has the keeper hold containers whose starts are still unanswered, because an answer may be lost.
+    /// Tells the keeper to hold containers whose start calls are still pending, because a response may be lost.
     async fn hold_as_they_start(&mut self) -> Infallible {
         let host = self.host;
         sleep(&*host.clock, ANSWER_WAIT).await;
         loop {
             let changed = host.engine.changed();
-            // If this fails, the next turn makes up for it.
+            // If this fails, the next turn catches up.
             let _ = self.inspect_and_hold().await;
             changed.await;
         }
     }
 
-    /// Decides how a turn ends, from the errors of its step. If the engine refuses a replica in which nothing has run,
-    /// that replica ends, so that another node can try. A later refusal is only a fault of its service.
+    /// Determines the outcome of a turn from the errors of its step. If the engine rejects a replica in which nothing
+    /// has run yet, the replica ends, so that another node can try. A later rejection is only a fault of the affected
+    /// service.
     fn end_turn(&self, errors: Vec<LaunchError>, next_turn: MonotonicTime) -> Result<Turn, EngineError> {
         let host = self.host;
         let mut outcome = Ok(Turn::RestUntil(next_turn));
@@ -473,12 +476,12 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     }
 }
 
-/// Whether the node has made a request since the project had counted `known` of them.
+/// Whether the node has made a request since the request count was `known`.
 fn has_new_request(state: &State, known: u64) -> bool {
     state.project.as_ref().is_some_and(|project| project.requests != known)
 }
 
-/// Waits for all calls, and fails with the error that has come first.
+/// Runs all calls concurrently to completion, and returns the first error.
 async fn run_side_by_side(calls: Vec<EngineFuture<()>>) -> Result<(), EngineError> {
     let tasks: JoinSet<Result<(), EngineError>> = calls.into_iter().collect();
     tasks.join_all().await.into_iter().collect()

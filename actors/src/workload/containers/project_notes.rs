@@ -1,5 +1,5 @@
-//! Reads and writes what outlasts the node's process and a project's replica: the host's notes, and the record of
-//! finished services in the data. `services` decides what they say.
+//! Reads and writes the project state that outlasts the worker and the replica: the host's notes, and the record of
+//! finished services in the data. `services` determines their content.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,10 +14,10 @@ use crate::ports::{
 /// How long the end of a replica waits for the disk.
 const WRITE_MAX: Duration = Duration::from_secs(5);
 
-/// What is on the disk, so that only changes are written.
+/// A cache of what is on disk, so that only changes are written.
 pub(super) struct Stored {
     engine: Arc<dyn ProjectEngine>,
-    /// Nothing until they have been read.
+    /// `None` until the notes have been read.
     notes: Option<ProjectNotes>,
     records: BTreeMap<DataRoot, Finished>,
 }
@@ -34,7 +34,7 @@ impl Stored {
         Self { engine, notes: None, records: BTreeMap::new() }
     }
 
-    /// Tells the services of their overlaps, before the first inspection makes their containers reachable.
+    /// Loads the overlaps into the services, before the first inspection makes their containers reachable.
     pub(super) async fn read_overlaps(&self, replica: &Replica) -> Result<(), EngineError> {
         if self.notes.is_none() {
             let notes = self.engine.read_notes(replica.id.workload.clone()).await?;
@@ -43,7 +43,7 @@ impl Stored {
         Ok(())
     }
 
-    /// Tells the services what they have not been told yet. The record in the data is found only through the plan.
+    /// Loads any stored state that the services do not have yet. The plan is needed to locate the record in the data.
     pub(super) async fn read(&mut self, replica: &Replica, containers: &[Container]) -> Result<(), EngineError> {
         let workload = &replica.id.workload;
         if self.notes.is_none() {
@@ -62,7 +62,7 @@ impl Stored {
         Ok(())
     }
 
-    /// Writes what has changed. That comes before each step, so that the node's next process can go on from there.
+    /// Writes what has changed. This happens before each step, so that the next worker can resume from there.
     pub(super) async fn write(&mut self, replica: &Replica, plan: &ContainerPlan) -> Result<(), EngineError> {
         let workload = &replica.id.workload;
         let notes = replica.with_project(|project| project.services.notes(replica.id.epoch, &project.terms));
@@ -82,7 +82,8 @@ impl Stored {
     }
 }
 
-/// Notes that a replica with lasting containers has ended by an order, which the next one tells from a shutdown.
+/// Records that a replica with persistent containers was told to stop, so that the next replica can distinguish that
+/// from a shutdown.
 pub(super) async fn note_end(host: &Host, replica: &Replica) {
     let is_told_to_stop = replica.state().is_told_to_stop;
     let Some(engine) = host.engine.projects() else { return };

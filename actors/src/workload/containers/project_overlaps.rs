@@ -1,11 +1,12 @@
-//! What the loop of a project does in its network for the services that overlap. `services` decides what that is.
+//! The project loop's network operations for services whose old and new containers overlap. `services` decides what to
+//! do.
 
 use std::collections::BTreeMap;
 
 use super::{host::Host, replica::Replica};
 use crate::ports::{engine::Container, services::Announcement};
 
-/// Tells the services on which ports the containers listen whose readiness is in question.
+/// Tells the services which ports the containers listen on, for containers whose readiness is undecided.
 pub(super) fn look_at_ports(replica: &Replica, containers: &[Container]) {
     let mut listening = BTreeMap::new();
     for container in containers {

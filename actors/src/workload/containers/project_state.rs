@@ -1,4 +1,4 @@
-//! What the node and the loop of a project share.
+//! The state shared by the node and a Compose project's loop.
 
 use std::sync::Arc;
 
@@ -14,22 +14,24 @@ use crate::ports::{
     services::{News, Quiet, Service},
 };
 
-/// What a replica of a project has beyond any replica of containers.
+/// The additional state of a container replica that runs a project.
 pub(super) struct Project {
     pub(super) services: Services,
-    /// What its containers are made from. A replica that was found has no plan until the node tells it one.
+    /// The inputs for its containers. A rediscovered replica has no plan until the node provides one.
     pub(super) plan: Option<Arc<ContainerPlan>>,
     /// The [`terms`] of its keeper.
     pub(super) terms: String,
-    /// Set by an update for the services that it replaces. The next stop waits for it, so their connections can end.
+    /// Set by an update for the services that it replaces. The next stop waits for it, so that their connections can
+    /// drain.
     pub(super) quiet: Quiet,
     /// How many requests the node has made. The loop wakes when this changes.
     pub(super) requests: u64,
-    /// What the node has not heard yet. Empty news tells it that the state of a service has changed.
+    /// Changes that the node has not picked up yet. An empty value means that the state of a service changed.
     pub(super) news: Option<News>,
-    /// Whether the loop's present step creates or starts containers.
+    /// Whether the loop's current step creates or starts containers.
     pub(super) is_launching: bool,
-    /// How many starts of originals the engine has not answered. It may still carry them out, and no gate stops them.
+    /// The number of start calls for originals that got no response. The engine may still execute them, and no gate
+    /// stops them.
     pub(super) unanswered_original_starts: usize,
 }
 
@@ -41,10 +43,10 @@ pub(super) fn is_to_last(start: &ReplicaStart) -> bool {
     start.program.workload_kind().has_services() && start.setup.has_level_4 && !start.setup.has_lease && !has_scratch
 }
 
-/// The settings that a keeper is started with. A version with other terms needs another keeper, and so another replica.
-/// The secrets of single services are not among them, since they reach their containers without the keeper.
+/// The settings that a keeper is started with. A version with different terms needs a new keeper, and therefore a new
+/// replica. Per-service secrets are not included, because they reach their containers without the keeper.
 ///
-/// Keepers and lasting containers carry this text through an upgrade, so no release may write it differently.
+/// Keepers and persistent containers carry this text across upgrades, so no release may format it differently.
 pub(super) fn terms(program: &ProgramSpec) -> String {
     let is_untied = program.containers.as_ref().is_some_and(|containers| containers.is_untied);
     let shared: Vec<&SecretUse> = program.secrets.iter().filter(|used| used.target.service().is_none()).collect();
@@ -84,13 +86,13 @@ impl Project {
         self.plan = Some(Arc::new(plan));
     }
 
-    /// Tells a replica that was found which plan it runs.
+    /// Gives a rediscovered replica its plan.
     pub(super) fn resume(&mut self, now: MonotonicTime, plan: ContainerPlan, services: Vec<Service>) {
         self.services.resume(now, services, named_main(&plan));
         self.plan = Some(Arc::new(plan));
     }
 
-    /// Takes the plan of another version, and returns whether that replaces the main service.
+    /// Switches to the plan of another version, and returns whether that replaces the main service.
     pub(super) fn renew(
         &mut self,
         now: MonotonicTime,
@@ -104,7 +106,7 @@ impl Project {
         let stops_main = replaces_main && !is_bridged;
         quiet.retain(|service, _| if service.is_empty() { stops_main } else { self.services.is_outgoing(service) });
         self.quiet = quiet;
-        // The node would take news of the earlier version for news of this one.
+        // The node would mistake news about the earlier version for news about this version.
         if let Some(news) = &mut self.news {
             news.failure = None;
             news.is_renewed = false;
@@ -113,7 +115,7 @@ impl Project {
         replaces_main
     }
 
-    /// Adds to what the node has not heard yet. A later failure replaces an earlier one.
+    /// Adds to the changes that the node has not picked up yet. A later failure replaces an earlier failure.
     pub(super) fn add_news(&mut self, fresh: News) {
         let news = self.news.get_or_insert_default();
         if fresh.failure.is_some() {

@@ -1,4 +1,5 @@
-//! One replica of containers, as the node sees and orders it. Its own task (`life`) changes the same state.
+//! The node's handle for inspecting and controlling a container replica. The replica's own task (`life`) changes the
+//! same state.
 
 use std::{
     fmt,
@@ -38,7 +39,7 @@ pub(super) struct Replica {
     shared: Arc<Shared>,
 }
 
-/// The state has an `Arc` of its own, because the futures that wait for it outlive a borrow of the replica.
+/// The state has its own `Arc`, because the futures that wait on it outlive a borrow of the replica.
 struct Shared {
     state: Mutex<State>,
     changed: Notify,
@@ -76,7 +77,8 @@ impl Replica {
         })
     }
 
-    /// A new replica. `others` are the workload's other replicas on this host: if one is the original, this one is not.
+    /// Creates a new replica. `others` are the workload's other replicas on this host. If one of them is the original,
+    /// this replica is not.
     pub(super) fn starting(
         id: ReplicaId,
         engine: &Arc<dyn Engine>,
@@ -93,12 +95,12 @@ impl Replica {
         replica
     }
 
-    /// A replica that the node's last process has left.
+    /// Creates the handle for a replica left by the previous worker.
     pub(super) fn found(engine: &Arc<dyn Engine>, clock: &Arc<dyn Clock>, found: &FoundFence) -> Arc<Self> {
         Self::new(found.replica.clone(), engine, clock, State::found(found))
     }
 
-    /// Locks the state. A change through this guard wakes nobody.
+    /// Locks the state. Changes made through this guard do not wake any waiters.
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.shared.state)
     }
@@ -117,12 +119,12 @@ impl Replica {
         self.wait_until(|state| state.is_told_to_stop).await;
     }
 
-    /// When its keeper begins to stop it, unless its deadline is extended.
+    /// When its keeper will start stopping it, unless its deadline is extended.
     pub(super) fn ends_from(&self) -> MonotonicTime {
         self.state().deadline.map_or(MonotonicTime::NEVER, |deadline| deadline.ends_from())
     }
 
-    /// Shows an error of the engine as the reason why the replica has not started yet.
+    /// Records an engine error as the reason why the replica has not started yet.
     pub(super) fn note_delay(&self, error: &EngineError) {
         self.change(|state| state.delay = Some(error.message.clone()));
     }
@@ -132,12 +134,12 @@ impl Replica {
         self.state().keeper().cloned()
     }
 
-    /// Whether its containers outlast it. A keeper of an earlier release says no.
+    /// Whether its containers outlast it. Always false under a keeper from an earlier release.
     pub(super) fn is_lasting(&self) -> bool {
         self.keeper().and_then(|keeper| keeper.project()).is_some_and(|held| !held.lasting.is_empty())
     }
 
-    /// What the engine knows its containers by.
+    /// The ID under which the engine knows its containers.
     pub(super) fn id_on_engine(&self) -> ReplicaId {
         if self.is_lasting() { ReplicaId::lasting(self.id.workload.clone()) } else { self.id.clone() }
     }
@@ -212,7 +214,8 @@ impl ReplicaHandle for Replica {
         Box::pin(async move { keeper.ok_or("the replica is just starting")?.freeze(at_most).await })
     }
 
-    /// A freeze does not reach an original that has stopped, so it is broken if that has been started meanwhile.
+    /// A freeze does not cover a stopped original, so the freeze is invalid if that original was started in the
+    /// meantime.
     fn thaw(&self) -> crate::ports::data::Pending<Result<Duration, String>> {
         let keeper = self.keeper();
         let unfrozen = take(&mut self.state().unfrozen);
@@ -254,7 +257,7 @@ impl ContainerHandle for Replica {
             return self.engine.inspect(Selection::Ids(ids));
         }
         if has_started {
-            // A replica that was found may be well, so an empty list would mislead its checker.
+            // A rediscovered replica may be healthy, so an empty list would mislead its checker.
             return Box::pin(ready(Err(EngineError::unavailable("the engine has not described the replica yet"))));
         }
         Box::pin(ready(Ok(Vec::new())))
@@ -278,7 +281,8 @@ impl ContainerHandle for Replica {
         if !state.project.as_ref().is_some_and(|project| project.services.has_overlaps()) {
             return front;
         }
-        // So the crash of a container on trial costs no connection, however late the engine tells of it.
+        // With this fallback, a crash of a container on trial loses no connection, no matter how late the engine
+        // reports it.
         let standing_by = connect(Choice::StandingBy);
         Box::pin(async move {
             match front.await {
@@ -336,7 +340,7 @@ impl ContainerHandle for Replica {
 
     fn set_last_seen(&self, containers: Vec<Container>) {
         self.change(|state| {
-            // If the engine has described the containers to this process, that description is newer.
+            // If the engine has already described the containers to this worker, that description is newer.
             if state.lacks_description() {
                 self.network.enter(&containers);
                 state.containers = containers;

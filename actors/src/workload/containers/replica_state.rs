@@ -1,4 +1,4 @@
-//! What the node and the task of a replica share about that replica. One lock protects all of it.
+//! The state that the node and a container replica's task share. A single lock protects all of it.
 //!
 //! | from | transition | to |
 //! |---|---|---|
@@ -7,8 +7,8 @@
 //! | `Preparing` | `start_project`: a project has its keeper, and its loop starts the services | `Started` |
 //! | any | `end`: nothing of the replica runs, and nothing can start | `Ended` |
 //!
-//! A replica that was found begins as `Started` if its keeper has recorded that, and as `Preparing` otherwise. An order
-//! to stop is no phase of its own, because it may come in any of them.
+//! A replica that is rediscovered after a worker restart starts as `Started` if its keeper recorded that, and as
+//! `Preparing` otherwise. An order to stop is not a separate phase, because it can arrive in any phase.
 
 use std::{mem::discriminant, sync::Arc};
 
@@ -26,10 +26,11 @@ use crate::ports::{
 pub(super) struct State {
     phase: Phase,
     keeper: Keeper,
-    /// Nothing if the replica was found, or goes on without a deadline.
+    /// `None` if the replica was rediscovered, or runs without a deadline.
     pub(super) deadline: Option<Deadline>,
     pub(super) is_told_to_stop: bool,
-    /// Whether it is the workload's original, or may turn out to be. A project is while an original may run.
+    /// Whether it is the workload's original, or may turn out to be. A project counts as long as any original container
+    /// may run.
     pub(super) is_original: bool,
     /// Whether its keeper was told to exit and to leave the original running.
     pub(super) is_detached: bool,
@@ -39,10 +40,10 @@ pub(super) struct State {
     pub(super) containers: Vec<Container>,
     /// Why the engine has not started the replica yet.
     pub(super) delay: Option<String>,
-    /// The services of a project, once that has a keeper.
+    /// The services of a project, once it has a keeper.
     pub(super) project: Option<Project>,
     pub(super) timing: Timing,
-    /// The originals that were stopped when the latest freeze began.
+    /// The originals that were not running when the latest freeze started.
     pub(super) unfrozen: Vec<Container>,
 }
 
@@ -51,9 +52,9 @@ enum Phase {
     /// The replica gets its keeper, and its containers are created.
     #[default]
     Preparing,
-    /// The engine has been asked to start the containers. No other process of the node could finish that start.
+    /// The engine has been asked to start the containers. No other worker could finish that start.
     Launching,
-    /// The containers have been started. The engine may not have described them to this process yet.
+    /// The containers have been started. The engine may not have described them to this worker yet.
     Started,
     Ended {
         end: ReplicaEnd,
@@ -62,7 +63,7 @@ enum Phase {
 }
 
 enum Keeper {
-    /// There is no keeper yet. The latest order of each kind waits for it.
+    /// There is no keeper yet. The latest order of each kind is queued for it.
     Awaited(Vec<Order>),
     Started(Arc<dyn FenceHandle>),
 }
@@ -117,7 +118,7 @@ impl State {
         matches!(self.phase, Phase::Started | Phase::Ended { had_started: true, .. })
     }
 
-    /// How the replica has ended, if it has.
+    /// How the replica ended, if it has.
     pub(super) const fn ended(&self) -> Option<&ReplicaEnd> {
         match &self.phase {
             Phase::Ended { end, .. } => Some(end),
@@ -134,7 +135,7 @@ impl State {
         }
     }
 
-    /// Whether the containers have been started, but this process has no description of them.
+    /// Whether the containers have been started, but this worker has no description of them.
     pub(super) fn lacks_description(&self) -> bool {
         self.phase == Phase::Started && self.containers.is_empty()
     }
@@ -146,7 +147,7 @@ impl State {
         }
     }
 
-    /// Gives the new keeper the orders that have waited for it. The lock keeps later orders from overtaking these.
+    /// Sends the queued orders to the new keeper. The lock keeps later orders from overtaking them.
     pub(super) fn set_keeper(&mut self, keeper: &Arc<dyn FenceHandle>) {
         if let Keeper::Awaited(waiting) = &self.keeper {
             for order in waiting {
@@ -156,7 +157,7 @@ impl State {
         self.keeper = Keeper::Started(Arc::clone(keeper));
     }
 
-    /// Takes note of an order, and passes it to the keeper or keeps it until there is one.
+    /// Records an order, and passes it to the keeper or queues it until there is a keeper.
     pub(super) fn take_order(&mut self, order: Order) {
         match order {
             Order::Extend(new) => {
@@ -184,12 +185,12 @@ impl State {
         }
     }
 
-    /// Whether a container, by its service and its id, is among those that are meant. Only a project has a choice.
+    /// Whether the container with this service and ID matches `choice`. Only projects distinguish between containers.
     pub(super) fn is_chosen(&self, choice: Choice, service: &str, id: &str) -> bool {
         self.project.as_ref().is_none_or(|project| project.services.is_chosen(choice, service, id))
     }
 
-    /// The id of the running container of a service, by default of the main service.
+    /// The ID of a service's running container. The default is the main service.
     pub(super) fn running_container(&self, service: Option<&str>, choice: Choice) -> Result<String, EngineError> {
         let wanted = service.unwrap_or(&self.main_service);
         let mut running: Vec<&Container> =
@@ -207,7 +208,7 @@ impl State {
     }
 }
 
-/// Says why none of the running containers is that of the wanted service.
+/// Explains why no running container belongs to the requested service.
 fn no_such_service(wanted: &str, running: &[&Container]) -> String {
     let mut services: Vec<&str> = running.iter().map(|container| container.service.as_str()).collect();
     services.retain(|service| !service.is_empty());

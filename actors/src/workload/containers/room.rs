@@ -1,5 +1,5 @@
-//! What a new replica waits for before it creates containers: earlier containers may still have its ports, its subnets
-//! or its data.
+//! Makes a new replica wait until earlier containers have released its ports, subnets and data, before it creates
+//! containers.
 
 use std::time::Duration;
 
@@ -8,23 +8,23 @@ use postroad_cluster::workload::container::original::Original;
 use super::{host::Host, original, replica::Replica, services::may_run};
 use crate::ports::engine::{EngineError, ReplicaId, Selection};
 
-/// How long a start waits until the engine has freed the ports and subnets of the replica before it.
+/// How long a start waits for the engine to free the previous replica's ports and subnets.
 const MAKE_ROOM_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Room<'a> {
     NotNeeded,
     /// The replica needs the ports or subnets of earlier replicas, and of the original if it replaces one. A busy port
-    /// only fails a start, so the wait has a limit.
+    /// only makes a start fail, so this wait has a timeout.
     ForPorts(Option<&'a Original>),
-    /// The replica replaces an original, and uses its data. Two programs on the same data would ruin it, so the wait
-    /// has no limit.
+    /// The replica replaces an original and uses its data. Two programs on the same data would corrupt it, so this wait
+    /// has no timeout.
     ForData(&'a Original),
 }
 
 impl<'a> Room<'a> {
-    /// `replaced` is the original whose place the replica takes. `is_anchored` says that the containers use something
-    /// of this host, such as data. `reuses_ports` says that they publish an original's ports, or have a project's
+    /// `replaced` is the original that the replica replaces. `is_anchored` means that the containers use something on
+    /// this host, such as data. `reuses_ports` means that they publish an original's ports, or have a project's
     /// networks.
     pub(super) const fn needed(replaced: Option<&'a Original>, is_anchored: bool, reuses_ports: bool) -> Self {
         match replaced {
@@ -58,7 +58,7 @@ async fn try_to_make_room(host: &Host, replica: &Replica, replaced: Option<&Orig
     host.sweep(Some(&replica.id.workload)).await?;
     let has_services = replica.state().project.is_some();
     if has_services && !replica.is_lasting() {
-        // The containers from a time without a lease have the names that this replica wants.
+        // Containers left from when the workload had no lease have the names that this replica needs.
         let lasting = ReplicaId::lasting(replica.id.workload.clone());
         if !host.engine.inspect(Selection::Replica(lasting.clone())).await?.is_empty() {
             host.engine.remove(lasting).await?;

@@ -1,27 +1,27 @@
-//! Decides what happens next to the containers of a project. Nothing here calls a port: the project's loop passes in
-//! what the engine has said, and asks for the next [`Step`]. The same rules cover the first start, an exit and an
-//! update, so a lost answer or a restart of the node needs no rule of its own.
+//! The decision logic for the containers of a Compose project. It does no I/O: the project's loop passes in the state
+//! that the engine reported, and asks for the next [`Step`]. The same rules cover the first start, an exit and an
+//! update, so a lost response or a node restart needs no special handling.
 //!
-//! A project has one [`Phase`], which is `Steady` at first:
+//! A project has one [`Phase`], which starts as `Steady`:
 //!
 //! | from | transition | to |
 //! |---|---|---|
-//! | any | `resume`: a replica that was found is told its plan | `Resuming` |
+//! | any | `resume`: a rediscovered replica gets its plan | `Resuming` |
 //! | `Resuming` | `accept_found_containers`: the engine has described them | `Steady`; in an overlap, `Settling` |
-//! | any | `renew`: the replica takes another version | `Replacing` |
-//! | `Replacing` | `finish_replacing`: no outdated container is left, and no new one is lacking | `Settling` |
+//! | any | `renew`: the replica switches to another version | `Replacing` |
+//! | `Replacing` | `finish_replacing`: no outdated container is left, and no new one is missing | `Settling` |
 //! | `Settling` | `finish_settling`: each new service has shown whether it works | `Steady` |
 //! | any | `leave`: the originals are to be given back | `Leaving` |
 //!
 //! - `records`: the states of each container and each service
-//! - `observe`: takes in the engine's list of containers, and finds those that must go
-//! - `exits`: what an exit, a refusal or the verdict of a health check means for a service
-//! - `stops`: the runs that have not ended by themselves, and the services that stay stopped
-//! - `overlap`: the services that start beside their old containers; `switch`: which of those get the connections;
-//!   `announcing`: how the other services learn of that
-//! - `notes`: what outlasts the node's process and the replica
-//! - `steps`: the next step
-//! - `standing`: what a service waits for, and how far the project is
+//! - `observe`: processes the engine's list of containers, and finds those that must be removed
+//! - `exits`: handles exits, engine errors and health check results
+//! - `stops`: interrupted runs, and services that stay stopped
+//! - `overlap`: services that start alongside their old containers. `switch` decides which containers get the
+//!   connections, and `announcing` updates the other services.
+//! - `notes`: the state that outlasts the worker and the replica
+//! - `steps`: chooses the next step
+//! - `standing`: what each service is waiting for, and the project's progress
 
 mod announcing;
 mod exits;
@@ -51,55 +51,55 @@ use crate::ports::{
     services::{Announced, Announcement, Finished, News, Overlap, OverlapRules, Part, Service, Stopped, Timing},
 };
 
-/// How long the engine gives a container to stop, if its service names no time.
+/// The stop timeout for a container whose service does not set one.
 const GRACE_DEFAULT: Duration = Duration::from_secs(10);
 
 /// The services of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Services {
     phase: Phase,
-    /// The services of the plan. A replica that was found has none until it is told its plan.
+    /// The services of the plan. A rediscovered replica has none until it gets its plan.
     all: Vec<Service>,
     /// The service that has the workload's port and health check.
     main: Option<String>,
     timing: Timing,
     /// The ids of the adopted containers that the keeper has held.
     originals: BTreeSet<String>,
-    /// The settings of each service at the takeover. A clone has its settings in a label, and an original has not.
+    /// The settings of each service at the takeover. A clone has its settings in a label, but an original does not.
     adopted: BTreeMap<String, String>,
-    /// The originals that earlier replicas, or earlier processes of the node, have replaced.
+    /// The originals that earlier replicas or earlier workers replaced.
     replaced: BTreeSet<String>,
     /// The cgroup parent of the gate, if the containers outlast the replica.
     lasting_gate: String,
     /// The Compose project of its clones.
     project_name: Option<String>,
-    /// The containers as the engine last described them, except that an interrupted one counts as never started.
+    /// The containers as the engine last described them, except that an interrupted container counts as never started.
     containers: Vec<Container>,
-    /// By the id of the container.
+    /// Keyed by container ID.
     container_records: BTreeMap<String, ContainerRecord>,
-    /// By the name of the service.
+    /// Keyed by service name.
     service_records: BTreeMap<String, ServiceRecord>,
-    /// The runs that have not ended by themselves, by the ids of their containers.
+    /// The runs that did not exit on their own, by container ID.
     interrupted: BTreeMap<String, String>,
     stopped: BTreeMap<String, Stopped>,
     finished: Finished,
     recall: notes::Recall,
-    /// Those of the plan.
+    /// The overlap rules of the plan.
     pub(super) rules: OverlapRules,
-    /// By the name of the service.
+    /// Keyed by service name.
     overlaps: BTreeMap<String, Overlap>,
-    /// The ports on which the containers listen whose services wait for a switch, by their ids.
+    /// The listening ports by container ID, for services that are waiting for a switch.
     pub(super) listening: BTreeMap<String, BTreeSet<u16>>,
     announced: Announced,
-    /// Grows whenever connections are led to other containers, or a proxy has reloaded.
+    /// Incremented whenever connections are switched to other containers, or a proxy reloads.
     generation: u64,
-    /// Whether the present step may make a proxy reload.
+    /// Whether the current step may make a proxy reload.
     is_reloading: bool,
     /// Whether any container has run in this replica.
     has_run: bool,
-    /// When the replica or its latest update began.
+    /// When the replica or its latest update started.
     began: MonotonicTime,
-    /// What has happened since the project's loop last took this.
+    /// The changes since the project's loop last collected them.
     pub(super) news: News,
 }
 
@@ -108,9 +108,9 @@ enum Phase {
     /// The services start, run and restart as the plan says.
     #[default]
     Steady,
-    /// The replica was found, and the engine has not described its containers since it was told its plan.
+    /// The replica was rediscovered, and the engine has not described its containers since it got its plan.
     Resuming,
-    /// Containers of an earlier version are left, or new ones are lacking.
+    /// Containers of an earlier version remain, or new containers are missing.
     Replacing,
     /// The new containers exist, but have not all shown whether they work.
     Settling,
@@ -118,12 +118,12 @@ enum Phase {
     Leaving,
 }
 
-/// What the project's loop does next. It handles the containers of one step side by side.
+/// The next action of the project's loop. The containers of one step are handled concurrently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Tells the containers where the services are.
     Announce(Announcement),
-    /// Stops containers, each of which is killed after its time.
+    /// Stops containers, killing each after its timeout.
     Stop(Vec<(String, Duration)>),
     /// Makes sure that an original has ended and cannot start, before a clone gets its data.
     Seal(String),
@@ -145,7 +145,7 @@ fn lacks_name(container: &Container) -> bool {
     !container.wanted_name.is_empty() && container.name != container.wanted_name
 }
 
-/// The service that the workload has named, or else the only one that is meant to keep running.
+/// The service that the workload specifies, or else the only long-running service.
 fn main_service(all: &[Service], named: &str) -> Option<String> {
     if !named.is_empty() {
         return Some(named.to_owned());
@@ -174,7 +174,7 @@ impl Services {
         }
     }
 
-    /// The command before the rollout has a time limit of its own, so the services' time begins when it has ended.
+    /// The pre-rollout command has its own timeout, so the services' timeout starts when it has finished.
     pub(super) const fn set_timing(&mut self, now: MonotonicTime, timing: Timing) {
         if self.timing.awaits_command && !timing.awaits_command {
             self.began = now;
@@ -182,7 +182,7 @@ impl Services {
         self.timing = timing;
     }
 
-    /// Begins a new replica. Its services are on trial, unless they were adopted as they ran.
+    /// Starts a new replica. Its services are on trial, unless they were adopted while running.
     pub(super) fn begin(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) {
         self.set_plan(now, all, main);
         for record in self.service_records.values_mut() {
@@ -191,15 +191,15 @@ impl Services {
         }
     }
 
-    /// Goes on with a replica that was found.
+    /// Resumes a rediscovered replica.
     pub(super) fn resume(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) {
         self.set_plan(now, all, main);
         self.phase = Phase::Resuming;
     }
 
-    /// Takes another version, and returns whether its main service is replaced.
+    /// Switches to another version, and returns whether the main service is replaced.
     pub(super) fn renew(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) -> bool {
-        // A service whose old containers stand by was well before the trouble of their successors.
+        // A service whose old containers are standing by was healthy before their successors had a problem.
         let is_unwell = |service: &&Service| self.trouble(service).is_some() && !self.has_formers(&service.name);
         let unwell = self.all.iter().filter(is_unwell);
         let unwell: BTreeSet<String> = unwell.map(|service| service.name.clone()).collect_set();
@@ -218,7 +218,8 @@ impl Services {
                 let is_excused = unwell.contains(&service.name);
                 *record = ServiceRecord { is_on_trial: true, is_excused, ..ServiceRecord::default() };
             } else if !was_renewing && !has_formers {
-                // An update that interrupts another one also answers for the services which that one has started.
+                // An update that interrupts another update is also responsible for the services that the earlier update
+                // started.
                 record.is_on_trial = false;
             }
         }
@@ -227,7 +228,7 @@ impl Services {
         self.service_records.get(main).is_none_or(|record| record.is_on_trial)
     }
 
-    /// Has the clones stop and go, so that the originals can be given back.
+    /// Stops and removes the clones, so that the originals can be given back.
     pub(super) fn leave(&mut self) {
         self.phase = Phase::Leaving;
         self.overlaps.clear();
@@ -241,7 +242,7 @@ impl Services {
         self.skip_finished();
     }
 
-    /// Gives each service a record, and keeps those from starting that have finished before.
+    /// Creates a record for each service, and prevents services that already finished from starting.
     fn skip_finished(&mut self) {
         for service in self.all.clone() {
             let has_finished = self.rewind_finished(&service);
@@ -252,9 +253,9 @@ impl Services {
         }
     }
 
-    /// Returns whether a service has finished this work before, and if so forgets its later runs.
+    /// Returns whether a service has already finished this work, and if so discards its later runs from the history.
     ///
-    /// A rollback must not run an earlier migration again, because that may not know what a later one has made.
+    /// A rollback must not rerun an earlier migration, because it may not understand what a later migration created.
     fn rewind_finished(&mut self, service: &Service) -> bool {
         // A service that was one-off at the adoption had finished by then.
         if service.is_one_off && self.adopted.get(&service.name) == Some(&service.settings) {
@@ -311,8 +312,8 @@ impl Services {
     pub(super) fn stop_rule(&self, name: &str) -> StopRule {
         let needs = self.dependencies(name);
         let mut grace = self.service(name).and_then(|service| service.grace);
-        // Its dependencies stop only after it, so it needs a limit. A service without any holds nothing up, and may use
-        // the workload's whole stop timeout.
+        // Its dependencies stop only after it does, so it needs a timeout. A service without dependencies blocks
+        // nothing, and may use the workload's entire stop timeout.
         if grace.is_none() && !needs.is_empty() {
             grace = Some(GRACE_DEFAULT);
         }
@@ -327,12 +328,12 @@ impl Services {
         !self.lasting_gate.is_empty()
     }
 
-    /// An original has no gate, so a late start could outlive a lease. Under a lease, a clone takes its place.
+    /// An original has no gate, so a late start could outlive a lease. Under a lease, a clone replaces it.
     const fn may_start_originals(&self) -> bool {
         self.is_lasting() && !self.timing.has_lease
     }
 
-    /// Whether an update is under way.
+    /// Whether an update is in progress.
     const fn is_renewing(&self) -> bool {
         matches!(self.phase, Phase::Replacing | Phase::Settling)
     }
@@ -345,7 +346,7 @@ impl Services {
         self.main.as_deref() == Some(service)
     }
 
-    /// The services that this one needs, directly or through others.
+    /// The direct and transitive dependencies of a service.
     fn dependencies(&self, name: &str) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         let mut unvisited = vec![name];
@@ -373,7 +374,8 @@ impl Services {
         self.container_records.get(&container.id).map(|record| record.fate).unwrap_or_default()
     }
 
-    /// Whether a container belongs to the present version. One that stands by does not, although its fate is open.
+    /// Whether a container belongs to the current version. A container on standby does not, although it may still
+    /// return.
     fn is_wanted(&self, container: &Container) -> bool {
         self.fate(container) == Fate::Wanted && !self.is_former(container)
     }
@@ -387,7 +389,7 @@ impl Services {
         }
     }
 
-    /// The containers of a service that are to stay.
+    /// The containers of a service that should stay.
     fn wanted<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Container> {
         self.containers.iter().filter(move |container| container.service == service && self.is_wanted(container))
     }

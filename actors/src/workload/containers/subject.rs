@@ -1,5 +1,4 @@
-//! Chooses what the keeper of a new replica is to hold: a running original, new containers, or a project that may have
-//! both.
+//! Chooses what a new replica's keeper will hold: a running original, new containers, or a project that may have both.
 
 use postroad_cluster::workload::container::original::OriginalOrder;
 use postroad_core::collect::Collect;
@@ -21,11 +20,11 @@ use crate::ports::{
 
 pub(super) struct Choice {
     pub(super) subject: FenceSubject,
-    /// The containers of the original, if the replica takes that over.
+    /// The original's containers, if the replica takes it over.
     pub(super) taken: Vec<Container>,
 }
 
-/// Tries until the engine has answered, so the caller bounds the wait. A project has `services`.
+/// Retries until the engine responds, so the caller must apply a timeout. `services` is set for a project.
 pub(super) async fn choose_subject(
     host: &Host,
     replica: &Replica,
@@ -54,7 +53,7 @@ async fn try_to_choose(
         } else if let Some(engine) = host.engine.projects() {
             let notes = engine.read_notes(start.workload.clone()).await?;
             let is_recorded = |id: &String| view.original.containers.iter().any(|container| container.id == *id);
-            // An original has neither the limits nor the secrets' files of other terms.
+            // An original does not have the limits or secret files that different terms would require.
             if !notes.adopted.is_empty()
                 && notes.terms == terms(&start.program)
                 && notes.originals.iter().all(is_recorded)
@@ -65,7 +64,7 @@ async fn try_to_choose(
     }
     let originals: Vec<FirstProcess> = taken.iter().filter_map(first_process).collect();
     if originals.is_empty() {
-        // No original runs. The replica gets new containers, unless it starts those of the last one again.
+        // No original is running. The replica gets new containers, unless it restarts those of the previous replica.
         taken.clear();
         replica.change(|state| state.is_original = earlier.is_some());
     } else if services.is_none() {

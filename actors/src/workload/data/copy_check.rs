@@ -1,4 +1,5 @@
-//! Notices that a standby's copy was deleted. Otherwise only the next copy would, and the owner may never send one.
+//! Detects that a standby's copy was deleted. Otherwise only the next copy would reveal that, and the owner may never
+//! send one.
 
 use std::time::Duration;
 
@@ -65,8 +66,8 @@ async fn look_for_copy(runner: &JobRunner) -> Result<(), Error> {
     postroad_copier::check_copy(&data.files, &*host.threads()).await
 }
 
-/// Keeps a copy out of the host's reports, and returns whether that is a change. The custodian's job corrects the
-/// record too, but it fails for as long as a disk is not mounted.
+/// Excludes a missing copy from the host's reports, and returns whether that is a change. The custodian's job also
+/// corrects the record, but that job fails for as long as a disk is not mounted.
 fn set_missing(runner: &JobRunner, missing: Option<Generation>) -> bool {
     let before = std::mem::replace(&mut runner.custody.state().missing_copy, missing);
     let has_changed = before != missing;

@@ -1,4 +1,4 @@
-//! Carries out the jobs of a custodian, as calls of the copier.
+//! Executes a custodian's jobs by calling the copier.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -30,14 +30,14 @@ use crate::{
     },
 };
 
-/// How long each try of a move waits for one-off commands to end. The replica's stop would break them off.
+/// How long each attempt at a move waits for one-off commands to finish. Stopping the replica would abort them.
 const ONE_OFFS_WAIT: Duration = Duration::from_mins(1);
 
-/// A move of more data than this begins with an ordinary copy. The standby applies all changes since its last copy
-/// while the replica is stopped, and it writes about this much in a second.
+/// A move of more data than this starts with a regular copy. The standby applies all changes since its last copy while
+/// the replica is stopped, and it writes about this much per second.
 const COPIED_BEFORE_MOVE_BYTES: u64 = 256 << 20;
 
-/// What every job on the data of one workload needs.
+/// The context for jobs on one workload's data.
 #[derive(Clone)]
 pub(in crate::workload) struct JobRunner {
     pub(in crate::workload) workloads: Arc<Workloads>,
@@ -46,11 +46,11 @@ pub(in crate::workload) struct JobRunner {
     pub(in crate::workload) custody: Arc<Custody>,
 }
 
-/// What the custodian can tell a job that runs.
+/// The custodian's signals to a running job.
 pub(super) struct Signals {
-    /// Completes when the job is to break off.
+    /// Completes when the job must abort.
     pub(super) cancelled: oneshot::Receiver<()>,
-    /// Completes when the copy of a move may send its rest.
+    /// Completes when a move may send its final changes.
     pub(super) rest_allowed: oneshot::Receiver<()>,
 }
 
@@ -69,7 +69,8 @@ impl JobRunner {
         }
     }
 
-    /// Waits until no other job uses the copier, and tells that which earlier copies the newest snapshot wants.
+    /// Waits for exclusive use of the copier, and configures it with the earlier copies that the newest snapshot wants
+    /// to keep.
     pub(in crate::workload) async fn lock_site(&self) -> MappedMutexGuard<'_, Site> {
         let new_site = || Site::new(self.host.threads(), self.workloads.node.clock.clone());
         let mut site = MutexGuard::map(self.custody.site.lock().await, |site| site.get_or_insert_with(new_site));
@@ -83,8 +84,8 @@ impl JobRunner {
         site
     }
 
-    /// Reads what can be restored from this host, for its reports and its gate. After a failure, which the archivist
-    /// meets and reports too, they go on with what was known.
+    /// Reads what can be restored from this host, for its reports and its gate. On failure, they keep the previous
+    /// values. The archivist hits the same failure and reports it.
     pub(in crate::workload) async fn read_kept(&self, site: &mut Site) {
         let Ok(own) = self.open_record().await else { return };
         let Ok(kept) = site.kept(&own.files).await else { return };
@@ -97,7 +98,7 @@ impl JobRunner {
         }
     }
 
-    /// Carries out a job, until it ends or is cancelled.
+    /// Runs a job until it finishes or is canceled.
     pub(super) async fn run(
         &self,
         job: Job,
@@ -110,7 +111,7 @@ impl JobRunner {
         let work = Box::pin(async {
             let mut site = self.lock_site().await;
             let result = self.carry_out(&mut site, job, view, &writers, rest_allowed, custodian).await;
-            // A copy that is sent changes no earlier one, and the end of a move must not wait.
+            // Sending a copy does not change any earlier copy, and the end of a move must not be delayed.
             if !matches!(job, Job::Send(_)) {
                 self.read_kept(&mut site).await;
             }
@@ -159,8 +160,8 @@ impl JobRunner {
         self.send_copy(site, view, transfer, writers, ending).await.map(Some)
     }
 
-    /// Carries out any job but the sending of a copy, and returns the record afterwards. A job that needs a view and
-    /// has none only reads the record.
+    /// Runs any job except sending a copy, and returns the resulting record. A job that needs a view but has none only
+    /// reads the record.
     async fn call_copier(&self, site: &mut Site, job: Job, view: Option<&DataView>) -> Result<Option<Record>, Error> {
         match (job, view) {
             (Job::CreateOwnerRecord { since }, Some(view)) => {
@@ -203,7 +204,7 @@ impl JobRunner {
         }
     }
 
-    /// Receives a copy on the stream that waits, and hands the stream back to be closed.
+    /// Receives a copy on the waiting stream, and returns the stream to be closed.
     async fn receive_copy(&self, site: &mut Site, view: &DataView) -> Result<Record, Error> {
         let arrival = self.custody.state().arrival.take();
         let Some(Arrival { mut stream, back }) = arrival else {
@@ -218,12 +219,12 @@ impl JobRunner {
         };
         let received = site.receive(&data.files, &mut stream, &data.platform).await;
         drop(data);
-        // The copier itself has told the owner of any failure.
+        // The copier has already reported any failure to the owner.
         let _ = back.send((stream, None));
         received
     }
 
-    /// Sends an ordinary copy if the data is large, so that the replica's stop for the move is shorter.
+    /// Sends a regular copy first if the data is large, which shortens the downtime of the move.
     async fn send_copy_before_move(&self, site: &mut Site, view: &DataView, transfer: Transfer, writers: &Writers) {
         let last_copy = self.custody.state().standing.record.and_then(|record| record.copy);
         let is_large = last_copy.is_some_and(|copy| copy.report.bytes > COPIED_BEFORE_MOVE_BYTES);
@@ -247,7 +248,7 @@ impl JobRunner {
     ) -> Result<Record, Error> {
         writers.wait_for_keepers().await.map_err(Error::Failed)?;
 
-        // Moves have permits of their own, so that they never wait behind ordinary copies.
+        // Moves have separate permits, so that they never wait behind regular copies.
         let [ordinary_turns, move_turns] = &self.workloads.copy_turns;
         let turns = if transfer.for_move.is_some() { move_turns } else { ordinary_turns };
         let _turn = turns.acquire().await;
@@ -307,8 +308,8 @@ impl JobRunner {
     }
 }
 
-/// Asks for the replica's stop, and completes when nothing runs on the data. The copier awaits this when it has sent
-/// what it can while the replica runs.
+/// Requests that the replica stop, and completes when nothing is running on the data. The copier awaits this after it
+/// has sent what it can while the replica runs.
 async fn stop_for_move(
     writers: Writers,
     rest_allowed: oneshot::Receiver<()>,
@@ -328,7 +329,7 @@ async fn stop_for_move(
     writers.shut_gate_and_wait().await
 }
 
-/// Some of the links that lead to files which no copy has.
+/// A bounded list of the symlinks that point to files outside the copied data.
 fn stray_links(outward: &[OutwardLink], roots: &[DataRoot], program: &ProgramSpec) -> Vec<StrayLink> {
     let mut stray = Vec::new();
     for OutwardLink { root, path, target } in outward {
@@ -355,7 +356,7 @@ fn to_recorded(record: &Record) -> Recorded {
     Recorded { added: Version(record.workload), term: record.term, role, copy }
 }
 
-/// The custodian adds when it first saw the copy.
+/// The custodian fills in when it first saw the copy.
 fn to_known_copy(copy: &Finished) -> KnownCopy {
     let report = CopyReport {
         generation: Generation { term: copy.generation.term, counter: copy.generation.counter },

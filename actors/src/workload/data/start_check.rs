@@ -1,5 +1,5 @@
-//! Finds out whether a standby has the secrets and the program that a start would need. Otherwise only a promotion
-//! would show that. The preparer does the same for containers.
+//! Checks that a standby has the secrets and the program that a start would need. Otherwise only a promotion would
+//! reveal a problem. The preparer does the same for containers.
 
 use std::{mem, time::Duration};
 
@@ -26,7 +26,7 @@ pub(super) async fn repeat(runner: JobRunner) {
 
 async fn find_obstacle(runner: &JobRunner) -> Option<String> {
     let node = &runner.workloads.node;
-    // Below this level a standby gets no secrets, and its report has no room for an obstacle.
+    // Below this level, a standby gets no secrets, and its report has no field for an obstacle.
     if node.snapshot()?.content.level < Level(4) {
         return None;
     }

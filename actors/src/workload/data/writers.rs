@@ -1,5 +1,5 @@
-//! The processes that write a workload's data on this host: those of its replica and of its one-off commands. A copy
-//! freezes them through their keepers, and a move waits for their end.
+//! Controls the processes that write a workload's data on this host: its replica and its one-off commands. A copy
+//! freezes them through their keepers, and a move waits for them to exit.
 
 use std::{
     future::poll_fn,
@@ -28,14 +28,14 @@ use crate::{
 
 type Keeper = Arc<dyn ReplicaHandle>;
 
-/// A one-off command may write the data, whatever it was started for.
+/// A one-off command may write the data, regardless of its purpose.
 const ALL_PURPOSES: [Purpose; 3] = [Purpose::Run, Purpose::BeforeRollout, Purpose::Found];
 
-/// How long a copy waits for the takeover of an original, and how often it looks.
+/// How long a copy waits for the takeover of an original, and how often it polls.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The writers as one job sees them.
+/// One job's handle to the writers.
 #[derive(Clone)]
 pub(in crate::workload) struct Writers(Arc<Shared>);
 
@@ -48,11 +48,11 @@ struct Shared {
     is_holding_gate: AtomicBool,
 }
 
-/// A freeze that was ordered and is not thawed yet.
+/// A freeze that was requested and has not been thawed yet.
 #[derive(Clone)]
 struct Freeze {
     keepers: Vec<Keeper>,
-    /// How many starts had passed the gate when the freeze began.
+    /// How many starts had passed the gate when the freeze started.
     starts_before: u64,
 }
 
@@ -86,8 +86,8 @@ impl Writers {
 
     /// Shuts the gate, and waits until no writer is left.
     ///
-    /// The gate stays shut until the job has ended, even if the move is given up before. The standby could otherwise
-    /// get a copy that was read while a process wrote.
+    /// The gate stays shut until the job has finished, even if the move is aborted earlier. Otherwise the standby could
+    /// get a copy that was read while a process was writing.
     pub(in crate::workload) async fn shut_gate_and_wait(&self) -> Result<(), String> {
         self.0.shut_gate();
         self.0.wait_for_starts().await;
@@ -99,7 +99,7 @@ impl Writers {
         Ok(())
     }
 
-    /// Opens the gate and thaws the writers, if a job that has ended has left them otherwise.
+    /// Opens the gate and thaws the writers, if a finished job left them shut or frozen.
     pub(in crate::workload) async fn release(&self) {
         self.0.open_gate();
         let is_frozen = lock(&self.0.freeze).is_some();
@@ -122,7 +122,7 @@ impl Freezer for Writers {
 }
 
 impl Shared {
-    /// The keepers whose processes may still run. It fails if something may write without a keeper.
+    /// The keepers whose processes may still be running. Fails if something may be writing without a keeper.
     fn keepers(&self) -> Result<Vec<Keeper>, String> {
         let replicas = self.workloads.replicas.both(&self.workload);
         let mut keepers: Vec<Keeper> = replicas.into_iter().map(|replica| replica.handle).collect();
@@ -186,9 +186,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Thaws the writers, and returns the longest pause. It fails unless all writers were frozen all the time.
+    /// Thaws the writers and returns the longest pause. Fails unless all writers stayed frozen the entire time.
     async fn thaw(&self) -> Result<Duration, String> {
-        // The freeze stays listed during the wait, so that `release` thaws again if the job is cancelled meanwhile.
+        // The freeze stays recorded during the wait, so that `release` thaws again if the job is canceled in the
+        // meantime.
         let freeze = lock(&self.freeze).clone();
         let thawing = match &freeze {
             Some(freeze) => freeze.keepers.iter().map(|keeper| keeper.thaw()).collect(),
@@ -199,7 +200,7 @@ impl Shared {
         self.custody.change(|state| state.paused_until = self.workloads.node.now());
 
         let Some(freeze) = freeze else { return Err("nothing was frozen".to_owned()) };
-        // The thaw of a writer that has ended during the pause has failed, so only new writers remain to be ruled out.
+        // The thaw fails for a writer that exited during the pause, so only new writers remain to be ruled out.
         let pauses = pauses?;
         if self.has_writer_started_since(&freeze)? {
             return Err("a process of the workload has started during the pause".to_owned());
@@ -244,22 +245,22 @@ impl Shared {
     }
 }
 
-/// Opens the gate if the actor ends in the middle of a job. The keepers thaw by themselves.
+/// Opens the gate if the actor stops in the middle of a job. The keepers thaw automatically.
 impl Drop for Shared {
     fn drop(&mut self) {
         self.open_gate();
     }
 }
 
-/// Asks without waiting.
+/// Checks without blocking.
 fn has_ended(keeper: &Keeper) -> bool {
     let mut context = Context::from_waker(Waker::noop());
     let mut ended = keeper.ended();
     ended.as_mut().poll(&mut context).is_ready()
 }
 
-/// Waits for all at once, so that no process is frozen for longer than the slowest keeper takes. It waits for the
-/// others after a failure too, and then returns the first one.
+/// Awaits all futures concurrently, so that no process is frozen for longer than the slowest keeper takes. After a
+/// failure, it still waits for the others, and then returns the first error.
 async fn wait_for_all<T>(mut waiting: Vec<Pending<Result<T, String>>>) -> Result<Vec<T>, String> {
     let mut results = Vec::new();
     poll_fn(|context| {

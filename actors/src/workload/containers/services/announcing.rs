@@ -1,10 +1,10 @@
-//! What the containers of a project have to be told of each other because of an overlap.
+//! Determines the name resolution updates that a project's containers need because of an overlap.
 //!
-//! The engine gives the names of a service to its old and its new containers alike. So those names are *pinned* to the
-//! containers that get the connections, from before the start of the new ones until the overlap has ended.
+//! The engine gives a service's names to both its old and its new containers. Those names are therefore *pinned* to the
+//! containers that get the connections, from before the new containers start until the overlap ends.
 //!
-//! A proxy that resolves a name only once has to reload whenever the name leads elsewhere. That goes on after the
-//! overlap: it has left a free address, which the next container that restarts gets in place of its own.
+//! A proxy that resolves a name only once has to reload whenever the name's address changes. This continues after the
+//! overlap, because the overlap leaves a free address, which the next container that restarts gets instead of its own.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ impl Services {
         let mut reloaded = BTreeSet::new();
         for container in running.iter().filter(|container| !self.is_in_the_way(container)) {
             let is_other = |service: &String| *service != container.service;
-            // It has started without the pins, and may have resolved a name to both versions.
+            // It started without the pins, and may have resolved a name to both versions.
             let is_new =
                 !self.announced.pinned.is_empty() && self.announced.runs.get(&container.id) != Some(&container.run);
             if moved.iter().any(is_other) || (is_new && self.overlaps.keys().any(is_other)) {
@@ -63,7 +63,7 @@ impl Services {
         content
     }
 
-    /// The services whose names are to lead elsewhere than the containers were last told.
+    /// The services whose addresses have changed since the last announcement.
     fn moved_services(&self, content: &Announced) -> Vec<String> {
         let mut moved = Vec::new();
         for (service, addresses) in &content.addresses {
@@ -74,8 +74,8 @@ impl Services {
         moved
     }
 
-    /// Restarts those of these containers whose services have asked to restart with one that has moved. They may keep
-    /// its old address.
+    /// Restarts the containers in `ids` whose services are configured to restart with the moved service, because they
+    /// may have cached its old address.
     fn restart_followers(&mut self, moved: &str, ids: &BTreeSet<String>) {
         for container in self.containers.clone() {
             let follows = |service: &Service| !service.is_one_off && service.follows.iter().any(|other| other == moved);
@@ -87,8 +87,9 @@ impl Services {
         }
     }
 
-    /// An announcement is tried once. After a failure some proxy may still use the former containers, so those stay.
-    /// A success has the ids of the containers in which nothing could be reloaded.
+    /// Records the outcome of an announcement, which is tried only once. After a failure, a proxy may still use the
+    /// former containers, so they stay. A success contains the IDs of the containers in which nothing could be
+    /// reloaded.
     pub(in super::super) fn note_announced(
         &mut self,
         now: MonotonicTime,

@@ -1,7 +1,7 @@
-//! What an exit, a refusal of the engine or the verdict of a health check means for a service.
+//! Updates a service's state after an exit, an engine error or a health check result.
 //!
-//! Whatever goes wrong is a *fault* of the service, and is shown in its report. A fault for which the replica's version
-//! is to blame is also a *failure*, which the node hears of and which can roll an update back.
+//! Anything that goes wrong is a *fault* of the service, and is shown in its report. A fault caused by the replica's
+//! version is also a *failure*, which is reported to the node and can roll back an update.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use crate::ports::{
     services::{Condition, Holdup, RestartPolicy, Service},
 };
 
-/// How long a service may keep exiting while it waits for another one that has started with it. A bad version of such
-/// a service is rolled back that much later.
+/// How long a service may keep exiting while it waits for another service that started with it. The rollback of a bad
+/// version of such a service is delayed by this much.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
-/// The shortest pause after the engine has refused something. A refusal costs the engine more than an exit.
+/// The minimum delay after the engine rejects a call. A rejected call costs the engine more than an exit.
 const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// How many versions of a finished service are remembered: as many as a workload keeps revisions.
+/// How many versions of a finished service are remembered. This matches the number of revisions that a workload keeps.
 const FINISHED_MAX: usize = 10;
 
 impl Services {
@@ -61,7 +61,7 @@ impl Services {
             }
             _ => before,
         };
-        // An original that was stopped by hand waits for `docker start`, also under a lease.
+        // A manually stopped original waits for `docker start`, even under a lease.
         let needs_clone = self.is_original(container)
             && !may_run(container)
             && !self.may_start_originals()
@@ -76,7 +76,7 @@ impl Services {
     fn note_running(&mut self, now: MonotonicTime, service: &Service, container: &Container, uptime: Uptime) -> Life {
         let is_healthy = container.health.as_ref().and_then(|health| health.is_healthy);
         self.has_run = true;
-        // Somebody may have started it again. Its work is then unfinished until it exits.
+        // Someone may have started it again. Its work is then unfinished until it exits.
         if let Some(history) = self.finished.get_mut(&service.name) {
             history.retain(|work| *work != service.work);
         }
@@ -88,7 +88,7 @@ impl Services {
                 Life::Running(Uptime { was_healthy: true, unhealthy_since: None, ..uptime })
             }
             Some(false) => self.note_unhealthy(now, service, uptime),
-            // Without a verdict, the service is well once it has run for a while.
+            // Without a health check result, the service counts as healthy once it has run for a while.
             None => {
                 if now >= uptime.steady_from() {
                     record.fault = None;
@@ -109,7 +109,7 @@ impl Services {
         if is_fault && uptime.unhealthy_since.is_none() {
             self.note_fault(&service.name, format!("its service {} is unhealthy", service.name));
         }
-        // It may well need the service that was stopped, so its time begins when that runs again.
+        // It may depend on the manually stopped service, so its timeout starts when that service runs again.
         let unhealthy_since =
             if self.stopped_by_hand().is_some() { now } else { uptime.unhealthy_since.unwrap_or(now) };
         let may_restart = !service.is_one_off && service.restart != Some(RestartPolicy::No);
@@ -150,8 +150,8 @@ impl Services {
         restarts
     }
 
-    /// Whether an exit with 0 means that a service has done its work for good. One whose health another service waits
-    /// for is a server, and the project could not start again without it.
+    /// Whether exit status 0 means that a service has permanently finished its work. A service whose health another
+    /// service waits for is a server, and the project could not start again without it.
     pub(super) fn may_finish(&self, service: &Service) -> bool {
         let always_restarts = matches!(service.restart, Some(RestartPolicy::Always | RestartPolicy::UnlessStopped));
         let mut needs = self.all.iter().flat_map(|other| &other.needs);
@@ -159,7 +159,7 @@ impl Services {
         service.is_one_off || !(always_restarts || is_server || self.is_main(&service.name))
     }
 
-    /// What is wrong with an exit, if anything is.
+    /// Describes the exit if it is a fault.
     fn exit_fault(&self, service: &Service, status: i32, is_out_of_memory: bool) -> Option<String> {
         let name = &service.name;
         match status {
@@ -169,8 +169,8 @@ impl Services {
         }
     }
 
-    /// Whether a service may have exited only because another one, which has started with it, is not ready yet. Many
-    /// projects rely on a restart policy for that, and name no `depends_on`.
+    /// Whether a service may have exited only because another service that started with it is not ready yet. Many
+    /// projects rely on a restart policy for that instead of `depends_on`.
     fn may_have_started_early(&self, now: MonotonicTime, service: &Service) -> bool {
         let is_coming_up = |other: &Service| {
             let record = self.service_records.get(&other.name);
@@ -180,8 +180,8 @@ impl Services {
         service.restart.is_some() && now.duration_since(self.began) < limit && self.all.iter().any(is_coming_up)
     }
 
-    /// Records a fault. It is also a failure if the version has started the service and the service was well before.
-    /// Any fault of the main service is a failure, unless that was unwell before and has not exited.
+    /// Records a fault. It is also a failure if this version started the service and the service was healthy before.
+    /// Any fault of the main service is a failure, unless it was unhealthy before and has not exited.
     pub(super) fn note_fault(&mut self, service: &str, fault: String) {
         let is_main = self.is_main(service);
         let record = self.service_records.entry(service.to_owned()).or_default();
@@ -193,7 +193,7 @@ impl Services {
         record.fault = Some(fault);
     }
 
-    /// Gives a fault to each service that waits in vain for another one.
+    /// Records a fault for each service whose wait for a dependency has failed.
     pub(super) fn note_failed_waits(&mut self, now: MonotonicTime) {
         for service in self.all.clone() {
             let record = self.service_records.get(&service.name);
@@ -219,7 +219,7 @@ impl Services {
         self.service_records.entry(service.to_owned()).or_default()
     }
 
-    /// The engine has started this container, so the next exit that it reports is a new one.
+    /// Records that the engine started this container, so the next exit that it reports is a new exit.
     pub(in super::super) fn note_started(&mut self, now: MonotonicTime, container: &str) {
         self.has_run = true;
         if let Some(record) = self.container_records.get_mut(container) {
@@ -227,13 +227,14 @@ impl Services {
         }
     }
 
-    /// The engine has refused to create or to start the containers of a service.
+    /// Records that the engine refused to create or start a service's containers.
     pub(in super::super) fn note_refusal(&mut self, now: MonotonicTime, service: &str, why: &str) {
         self.pause_after_refusal(now, service);
         self.note_fault(service, format!("its service {service} could not be started: {why}"));
     }
 
-    /// The engine lacks something without which this container can never start, so another one replaces it.
+    /// Records that this container can never start because the engine is missing something that it needs, so it gets
+    /// replaced.
     pub(in super::super) fn note_broken(&mut self, now: MonotonicTime, container: &Container) {
         self.container_records.entry(container.id.clone()).or_default().fate.discard();
         self.pause_after_refusal(now, &container.service);
@@ -246,7 +247,7 @@ impl Services {
         record.not_before = now.saturating_add(backoff.wait(record.failures).max(REFUSED_PAUSE_MIN));
     }
 
-    /// Has the running containers of the main service stop and start again, after the workload's check has failed.
+    /// Restarts the main service's running containers after the workload's health check has failed.
     pub(in super::super) fn heal(&mut self, now: MonotonicTime) {
         if self.stopped_by_hand().is_some() || self.fall_back(now) {
             return;

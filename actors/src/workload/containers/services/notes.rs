@@ -1,13 +1,13 @@
-//! What outlasts the node's process and the replica: the host's notes, and the record of finished services that the
-//! data carries. The project's loop reads both before anything is decided.
+//! The project state that outlasts the worker and the replica: the host's notes, and the record of finished services
+//! that is stored with the data. The project's loop reads both before making any decision.
 //!
-//! | the notes are from | what holds |
+//! | Notes written by | What is restored |
 //! |---|---|
 //! | this replica | everything |
-//! | an earlier one with the same containers | what has finished; after a shutdown, also what is stopped |
-//! | any other | nothing |
+//! | an earlier replica with the same containers | finished services, and after a shutdown also stopped services |
+//! | any other replica | nothing |
 //!
-//! In a new replica, the record in the data goes before the notes.
+//! In a new replica, the record in the data takes precedence over the notes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,14 +24,14 @@ use crate::ports::{
     services::{Finished, ProjectNotes},
 };
 
-/// How far the services are with what earlier replicas and processes have left.
+/// The progress of loading the state left by earlier replicas and workers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Recall {
-    /// Whether the notes have been read, and the record in the data has not.
+    /// Whether the notes have been read, but the record in the data has not.
     awaits_data: bool,
     /// Whether the notes were written by this replica.
     has_own_notes: bool,
-    /// Whether the last replica had the same containers, and has ended without an order, as in a reboot.
+    /// Whether the last replica had the same containers and ended without being told to, as in a reboot.
     is_after_shutdown: bool,
 }
 
@@ -52,8 +52,8 @@ pub(in super::super) fn data_directories(mounts: &[Mount]) -> BTreeSet<DataRoot>
 }
 
 impl Services {
-    /// Takes in what the host's notes say of overlaps. That comes first, so that no connection is made to a container
-    /// which is not ready.
+    /// Loads the overlaps from the host's notes. This happens first, so that no connection goes to a container that is
+    /// not ready.
     pub(in super::super) fn recall_overlaps(&mut self, notes: &ProjectNotes, epoch: Epoch) {
         if notes.epoch == epoch {
             self.overlaps.clone_from(&notes.overlaps);
@@ -61,7 +61,7 @@ impl Services {
         }
     }
 
-    /// Takes in the host's notes, with the first list of containers in which the keeper holds all that run.
+    /// Loads the host's notes, together with the first container list in which the keeper holds all running containers.
     pub(in super::super) fn recall_notes(&mut self, notes: ProjectNotes, epoch: Epoch, containers: &[Container]) {
         let has_own_notes = notes.epoch == epoch;
         let has_same_gate = self.is_lasting() && notes.lasting_gate == self.lasting_gate;
@@ -70,14 +70,14 @@ impl Services {
         if has_own_notes || is_after_shutdown {
             self.stopped = notes.stopped;
         }
-        // Without its containers, the project has lost whatever a service has left outside the data.
+        // Without its containers, the project has lost whatever a service left outside the data.
         let is_kept = |container: &Container| {
             self.is_original(container) || (self.is_lasting() && container.lasting_gate == self.lasting_gate)
         };
         if has_own_notes || containers.iter().any(is_kept) {
             self.finished = notes.finished;
         }
-        // A takeover has other settings than the notes about an earlier adoption of the same containers.
+        // A new takeover has different settings than the notes from an earlier adoption of the same containers.
         if has_own_notes || self.adopted == notes.adopted {
             self.replaced = notes.replaced;
         }
@@ -93,7 +93,7 @@ impl Services {
         }
     }
 
-    /// Takes in the record of each of the [`data_directories`], once the plan is known.
+    /// Loads the record from each of the [`data_directories`], once the plan is known.
     pub(in super::super) fn recall_data(
         &mut self,
         mounts: &[Mount],
@@ -124,7 +124,8 @@ impl Services {
         }
     }
 
-    /// A service runs again only if all the data that it may have written is new, since a second run may destroy data.
+    /// A service runs again only if all the data that it may have written is new, because a second run may destroy
+    /// data.
     fn recall_finished(&mut self, service: &str, mounts: &[Mount], records: &BTreeMap<DataRoot, Finished>) {
         let dependencies = self.dependencies(service);
         let is_reached = |mount: &Mount| mount.service == service || dependencies.contains(&mount.service);
@@ -133,7 +134,7 @@ impl Services {
             self.finished.remove(service);
             return;
         }
-        // A path that only this service mounts usually has its script.
+        // A path that only this service mounts usually contains its script.
         let mut shared = mounts.to_vec();
         shared.retain(|mount| {
             mount.origin != MountOrigin::Bind
@@ -141,7 +142,7 @@ impl Services {
         });
         let mut reached = shared.clone();
         reached.retain(is_reached);
-        // Without data of its own or of its dependencies, it may have written to any through the network.
+        // If neither it nor its dependencies have data, it may have written to any data over the network.
         let choices = [reached.as_slice(), shared.as_slice(), mounts].map(data_directories);
         let Some(directories) = choices.into_iter().find(|directories| !directories.is_empty()) else { return };
         match directories.iter().find_map(|directory| records.get(directory)?.get(service)) {
@@ -162,7 +163,7 @@ impl Services {
         !self.recall.has_own_notes
     }
 
-    /// What the host is to keep now. Nothing while the services may still be mistaken about their containers.
+    /// The notes to store now. `None` while the services' view of their containers may still be wrong.
     pub(in super::super) fn notes(&self, epoch: Epoch, terms: &str) -> Option<ProjectNotes> {
         if !self.may_decide() || self.phase == Phase::Resuming {
             return None;

@@ -1,4 +1,4 @@
-//! Takes in what the engine says about a project's containers, and finds the containers that must go.
+//! Updates the services from the engine's list of containers, and finds the containers that must be removed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,11 +13,12 @@ use crate::ports::{
     services::{ExitCause, Service},
 };
 
-/// How soon a container asks again for a name that was taken.
+/// The delay before retrying a rename whose name was taken.
 const RENAME_PAUSE: Duration = Duration::from_secs(10);
 
 impl Services {
-    /// Takes in the engine's list of containers. `causes` has the answers about [`Self::new_exits`], by their ids.
+    /// Processes the engine's list of containers. `causes` has the exit causes for [`Self::new_exits`], by container
+    /// ID.
     pub(in super::super) fn observe(
         &mut self,
         now: MonotonicTime,
@@ -34,7 +35,7 @@ impl Services {
             self.accept_found_containers();
         }
         self.set_outdated_aside(now);
-        // First, so that the exit of an outdated container is no failure.
+        // This comes first, so that the exit of an outdated container is not a failure.
         self.mark_unwanted();
         self.note_exit_causes(causes);
         self.drop_ended_from_overlaps();
@@ -42,7 +43,7 @@ impl Services {
         for container in self.containers.clone() {
             self.note_state(now, &container);
         }
-        // Again, because other containers may have to go with an original that has just ended.
+        // Run this again, because other containers may have to be replaced along with an original that just exited.
         self.mark_unwanted();
         if self.phase == Phase::Replacing {
             self.finish_replacing();
@@ -54,7 +55,7 @@ impl Services {
         }
     }
 
-    /// The fence has sealed this original.
+    /// Records that the fence sealed this original.
     pub(in super::super) fn note_sealed(&mut self, container: &str) {
         if let Some(record) = self.container_records.get_mut(container) {
             record.fate.seal();
@@ -62,7 +63,7 @@ impl Services {
         self.interrupted.remove(container);
     }
 
-    /// Another container has the wanted name of this one.
+    /// Records that another container has this container's desired name.
     pub(in super::super) fn note_name_taken(&mut self, now: MonotonicTime, container: &str) {
         if let Some(record) = self.container_records.get_mut(container) {
             record.rename_at = Some(now.saturating_add(RENAME_PAUSE));
@@ -103,13 +104,13 @@ impl Services {
         ContainerRecord { settings, fate, had_ended, ..ContainerRecord::default() }
     }
 
-    /// Counts the containers of a replica that was found as up to date. Their digests prove nothing, because the
-    /// release that has created them may compute other digests than this one.
+    /// Treats the containers of a rediscovered replica as up to date. Their digests prove nothing, because the release
+    /// that created them may compute digests differently.
     fn accept_found_containers(&mut self) {
         self.phase = if self.overlaps.is_empty() { Phase::Steady } else { Phase::Settling };
         for container in &self.containers {
             let Some(service) = self.all.iter().find(|service| service.name == container.service) else { continue };
-            // One that waits for its start may be left from a replica of another version.
+            // A container that is waiting to start may be left over from a replica of another version.
             if self.is_former(container) || (self.is_lasting() && container.state == ContainerState::Created) {
                 continue;
             }
@@ -117,8 +118,8 @@ impl Services {
                 record.settings.clone_from(&service.settings);
             }
         }
-        // A replica of an earlier release has no notes. It creates all containers before it starts any. So once one has
-        // started, a one-off service without a container has finished earlier.
+        // A replica from an earlier release has no notes, and creates all containers before it starts any. Once any
+        // container has started, a one-off service without a container must therefore have finished earlier.
         let has_started = self.containers.iter().any(|container| container.state != ContainerState::Created);
         if !has_started || !self.lacked_notes() {
             return;
@@ -133,10 +134,10 @@ impl Services {
         }
     }
 
-    /// Leaves `Replacing` if no outdated container is left, and no new one is lacking.
+    /// Leaves `Replacing` if no outdated container remains and no new container is missing.
     fn finish_replacing(&mut self) {
         let is_any_left = self.containers.iter().any(|container| self.is_in_the_way(container));
-        // A container that waits for the end of a pause is lacking too.
+        // A container that is waiting for its backoff to end also counts as missing.
         let is_any_lacking = self.due_creation(MonotonicTime::NEVER).is_some();
         if !is_any_left && !is_any_lacking {
             self.phase = Phase::Settling;
@@ -151,7 +152,8 @@ impl Services {
         }
     }
 
-    /// Discards the containers that must go. It takes one at a time, because each changes what holds for the others.
+    /// Discards the containers that must be removed. It handles one at a time, because each affects the decision for
+    /// the others.
     pub(super) fn mark_unwanted(&mut self) {
         while let Some(id) = self.next_to_discard() {
             self.container_records.entry(id).or_default().fate.discard();
@@ -181,8 +183,8 @@ impl Services {
         self.container_records.get(&container.id).is_none_or(|record| record.settings != service.settings)
     }
 
-    /// Whether a service is replaced along with another one. That would be a gap, which neither an overlap of the other
-    /// one calls for, nor a one-off before a service that overlaps itself.
+    /// Whether a service is replaced along with another service. That causes downtime, so it is skipped if the other
+    /// service overlaps, or if the other service is a one-off and this service overlaps.
     fn goes_along(&self, service: &Service, other: &Container) -> bool {
         if !service.follows.contains(&other.service) || self.overlaps.contains_key(&other.service) {
             return false;

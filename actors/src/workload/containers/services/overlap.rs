@@ -1,14 +1,14 @@
-//! The services whose new containers start beside the old ones (AV-15). Each has an [`Overlap`] from the update until
-//! its containers are of one version, and have their names.
+//! Zero-downtime updates, in which a service's new containers start alongside its old containers (AV-15). Such a
+//! service has an [`Overlap`] from the update until all its containers are of one version and have their final names.
 //!
 //! | when | what happens to its containers |
 //! |---|---|
-//! | an update outdates them | Those that are well become its *former* containers, and go on serving. |
+//! | an update outdates them | The healthy ones become its *former* containers, and keep serving. |
 //! | their successors are ready | The successors get the connections, and the former ones stand by (`switch`). |
-//! | the trial is over | The former ones drain, and then go as any outdated container does. |
-//! | a rollback comes | The former ones are wanted again, and their successors drain. |
-//! | a further update comes | The former ones serve again, and their unproven successors drain. |
-//! | a former one exits | It goes, and the service has a gap until a successor is ready. |
+//! | the trial is over | The former ones drain, and are then removed like any outdated container. |
+//! | a rollback starts | The former ones are wanted again, and their successors drain. |
+//! | another update starts | The former ones serve again, and their unproven successors drain. |
+//! | a former one exits | It is removed, and the service is down until a successor is ready. |
 
 use std::{collections::BTreeSet, mem::take};
 
@@ -25,14 +25,14 @@ use crate::ports::{
     services::{Overlap, Service},
 };
 
-/// Which containers of a service are meant, if it has some of two versions.
+/// Selects among a service's containers while it has containers of two versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Choice {
-    /// Those that get the connections.
+    /// The containers that get the connections.
     Front,
-    /// Those that get a connection which the others have refused.
+    /// The containers that get a connection if the front containers refuse it.
     StandingBy,
-    /// Those of the present version, which are checked.
+    /// The containers of the current version, which health checks target.
     Newest,
 }
 
@@ -41,7 +41,7 @@ fn old_serves(overlap: &Overlap) -> bool {
 }
 
 impl Services {
-    /// Whether a container, by its service and its id, is among those that are meant.
+    /// Whether the container with this service and ID matches `choice`.
     pub(in super::super) fn is_chosen(&self, choice: Choice, service: &str, id: &str) -> bool {
         let Some(overlap) = self.overlaps.get(service) else { return choice != Choice::StandingBy };
         let is_former = overlap.former.contains(id);
@@ -61,7 +61,8 @@ impl Services {
         self.overlaps.get(service).is_some_and(old_serves)
     }
 
-    /// Whether the main service overlaps and has containers that serve. `named` is its name while there is no plan.
+    /// Whether the main service overlaps and has containers that are serving. `named` is its name while there is no
+    /// plan.
     pub(in super::super) fn is_bridged(&self, named: &str) -> bool {
         let main = self.main.as_deref().unwrap_or(named);
         self.is_switched(main) || (self.has_formers(main) && !self.are_formers_stopped(main))
@@ -78,7 +79,7 @@ impl Services {
         if self.has_overlaps() { Some(OverlapStage::NewServes) } else { None }
     }
 
-    /// What follows the state of a service in its report.
+    /// The suffix for a service's state in its report.
     pub(super) fn overlap_clause(&self, service: &str) -> &'static str {
         match self.overlaps.get(service) {
             None => "",
@@ -89,7 +90,7 @@ impl Services {
         }
     }
 
-    /// Whether a service starts beside its old containers in the present version.
+    /// Whether the current version starts this service alongside its old containers.
     pub(super) fn is_to_overlap(&self, service: &Service) -> bool {
         let available = &self.rules.available;
         let is_available = available.contains(&service.name) || (self.is_main(&service.name) && available.contains(""));
@@ -104,7 +105,7 @@ impl Services {
         self.overlaps.get(service).is_some_and(|overlap| !overlap.former.is_empty())
     }
 
-    /// Whether a service has former or draining containers, which may have the names of the wanted ones.
+    /// Whether a service has former or draining containers, which may hold the names that the wanted containers need.
     pub(super) fn has_other_version(&self, service: &str) -> bool {
         self.has_formers(service) || self.overlaps.get(service).is_some_and(|overlap| !overlap.draining.is_empty())
     }
@@ -117,7 +118,7 @@ impl Services {
         self.containers.iter().filter(move |container| container.service == service && self.is_former(container))
     }
 
-    /// Whether somebody has stopped all former containers of a service. Any other exit takes one out of the overlap.
+    /// Whether someone stopped all former containers of a service. Any other exit removes a container from the overlap.
     pub(super) fn are_formers_stopped(&self, service: &str) -> bool {
         self.formers(service).next().is_some() && !self.formers(service).any(may_run)
     }
@@ -126,14 +127,14 @@ impl Services {
         self.overlaps.get(&container.service).is_some_and(|overlap| overlap.draining.contains(&container.id))
     }
 
-    /// Whether a container has had its time for open connections. That time is not cut short when the node's own
-    /// connections have ended, because the node does not see those of other services.
+    /// Whether a container's drain period is over. It is not cut short when the node's own connections have closed,
+    /// because the node cannot see connections from other services.
     pub(super) fn has_drained(&self, now: MonotonicTime, container: &Container) -> bool {
         let Some(overlap) = self.overlaps.get(&container.service) else { return true };
         !self.is_draining(container) || now.duration_since(overlap.since) >= self.rules.drain
     }
 
-    /// Leads the connections of a service to its wanted containers, or else to its former ones.
+    /// Switches a service's connections to its wanted containers, or back to its former containers.
     pub(super) fn switch(&mut self, now: MonotonicTime, service: &str, is_switched: bool) {
         let overlap = self.overlaps.entry(service.to_owned()).or_default();
         overlap.is_switched = is_switched;
@@ -141,7 +142,7 @@ impl Services {
         self.generation += 1;
     }
 
-    /// Decides which outdated containers go on for now. The others are left to `mark_unwanted`.
+    /// Decides which outdated containers keep running for now. The others are left to `mark_unwanted`.
     pub(super) fn set_outdated_aside(&mut self, now: MonotonicTime) {
         if self.phase == Phase::Leaving {
             return;
@@ -184,7 +185,7 @@ impl Services {
         }
     }
 
-    /// Whether an outdated container is of any use while its successor starts.
+    /// Whether an outdated container is still useful while its successor starts.
     fn may_go_on(&self, container: &Container) -> bool {
         let is_unhealthy = container.health.as_ref().is_some_and(|health| health.is_healthy == Some(false));
         let runs = container.pid().is_some() && self.life(container) != Life::Healing;
@@ -200,14 +201,14 @@ impl Services {
         }
     }
 
-    /// Lets the former containers of all services drain.
+    /// Starts draining the former containers of all services.
     pub(super) fn retire_formers(&mut self) {
         for (name, overlap) in self.overlaps.clone() {
             self.drain(&name, overlap.former);
         }
     }
 
-    /// Gives up the former containers that have exited, and forgets those that are gone or sealed.
+    /// Discards the former containers that have exited, and forgets those that are gone or sealed.
     pub(super) fn drop_ended_from_overlaps(&mut self) {
         for name in self.overlaps.keys().cloned().collect::<Vec<_>>() {
             let exited = self.formers(&name).filter(|container| has_exited(container));
@@ -223,7 +224,7 @@ impl Services {
         }
     }
 
-    /// Ends the overlaps of the services whose containers are of one version, and have asked for their names.
+    /// Ends the overlap of each service whose containers are all of one version and have attempted their renames.
     pub(super) fn end_overlaps(&mut self) {
         let mut overlaps = take(&mut self.overlaps);
         overlaps.retain(|name, overlap| {

@@ -1,6 +1,6 @@
-//! What is remembered of each container and each service of a project.
+//! The state that is tracked for each container and each service of a project.
 //!
-//! The [`Life`] of a container is what it has done. `exits` makes these transitions:
+//! The [`Life`] of a container is its observed run state. `exits` makes these transitions:
 //!
 //! | from | when | to |
 //! |---|---|---|
@@ -8,49 +8,49 @@
 //! | `Unseen`, `Running` | it is seen to have exited | `Ended`, which restarts if its policy says so |
 //! | `Running` | it stays unhealthy, or the workload's check fails | `Healing` |
 //! | `Healing` | it is seen to have exited | `Ended`, which restarts |
-//! | `Ended` | somebody has started it, and it has exited unseen | `Unseen` |
-//! | any | it has not ended by itself, and so counts as never started (`stops`) | `Unseen` |
+//! | `Ended` | someone started it, and it exited before it was seen running | `Unseen` |
+//! | any | it did not exit on its own, and so counts as never started (`stops`) | `Unseen` |
 //!
-//! Its [`Fate`] is what is to become of it. No container becomes wanted again, so an outdated one keeps that fate for
-//! as long as a rollback may return to it (`overlap`):
+//! Its [`Fate`] is its desired state. A container never becomes `Wanted` again, so an outdated container stays `Wanted`
+//! for as long as a rollback may return to it (`overlap`):
 //!
 //! | from | transition | to |
 //! |---|---|---|
-//! | `Wanted` | `discard`: it is outdated or too many, or is an original that must not restart | `Unwanted` |
+//! | `Wanted` | `discard`: it is outdated or surplus, or is an original that must not restart | `Unwanted` |
 //! | `Unwanted` | `seal`: the fence has sealed this original, while a clone is removed instead | `Sealed` |
 //! | `Sealed` | `break_seal`: it is seen running again | `Unwanted` |
 //!
-//! The [`Progress`] of a service is how far it has come with its present settings:
+//! The [`Progress`] of a service tracks its runs with its current settings:
 //!
 //! | from | when | to |
 //! |---|---|---|
-//! | any | a container is seen running, or exits and is to restart | `Started` |
-//! | any | a container exits, and is not to restart | `Done` |
+//! | any | a container is seen running, or exits and will restart | `Started` |
+//! | any | a container exits and will not restart | `Done` |
 //! | `Unstarted` | the service turns out to have finished before | `DoneEarlier` |
 
 use std::time::Duration;
 
 use postroad_core::time::MonotonicTime;
 
-/// A container that has run for this long restarts without the pauses of earlier exits, as under Docker. With a longer
-/// time, a worker that recycles itself would wait longer at each restart.
+/// A container that has run for this long restarts with its backoff reset, as in Docker. With a longer time, a worker
+/// that periodically recycles itself would wait longer at each restart.
 const STEADY_AFTER: Duration = Duration::from_secs(10);
 
-/// What is remembered of a container, for as long as the engine lists it.
+/// The state of a container, kept for as long as the engine lists it.
 #[derive(Debug, Default)]
 pub(super) struct ContainerRecord {
     /// The digest of the settings that it runs with.
     pub(super) settings: String,
     pub(super) life: Life,
     pub(super) fate: Fate,
-    /// Whether it is an original that had already ended when this process of the node first saw it. The containers
-    /// that are replaced along with it were replaced back then, and must not be replaced again.
+    /// Whether it is an original that had already exited when this worker first saw it. The containers that are
+    /// replaced along with it were replaced back then, and must not be replaced again.
     pub(super) had_ended: bool,
-    /// How long it has to stop. It is kept here because an update may remove its service from the plan.
+    /// Its stop timeout. It is kept here because an update may remove its service from the plan.
     pub(super) grace: Option<Duration>,
     /// Its run at the latest inspection.
     pub(super) run: String,
-    /// When it next asks for its wanted name, which another container had at the last try.
+    /// When to retry renaming it, because another container had its desired name at the last attempt.
     pub(super) rename_at: Option<MonotonicTime>,
 }
 
@@ -60,7 +60,7 @@ pub(super) enum Life {
     #[default]
     Unseen,
     Running(Uptime),
-    /// It is to stop, and then to start again.
+    /// It must be stopped and then started again.
     Healing,
     Ended {
         restarts: bool,
@@ -91,7 +91,7 @@ impl Uptime {
 pub(super) enum Fate {
     #[default]
     Wanted,
-    /// It is to stop for good. A clone is then removed, and an original is sealed.
+    /// It must stop permanently. A clone is then removed, and an original is sealed.
     Unwanted,
     /// It is an original that has ended, and that the engine cannot start.
     Sealed,
@@ -117,34 +117,34 @@ impl Fate {
     }
 }
 
-/// What is remembered of a service, until its settings change.
+/// The state of a service, kept until its settings change.
 #[derive(Debug, Default)]
 pub(super) struct ServiceRecord {
     pub(super) progress: Progress,
-    /// Whether the replica's present version has started it. That version is not proven until the service works.
+    /// Whether the replica's current version started it. That version is not proven until the service works.
     pub(super) is_on_trial: bool,
-    /// Whether it was already unwell before the version that has started it.
+    /// Whether it was already unhealthy before the version that started it.
     pub(super) is_excused: bool,
-    /// Whether it gets a container even if it has finished, so that `docker start` can run it again. That holds once
-    /// in a new replica, whose images are known to be there.
+    /// Whether it gets a container even if it has finished, so that `docker start` can run it again. This applies once
+    /// in a new replica, whose images are known to be present.
     pub(super) may_get_idle_container: bool,
-    /// How many starts in a row were refused, or were soon followed by an exit.
+    /// The number of consecutive starts that were rejected or quickly followed by an exit.
     pub(super) failures: u32,
     pub(super) restarts: u32,
-    /// The end of its pause after an exit or a refusal.
+    /// The end of its backoff after an exit or a rejected start.
     pub(super) not_before: MonotonicTime,
-    /// What has gone wrong. It is cleared when the service is well again.
+    /// The current fault. It is cleared when the service is healthy again.
     pub(super) fault: Option<String>,
-    /// Whether its new containers have passed the workload's check beside the old ones.
+    /// Whether its new containers have passed the workload's health check during the overlap.
     pub(super) has_passed: bool,
-    /// Since when its new containers have had the time to become ready beside the old ones.
+    /// When the start period of its new containers began during the overlap.
     pub(super) unready_since: Option<MonotonicTime>,
-    /// Whether the project has failed with its new containers, so that they get no connections again in this version.
+    /// Whether the project failed with its new containers, which then get no more connections in this version.
     pub(super) is_rejected: bool,
 }
 
 impl ServiceRecord {
-    /// Whether the replica's present version is to blame for a fault of this service.
+    /// Whether a fault of this service is blamed on the replica's current version.
     pub(super) const fn blames_version(&self) -> bool {
         self.is_on_trial && !self.is_excused
     }
@@ -155,11 +155,11 @@ pub(super) enum Progress {
     /// It waits for its first start, and so for the services that it needs.
     #[default]
     Unstarted,
-    /// It runs, or is to restart. As under Docker, a restart waits for no other service.
+    /// It is running or will restart. As in Docker, a restart does not wait for other services.
     Started,
-    /// It has exited, and is not to restart.
+    /// It has exited and will not restart.
     Done,
-    /// It had finished before this record was made.
+    /// It had finished before this record was created.
     DoneEarlier,
 }
 
@@ -173,7 +173,7 @@ impl Progress {
         matches!(self, Self::Done | Self::DoneEarlier)
     }
 
-    /// The service has finished, although no exit was seen.
+    /// Marks the service as finished, although no exit was seen.
     pub(super) const fn assume_done(&mut self) {
         *self = if self.has_started() { Self::Done } else { Self::DoneEarlier };
     }

@@ -1,4 +1,4 @@
-//! What each service waits for, and how far a project is.
+//! Computes the status of a project: what each service is waiting for, and the overall progress.
 
 use std::time::Duration;
 
@@ -20,12 +20,11 @@ use crate::ports::{
 /// How long services may wait for each other. It allows for a migration, and ends before a rollout counts as stalled.
 pub(super) const ORDER_MAX: Duration = Duration::from_mins(10);
 
-/// What an update waits for when no service holds it up.
+/// The reason shown for an update that no service is blocking.
 pub(super) const OUTDATED_STOP: &str = "its outdated services are being stopped";
 
 impl Services {
-    /// Whether an entry of `depends_on` is met. An error says what the other service has done that makes waiting
-    /// useless.
+    /// Whether a `depends_on` entry is met. An error describes why the other service can no longer meet it.
     fn is_met(&self, need: &Need) -> Result<bool, String> {
         let Some(other) = self.service(&need.service) else { return Ok(true) };
         let Some(record) = self.service_records.get(&need.service) else { return Ok(true) };
@@ -38,7 +37,7 @@ impl Services {
         }
         let mut is_met = true;
         for container in self.wanted(&other.name) {
-            // The service that waits has run beside this container before, and a rollback must be able to start it
+            // The waiting service has run alongside this container before, and a rollback must be able to start it
             // again.
             let has_run_before = !record.is_on_trial && container.pid().is_some();
             match need.condition.is_met(container) {
@@ -53,8 +52,8 @@ impl Services {
         Ok(is_met)
     }
 
-    /// The needs of a service, and those of its dependencies that are skipped for having finished earlier. An
-    /// application may wait only for its migration, and count on that to wait for the database.
+    /// The `depends_on` entries of a service, plus those of its dependencies that are skipped because they finished
+    /// earlier. An application may wait only for its migration, and rely on the migration to wait for the database.
     fn needs_at_start<'a>(&'a self, service: &'a Service) -> Vec<&'a Need> {
         let mut needs: Vec<&Need> = service.needs.iter().collect();
         for name in self.dependencies(&service.name) {
@@ -69,7 +68,7 @@ impl Services {
         needs
     }
 
-    /// What keeps a service from its first start.
+    /// What blocks a service's first start.
     pub(super) fn holdup(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
         let name = &service.name;
         let mut awaited: Option<&String> = None;
@@ -86,7 +85,7 @@ impl Services {
         }
         let Some(awaited) = awaited else { return self.awaits_command(name).then_some(Holdup::Command) };
         let waits = format!("the service {name} waits for {awaited}");
-        // The command has a time limit of its own.
+        // The command has its own timeout.
         let is_behind_command = self.dependencies(name).iter().any(|other| self.awaits_command(other));
         if is_behind_command || now.duration_since(self.began) < ORDER_MAX {
             return Some(Holdup::Waiting(waits));
@@ -94,12 +93,12 @@ impl Services {
         Some(Holdup::Failed(format!("{waits}, which has taken more than {} minutes", ORDER_MAX.as_secs() / 60)))
     }
 
-    /// Whether a service starts only after the command before the rollout.
+    /// Whether a service starts only after the pre-rollout command.
     fn awaits_command(&self, service: &str) -> bool {
         self.timing.awaits_command && self.is_main(service)
     }
 
-    /// Why a service that is to run has no container yet that could be checked.
+    /// Why a service that should run has no container yet that could be checked.
     fn delay(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
         let name = &service.name;
         let record = self.service_records.get(name)?;
@@ -122,7 +121,7 @@ impl Services {
         }
     }
 
-    /// The holdup of the first dependency that itself waits in vain.
+    /// The holdup of the first dependency whose own wait has failed.
     fn failed_dependency(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
         let dependencies = self.dependencies(&service.name);
         for other in &self.all {
@@ -138,7 +137,7 @@ impl Services {
         None
     }
 
-    /// Says which service on trial has not shown yet whether it works, and why.
+    /// Describes a service on trial that has not shown yet whether it works.
     pub(super) fn unsettled(&self, now: MonotonicTime) -> Option<String> {
         self.all.iter().find_map(|service| self.why_unsettled(now, service))
     }
@@ -162,13 +161,13 @@ impl Services {
         }
     }
 
-    /// The state of each health check that the containers of a service have themselves.
+    /// The states of the container health checks of a service.
     pub(super) fn health_checks<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ContainerHealth> {
         self.wanted(service).filter_map(|container| container.health.as_ref())
     }
 
-    /// Whether a container of a service other than the main one may get a request. The workload's check does not judge
-    /// it, so its own does.
+    /// Whether a container of a service other than the main service may get a request. The workload's check does not
+    /// cover it, so its own health check decides.
     pub(in super::super) fn takes_requests(&self, container: &Container) -> bool {
         let is_healthy = container.health.as_ref().is_none_or(|health| health.is_healthy == Some(true));
         let stays = self.is_former(container) || (self.is_wanted(container) && self.life(container) != Life::Healing);
@@ -184,12 +183,12 @@ impl Services {
         self.service_records.get(service).is_some_and(ServiceRecord::blames_version)
     }
 
-    /// Whether a service has a fault for which the present version is to blame.
+    /// Whether any service has a fault that is blamed on the current version.
     pub(super) fn is_failing(&self) -> bool {
         self.service_records.values().any(|record| record.blames_version() && record.fault.is_some())
     }
 
-    /// What is wrong with a service now.
+    /// The current problem of a service, if any.
     pub(super) fn trouble(&self, service: &Service) -> Option<String> {
         let fault = self.service_records.get(&service.name).and_then(|record| record.fault.clone());
         self.why_stopped(&service.name).or(fault).or_else(|| self.wanted(&service.name).find_map(container_trouble))
@@ -209,7 +208,7 @@ impl Services {
         bounds
     }
 
-    /// How long a service may have to wait, if the others wait for as long as `bounds` says.
+    /// How long a service may have to wait, given the waits of the other services in `bounds`.
     fn start_bound(&self, service: &Service, bounds: &[Duration]) -> Duration {
         let mut longest = Duration::ZERO;
         for need in &service.needs {
@@ -240,7 +239,7 @@ impl Services {
         if let Some(container) = self.wanted(name).find(|container| self.rename_at(container).is_some()) {
             state = format!("{state}{}{}", ServiceReport::NAME_IS_TAKEN, container.wanted_name);
         }
-        // The report has the name in a field of its own.
+        // The report has a separate field for the name.
         let subjects = [format!("its service {name} "), format!("the service {name} ")];
         let state = subjects.iter().find_map(|subject| state.strip_prefix(subject)).unwrap_or(&state);
         Some(ServiceReport {
@@ -254,8 +253,8 @@ impl Services {
         })
     }
 
-    /// Whether the main service is within the time that its own health check allows for a start. A start period that
-    /// the operator has set takes the place of that time.
+    /// Whether the main service is within the time that its own health check allows for a start. A start period set by
+    /// the operator replaces that time.
     fn is_main_starting(&self) -> bool {
         let Some(main) = self.main.as_deref().and_then(|name| self.service(name)) else { return false };
         let is_first_try = self.service_records.get(&main.name).is_some_and(|record| record.failures == 0);
@@ -265,7 +264,7 @@ impl Services {
     }
 
     pub(in super::super) fn standing(&self, now: MonotonicTime) -> Standing {
-        // The containers of a replica that was found may be running well, although nothing is known of them yet.
+        // The containers of a rediscovered replica may be healthy, even though nothing is known about them yet.
         if self.phase == Phase::Resuming || !self.has_plan() {
             return Standing {
                 main: self.main.clone(),
@@ -278,7 +277,8 @@ impl Services {
         let mut checked = self.all.iter().filter(|service| self.main.is_none() || self.is_main(&service.name));
         let holdup = checked.find_map(|service| self.delay(now, service));
         let unsettled = self.unsettled(now);
-        // The proof waits for each overlap, so that the new containers have their names when the rollout ends.
+        // A version is proven only after all overlaps end, so that the new containers have their names when the rollout
+        // ends.
         let may_prove = unsettled.is_none() && !self.is_renewing() && !self.is_failing() && self.overlaps.is_empty();
         let overlap_wait = self.all.iter().find_map(|service| self.overlap_wait(service));
         let mut renewal = None;
@@ -299,8 +299,8 @@ impl Services {
     }
 }
 
-/// Whether a service meets a condition although no container shows that. Its container may be yet to come, may have
-/// been pruned, or may have run in an earlier replica.
+/// Whether a service meets a condition without a container to show for it. Its container may not have been created yet,
+/// may have been pruned, or may have run in an earlier replica.
 fn is_met_without_container(condition: Condition, service: &Service, record: &ServiceRecord) -> Result<bool, String> {
     if service.scale == 0 || (condition == Condition::Started && record.progress.has_started()) {
         return Ok(true);
@@ -325,7 +325,7 @@ fn container_trouble(container: &Container) -> Option<String> {
     }
 }
 
-/// The state of a service that has no trouble and waits for nothing. `running` is one of its running containers.
+/// The state of a service that has no problem and is not waiting. `running` is one of its running containers.
 fn untroubled_state(service: &Service, record: &ServiceRecord, running: Option<&Container>) -> &'static str {
     match running.map(|container| &container.health) {
         None if record.progress.is_done() || service.scale == 0 => ServiceReport::HAS_FINISHED,

@@ -1,12 +1,12 @@
-//! Chooses the next step for the containers of a project. The first of these that is due wins:
+//! Chooses the next step for the containers of a project. The first applicable step wins:
 //!
-//! 1. Tell the containers where the services are, if an overlap has changed that.
-//! 2. Stop the containers that are unwanted and have drained, or that are healing.
+//! 1. Announce the services' addresses to the containers, if an overlap changed them.
+//! 2. Stop the containers that are unwanted and drained, or that must restart.
 //! 3. Remove the unwanted clones, and then seal each unwanted original.
-//! 4. Create the containers that are lacking.
+//! 4. Create the missing containers.
 //! 5. Give the clones their names.
-//! 6. Start the containers whose turn has come.
-//! 7. Rest until a pause or a time limit ends.
+//! 6. Start the containers whose dependencies are met.
+//! 7. Sleep until a backoff or timeout expires.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::ports::{
     services::Part,
 };
 
-/// How often an overlap is looked at. No event says that a container has begun to listen.
+/// How often an overlap is polled. No event signals that a container has started listening.
 const OVERLAP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Services {
@@ -61,7 +61,7 @@ impl Services {
         let mut first = due.clone();
         first.retain(|container| !needed.contains(&container.service));
         if first.is_empty() {
-            // The services need each other. Compose refuses that, but a definition may come from a compromised host.
+            // The dependencies form a cycle. Compose rejects that, but a definition may come from a compromised host.
             first = due;
         }
         let mut stops = Vec::new();
@@ -124,7 +124,7 @@ impl Services {
         if due.is_empty() { None } else { Some(Step::Rename(due)) }
     }
 
-    /// When a container asks again for its wanted name, if that was taken.
+    /// When to retry renaming a container whose desired name was taken.
     pub(super) fn rename_at(&self, container: &Container) -> Option<MonotonicTime> {
         if container.name == container.wanted_name {
             return None;
@@ -152,7 +152,7 @@ impl Services {
         }
     }
 
-    /// The next time at which something becomes due although nothing has happened.
+    /// The next time at which a step becomes due without any event.
     pub(super) fn wake_at(&self, now: MonotonicTime) -> MonotonicTime {
         let limits = self.containers.iter().filter_map(|container| self.time_limit(container));
         let pauses = self.service_records.values().map(|record| record.not_before);
@@ -161,17 +161,17 @@ impl Services {
         if self.overlaps.is_empty() { earliest } else { earliest.min(now.saturating_add(OVERLAP_INTERVAL)) }
     }
 
-    /// When the present state of a container has lasted long enough to mean something.
+    /// When a container's current state times out.
     fn time_limit(&self, container: &Container) -> Option<MonotonicTime> {
         match self.life(container) {
             // It has waited too long for the services that it needs.
             Life::Unseen => Some(self.began.saturating_add(ORDER_MAX)),
             Life::Running(uptime) => {
                 if let Some(since) = uptime.unhealthy_since {
-                    // It is to be restarted.
+                    // It must be restarted then.
                     return Some(since.saturating_add(self.timing.patience));
                 }
-                // The fault of its service is over.
+                // The fault of its service is cleared then.
                 let record = self.service_records.get(&container.service)?;
                 record.fault.is_some().then_some(uptime.steady_from())
             }

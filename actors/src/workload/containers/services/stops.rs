@@ -1,17 +1,18 @@
-//! The runs that have not ended by themselves, and the services that stay stopped.
+//! Tracks interrupted container runs, and services that must stay stopped.
 //!
-//! A run is *interrupted* if Postroad, a person or a shutdown has ended it. Its exit status says nothing about its
-//! service. So its container counts as never started, and the rules for a first start apply to it.
+//! A run is *interrupted* if Postroad, a person or a shutdown stopped it. Its exit status then says nothing about the
+//! service, so the container counts as never started, and the rules for a first start apply to it.
 //!
 //! | a service stays stopped after | until |
 //! |---|---|
 //! | `docker stop` or `docker kill` | it is started or changed; with the policy `always`, also until a shutdown |
 //! | a shutdown, with the policy `no` | it is started or changed |
 //!
-//! During an overlap, the old containers have the service's names. So a stop of those stops their successors too, until
-//! one of them is started again.
+//! During an overlap, the old containers have the service's names. Stopping them therefore also stops their successors,
+//! until one of them is started again.
 //!
-//! Both also end with a replica that the node has told to stop, or whose containers do not outlast it (`notes`).
+//! Both kinds of stop are also cleared when a replica ends, if the node told it to stop or its containers do not
+//! outlast it (`notes`).
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ pub(super) const fn has_exited(container: &Container) -> bool {
 }
 
 impl Services {
-    /// The containers of a fresh list about whose exits the engine has to be asked before [`Self::observe`].
+    /// The containers in a fresh list whose exit causes must be fetched from the engine before [`Self::observe`].
     pub(in super::super) fn new_exits(&self, containers: &[Container]) -> Vec<Container> {
         if !self.may_decide() {
             return Vec::new();
@@ -48,7 +49,8 @@ impl Services {
         containers.iter().filter(is_new).cloned().collect()
     }
 
-    /// Notes what a step is about to do. The engine could not tell its stop of a container from a person's.
+    /// Records what a step is about to do, because the engine cannot distinguish our stop of a container from a manual
+    /// stop.
     pub(in super::super) fn note_step(&mut self, step: &Step) {
         self.is_reloading = matches!(step, Step::Announce(announcement) if !announcement.reloaded.is_empty());
         let Step::Stop(stops) = step else { return };
@@ -59,7 +61,7 @@ impl Services {
         }
     }
 
-    /// Lets a service that was stopped start again.
+    /// Allows a stopped service to start again.
     pub(in super::super) fn lift_stop(&mut self, service: &str) {
         self.stopped.remove(service);
     }
@@ -68,7 +70,7 @@ impl Services {
         self.interrupted.get(&container.id) == Some(&container.run)
     }
 
-    /// Has the containers whose runs were interrupted count as never started, and forgets earlier runs.
+    /// Treats containers whose runs were interrupted as never started, and forgets earlier runs.
     pub(super) fn hide_interrupted_runs(&mut self) {
         let containers = &mut self.containers;
         self.interrupted
@@ -104,8 +106,8 @@ impl Services {
         self.hide_interrupted_runs();
     }
 
-    /// The engine or the host has restarted. Docker then starts a container with the policy `always`, even if somebody
-    /// has stopped it.
+    /// Records that the engine or the host restarted. Docker then starts a container with the policy `always`, even if
+    /// it was stopped manually.
     pub(super) fn note_shutdown(&mut self) {
         for service in &self.all {
             if service.restart == Some(RestartPolicy::Always) {
@@ -130,7 +132,7 @@ impl Services {
         self.stopped.insert(name.to_owned(), stopped);
     }
 
-    /// The stop has the old settings, so it ends with the start of the container, and outlasts a rollback.
+    /// The stop is recorded with the old settings, so it ends when the container starts, and survives a rollback.
     fn keep_former_stopped(&mut self, container: &Container) {
         self.interrupted.insert(container.id.clone(), container.run.clone());
         let Some(record) = self.container_records.get(&container.id) else { return };
@@ -138,7 +140,7 @@ impl Services {
         self.stopped.entry(container.service.clone()).or_insert(stopped);
     }
 
-    /// Forgets the stops of the services that have changed, or whose containers have all been started since.
+    /// Clears the stops of services that have changed, or whose containers have all been started since.
     pub(super) fn lift_ended_stops(&mut self) {
         for (name, stopped) in self.stopped.clone() {
             let started = self.wanted(&name).filter(|container| container.state != ContainerState::Created).count();
@@ -151,7 +153,7 @@ impl Services {
         }
     }
 
-    /// The first service that somebody has stopped.
+    /// The first manually stopped service.
     pub(super) fn stopped_by_hand(&self) -> Option<String> {
         self.stopped.iter().find(|(_, stopped)| stopped.is_by_hand).map(|(name, _)| name.clone())
     }

@@ -1,13 +1,13 @@
-//! When the new containers of a service that overlaps get the connections, when they lose them again, and when their
+//! Decides when an overlapping service's new containers get the connections, when they lose them again, and when their
 //! trial is over.
 //!
-//! They get the connections once all of them run, and are ready by each of these that applies:
+//! They get the connections once all of them are running and meet each applicable condition:
 //!
 //! | the service | is ready when |
 //! |---|---|
-//! | has a health check of its own | that has passed |
-//! | is the main one | the workload's check has passed |
-//! | has neither such a check nor the workload's port | it listens on the ports on which its old containers do |
+//! | has its own health check | that check has passed |
+//! | is the main service | the workload's check has passed |
+//! | has neither such a check nor the workload's port | it listens on the same ports as its old containers |
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -37,7 +37,7 @@ impl Services {
     fn choose_front(&mut self, now: MonotonicTime, service: &Service) {
         let name = &service.name;
         if self.has_formers(name) {
-            // The node's last process may have begun the trial.
+            // The previous worker may have started the trial.
             self.service_record(name).is_on_trial = true;
         }
         if self.why_unwell(service).is_some() {
@@ -74,7 +74,7 @@ impl Services {
         None
     }
 
-    /// Why they cannot get the connections yet.
+    /// Why the wanted containers cannot get the connections yet.
     fn why_unready(&self, service: &Service) -> Option<String> {
         let name = &service.name;
         if let Some(why) = self.why_unwell(service) {
@@ -116,11 +116,11 @@ impl Services {
         None
     }
 
-    /// Gives a service a fault once its new containers have had their time.
+    /// Records a fault for a service once the start period of its new containers is over.
     fn note_unready(&mut self, now: MonotonicTime, service: &str, why: &str) {
         let chosen = self.timing.start_period;
         let period = chosen.unwrap_or_else(|| Duration::from_secs(START_PERIOD_SECONDS.into()));
-        // Both checks have limits of their own.
+        // Both checks have their own timeouts.
         let is_checked = self.awaits_workload_check(service) || (self.awaits_own_check(service) && chosen.is_none());
         let has_time = is_checked || self.stopped_by_hand().is_some();
         let record = self.service_record(service);
@@ -134,7 +134,8 @@ impl Services {
         }
     }
 
-    /// Whether no former container is needed any more. They go together, since a rollback would return to all of them.
+    /// Whether the former containers are no longer needed. They are retired together, because a rollback would return
+    /// to all of them.
     fn is_trial_over(&self, now: MonotonicTime) -> bool {
         let trial = self.rules.trial;
         let is_through = |overlap: &Overlap| {
@@ -170,8 +171,8 @@ impl Services {
         }
     }
 
-    /// The workload's check has failed, so all services on trial return to their former containers. Returns whether
-    /// that is all the remedy, because the main service may only have passed their errors on.
+    /// Switches all services on trial back to their former containers after the workload's check has failed. Returns
+    /// whether no further action is needed, because the main service may only have been passing on their errors.
     pub(super) fn fall_back(&mut self, now: MonotonicTime) -> bool {
         let mut has_rejected = false;
         let mut has_new_main = false;
@@ -187,8 +188,8 @@ impl Services {
         has_rejected && !has_new_main
     }
 
-    /// Takes the connections from the new containers of a service for the rest of this version. Returns false unless
-    /// they had them, and former containers stand by.
+    /// Takes the connections away from a service's new containers for the rest of this version. Returns false unless
+    /// they had the connections and former containers are standing by.
     pub(super) fn reject(&mut self, now: MonotonicTime, service: &str) -> bool {
         if !self.is_switched(service) || !self.has_formers(service) {
             return false;

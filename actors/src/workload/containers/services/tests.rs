@@ -1,4 +1,4 @@
-//! The decisions about services, on an engine that carries out each step at once.
+//! Tests of the service decision logic, against a fake engine that executes each step immediately.
 
 mod life;
 mod overlap;
@@ -21,9 +21,9 @@ struct Bench {
     containers: Vec<Container>,
     seconds: u64,
     made: u32,
-    /// Why containers have exited, by their ids, until the services have been told.
+    /// The exit causes by container ID, until they are passed to the services.
     causes: BTreeMap<String, ExitCause>,
-    /// The name of a container that is none of the project's.
+    /// The name of a container that does not belong to the project.
     taken_name: String,
     /// Why a proxy does not reload, if it does not.
     reload_failure: Option<String>,
@@ -156,7 +156,7 @@ impl Bench {
         own.map(set).collect::<Vec<_>>().join("+")
     }
 
-    /// Takes steps until none is due, and names them.
+    /// Executes steps until none is due, and returns their names.
     fn steps(&mut self) -> String {
         let (mut taken, now) = (Vec::new(), self.now());
         let stopped = ContainerState::Exited { status: 143, is_out_of_memory: false };

@@ -1,4 +1,4 @@
-//! What has finished, what stays stopped, and what the next replica or the node's next process knows of that.
+//! Tests of finished and stopped services, and of how that state carries over to the next replica or worker.
 
 use postroad_cluster::workload::{
     container::mount::{Mount, MountKind, MountOrigin},
@@ -12,7 +12,7 @@ use crate::ports::services::ProjectNotes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Only the node's process ends.
+    /// Only the worker exits.
     Reload,
     Shutdown,
     /// The node tells the replica to stop.
@@ -58,7 +58,7 @@ impl Bench {
         reports.into_iter().find(|report| report.name == service).unwrap().state
     }
 
-    /// Goes on with nothing but the containers and the host's notes.
+    /// Continues with only the containers and the host's notes.
     pub(super) fn after(&mut self, end: End) -> &mut Self {
         let mut notes = self.services.notes(Epoch(1), "").unwrap();
         notes.was_told_to_stop = end == End::Order;

@@ -1,4 +1,4 @@
-//! Services whose new containers start beside the old ones (AV-15).
+//! Tests of services whose new containers start alongside the old containers (AV-15).
 
 use postroad_cluster::workload::report::OverlapStage;
 
@@ -21,7 +21,7 @@ fn site(name: &str, version: u32) -> Vec<Service> {
 }
 
 impl Bench {
-    /// Carries out an announcement. It has a name only if it moves the pins.
+    /// Executes an announcement. Returns a step name only if it moves the pins.
     pub(super) fn announce(&mut self, announcement: Announcement) -> Option<String> {
         let Announcement { content, reloaded, .. } = announcement;
         let has_moved = content.pinned != self.services.announced.pinned;
@@ -51,7 +51,7 @@ impl Bench {
         bench
     }
 
-    /// The same while `app3` starts beside `app1`.
+    /// The site while `app3` starts alongside `app1`.
     fn overlapping() -> Self {
         let mut bench = Self::site("app");
         assert!(!bench.renew(site("app", 2)));
@@ -59,7 +59,7 @@ impl Bench {
         bench
     }
 
-    /// The same on the trial of `app3`.
+    /// The site while `app3` is on trial.
     fn switched() -> Self {
         let mut bench = Self::overlapping();
         assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload");
