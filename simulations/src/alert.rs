@@ -1,4 +1,4 @@
-//! Alert messages in a simulated world: they arrive in a list, unless the receiver is down.
+//! A simulated alert receiver, which collects messages in a list unless it is down.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,7 @@ use std::{
 use postroad_actors::ports::alert::{AlertSender, DeliveryFuture, OutgoingAlert};
 use postroad_cluster::alert::message::{DeliveryError, Integration};
 
-/// A receiver of alert messages outside the world.
+/// An alert receiver outside the simulated cluster.
 #[derive(Clone, Debug, Default)]
 pub struct SimReceiver {
     messages: Arc<Mutex<Vec<OutgoingAlert>>>,
@@ -20,13 +20,13 @@ pub struct SimReceiver {
 }
 
 impl SimReceiver {
-    /// What has arrived, oldest first.
+    /// Returns the received messages, oldest first.
     #[must_use]
     pub fn messages(&self) -> Vec<OutgoingAlert> {
         self.messages.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Lets deliveries fail from now on, or no longer.
+    /// Sets whether deliveries fail.
     pub fn set_down(&self, is_down: bool) {
         self.is_down.store(is_down, Ordering::Relaxed);
     }

@@ -1,5 +1,5 @@
-//! A world of database balancers: two of them over five simulated nodes, with failovers, isolated old primaries and
-//! writers that connect all the time. The actors, connections and bytes are the real ones.
+//! A separate simulation of two database balancers in front of five database nodes, with failovers, isolated old
+//! primaries and writers that keep connecting. The balancers' actors and connection handling are the production code.
 
 mod databases;
 mod events;
@@ -36,26 +36,26 @@ use crate::{
     network::{Host, PathCondition, SimNetwork, VirtualNetwork},
 };
 
-/// Balancers side by side, which share nothing.
+/// The number of balancers. They share no state.
 const BALANCERS: usize = 2;
-/// The hosts of the balancers and of their clients come after those of the nodes.
+/// The host numbers of the balancers and their clients do not overlap with those of the database nodes.
 const FIRST_BALANCER: u16 = 21;
 const CLIENTS: Host = Host(31);
 const RW_PORT: u16 = 6432;
 const RO_PORT: u16 = 6433;
 
-/// How long faults happen in a world, and how long it has to recover afterwards.
+/// How long faults are injected, and how long the system then has to recover.
 const FAULTS_DURATION: Duration = Duration::from_mins(1);
 const CALM: Duration = Duration::from_secs(15);
 /// How often the checks run.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The outcome of a seed.
+/// The outcome of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcomes {
-    /// What the checks found; empty if all is well.
+    /// The violations that the checks found. Empty if the run passed.
     pub findings: Vec<String>,
-    /// A hash over all events, equal for equal seeds.
+    /// A hash of all events. The same random seed always gives the same hash.
     pub hash: u64,
     /// Changes of the primary.
     pub failovers: u64,
@@ -63,11 +63,11 @@ pub struct Outcomes {
     pub reached: u64,
     /// Connections of writers that were refused.
     pub refused: u64,
-    /// Connections of writers that a balancer or a node closed.
+    /// Writer connections that a balancer or a node closed.
     pub ended: u64,
 }
 
-/// Runs the world of `seed`; `settings` are the default ones, except in tests of the check itself.
+/// Runs the simulation for `seed`. `settings` are the defaults, except in tests of the check itself.
 #[must_use]
 pub fn run(seed: u64, settings: Settings) -> Outcomes {
     let world = std::thread::Builder::new().name(format!("balancers-{seed}")).spawn(move || {
@@ -155,7 +155,7 @@ async fn start(
     settings: Settings,
 ) -> Result<BalancerHandle, String> {
     let host = Host(FIRST_BALANCER + number as u16);
-    // Clocks a little apart, and one of them fast.
+    // The clocks are slightly offset, and one of them runs fast.
     let rate_ppm = if number == 0 { 0 } else { 200 };
     let skew = Skew { boot_offset_ns: (1 + number as u64) * 1_000_000_000, wall_offset_ms: 0, rate_ppm };
     let probes = SimProbes { balancer: number, cluster: cluster.clone(), check: check.clone() };
@@ -233,7 +233,7 @@ async fn write(network: SimNetwork, balancer: usize, pause_ms: u64, check: Balan
         };
         count(|counts| counts.reached += 1);
         check.reached(balancer, seen, epoch);
-        // Every third one stays for long, so that failovers meet open connections.
+        // Every third connection stays open for a long time, so that failovers happen while connections are open.
         let stay = if round.is_multiple_of(3) { 9_000 } else { 50 };
         tokio::select! {
             biased;
@@ -243,7 +243,7 @@ async fn write(network: SimNetwork, balancer: usize, pause_ms: u64, check: Balan
     }
 }
 
-/// The epoch of the node that was reached; `None` if the balancer refused, whose error begins differently.
+/// Reads the epoch of the node that was reached. Returns `None` if the balancer rejected the connection.
 async fn greeting(stream: &mut TcpStream) -> Option<u64> {
     let mut bytes = [0; 8];
     let mut length = 0;

@@ -1,24 +1,24 @@
-//! The properties of every world, one in each file.
+//! The properties that must hold in every simulation run, with one submodule for each.
 //!
-//! - [`control`]: one leader in each term, nothing committed is lost or changed, equal state at equal index, votes are
-//!   kept
-//! - [`store`]: what was acknowledged as written is on disk after a crash
-//! - [`relays`]: bytes are exact and in order; no flow ends unless an end asked for it or there was no path for long;
-//!   what was lost in a silence is sent again before anything new; no registration is lost while its session is
-//!   established
-//! - [`runtime`]: no orphan, no failed actor, intensity kept
-//! - [`balancer`]: no connection to an older epoch once a newer one was seen
-//! - [`level`]: the format level never falls, and nothing is written at one that a member does not read
-//! - [`rollouts`]: enough healthy replicas stay, every rollout ends, a rollback aims at a proven revision, and two strict
-//!   replicas never run
-//! - `certificates`: none expires while the authority can be reached, and there are never two orders at a time
-//! - `data`: each copy shows one moment, only the owner runs, only a promotion loses writes, and no one accident
-//!   destroys every earlier moment
-//! - `listed`: every copy that a host lists can be restored
-//! - `requests`: none reaches a strict replica without its lease, and none that is unsafe arrives twice
-//! - `room`: no first replica overfills its host while another host has room for it
-//! - `spares`: without a leader, one spare steps in for each lost replica, and none for any other
-//! - [`convergence`]: once all faults have ended, everything works again
+//! - [`control`]: each term has one leader, committed entries are never lost or changed, members have equal state at
+//!   equal indexes, and votes are durable.
+//! - [`store`]: acknowledged writes survive a crash.
+//! - [`relays`]: bytes arrive intact and in order. A flow ends only if one end asked for that or there was no path for
+//!   a long time. Data lost during an outage is retransmitted before new data, and no registration is lost while its
+//!   session is established.
+//! - [`runtime`]: no actor is orphaned or fails, and restart limits are respected.
+//! - [`balancer`]: no connection goes to an older epoch once a newer epoch has been seen.
+//! - [`level`]: the format level never decreases, and nothing is written at a level that a member cannot read.
+//! - [`rollouts`]: enough replicas stay healthy, every rollout finishes, a rollback targets a proven revision, and two
+//!   strict replicas never run at the same time.
+//! - `certificates`: no certificate expires while the CA is reachable, and orders never overlap.
+//! - `data`: each copy is a consistent point in time, only the owner runs the workload, only a promotion loses writes,
+//!   and no single accident destroys every earlier restore point.
+//! - `listed`: every copy that a host lists can be restored.
+//! - `requests`: no request reaches a strict replica without its lease, and no unsafe request arrives twice.
+//! - `room`: no initial replica overcommits its host while another host has capacity for it.
+//! - `spares`: without a leader, exactly one spare is activated for each lost replica.
+//! - [`convergence`]: everything works again once all faults have ended.
 
 pub mod balancer;
 #[doc(hidden)]
@@ -49,7 +49,7 @@ use tokio::time::Instant;
 use self::control::RaftCheck;
 use crate::{event_log::EventLog, traffic::flow::Flow, world::World};
 
-/// The checks of every world, in the order in which they look. A new one is a line here.
+/// Returns the checks for every run, in the order in which they execute. Register a new check here.
 #[must_use]
 pub fn all(raft: &Arc<RaftCheck>) -> Vec<Box<dyn Check>> {
     vec![
@@ -68,15 +68,15 @@ pub fn all(raft: &Arc<RaftCheck>) -> Vec<Box<dyn Check>> {
     ]
 }
 
-/// A property of every world. Whatever breaks it becomes a finding.
+/// A property that must hold in every run. Each violation is recorded as a finding.
 pub trait Check {
-    /// Looks at the world, once a second.
+    /// Inspects the simulation. Called once per simulated second.
     fn step(&mut self, _input: &CheckInput<'_>) {}
 
-    /// The host of this index has started again from its disk.
+    /// Called after the host with this index has restarted from its disk.
     fn started(&mut self, _host: usize, _input: &CheckInput<'_>) {}
 
-    /// Judges the world at its end: every host runs, and every flow should be over.
+    /// Called at the end of the run, when every host is up and every flow should have finished.
     fn end(&mut self, _input: &CheckInput<'_>) {}
 }
 
@@ -124,10 +124,10 @@ impl Check for spares::SpareCheck {
     }
 }
 
-/// What a check looks at.
+/// The state that a check inspects.
 pub struct CheckInput<'a> {
     pub world: &'a World,
-    /// Whether any fault is in force.
+    /// Whether any fault is active.
     pub faulty: bool,
     /// Every flow so far.
     pub flows: &'a [Arc<Flow>],
@@ -135,7 +135,7 @@ pub struct CheckInput<'a> {
     pub findings: &'a Findings,
 }
 
-/// The maximum of findings: more than that show nothing new.
+/// The maximum number of findings that are kept. Further findings add no information.
 const FINDINGS_MAX: usize = 50;
 
 /// A violated property.
@@ -143,7 +143,7 @@ const FINDINGS_MAX: usize = 50;
 pub struct Finding {
     /// The property.
     pub check: &'static str,
-    /// The time since the world began.
+    /// The time since the start of the run.
     pub at: Duration,
     /// What was found.
     pub what: String,
@@ -155,7 +155,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The findings of a world's checks; clones add to the same list.
+/// The findings of a run's checks. Clones share the same list.
 #[derive(Clone, Debug)]
 pub struct Findings {
     began: Instant,
@@ -164,7 +164,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// No finding yet, in a world that begins now.
+    /// Creates an empty list for a run that starts now.
     #[must_use]
     pub fn new(log: EventLog) -> Self {
         Self { began: Instant::now(), log, list: Arc::default() }

@@ -1,4 +1,4 @@
-//! The simulated clock and entropy of one node: an offset, a rate and pauses of its own over the world's paused time.
+//! A node's simulated clock and entropy. Each clock has its own offset, rate and pauses relative to simulated time.
 
 use std::{
     fmt,
@@ -13,17 +13,17 @@ use postroad_core::time::{Clock, Entropy, MonotonicTime, Timer, WallTime};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::Instant;
 
-/// The wall time at which every world begins: 2026-01-01 00:00 UTC, in milliseconds since 1970.
+/// The wall time at which every run starts: 2026-01-01 00:00 UTC, in milliseconds since the Unix epoch.
 pub const WORLD_BEGINS: WallTime = WallTime(1_767_225_600_000);
 
-/// How a node's clock differs from the world's.
+/// How a node's clock differs from simulated time.
 #[derive(Clone, Copy, Debug)]
 pub struct Skew {
-    /// What the boot clock showed when the world began, in nanoseconds.
+    /// The value of the boot clock at the start of the run, in nanoseconds.
     pub boot_offset_ns: u64,
     /// How far the wall clock is off, in milliseconds.
     pub wall_offset_ms: i64,
-    /// How much faster than the world it runs, in parts per million.
+    /// How much faster than simulated time the clock runs, in parts per million.
     pub rate_ppm: i64,
 }
 
@@ -44,7 +44,7 @@ struct Shared {
 pub struct SimClock(Arc<Shared>);
 
 impl SimClock {
-    /// A clock over a world that began at `world`.
+    /// Creates a clock for a run that started at `world`.
     #[must_use]
     pub fn new(world: Instant, skew: Skew) -> Self {
         let (paused_until, suspended_ns, wall_set_ms) = (Mutex::new(None), AtomicU64::new(0), AtomicI64::new(0));
@@ -52,7 +52,7 @@ impl SimClock {
         Self(Arc::new(Shared { world, skew, paused_until, suspended_ns, wall_set_ms, wake_ups, woken }))
     }
 
-    /// At how many moments this clock's timers have fired so far. QUIC's own timers are not among them.
+    /// Returns the number of distinct instants at which this clock's timers have fired, excluding QUIC's own timers.
     #[must_use]
     pub fn wake_ups(&self) -> u64 {
         self.0.wake_ups.load(Ordering::Relaxed)
@@ -63,13 +63,13 @@ impl SimClock {
         *self.0.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
     }
 
-    /// Wakes the node from a suspend of this length, which took no time in the world: its clock jumps. Timers that are
-    /// already set keep their instant of the world, as those of the kernel and of QUIC do; later ones use the new time.
+    /// Simulates waking from a suspend of this length. No simulated time passes, so the clock jumps. Existing timers
+    /// keep their simulated deadline, like kernel and QUIC timers do, and new timers use the new time.
     pub fn suspend(&self, length: Duration) {
         self.0.suspended_ns.fetch_add(length.as_nanos() as u64, Ordering::Relaxed);
     }
 
-    /// Sets the wall clock ahead of the right time by so many milliseconds, or back if that is negative.
+    /// Sets the wall clock `ms` milliseconds ahead of the correct time, or behind it if `ms` is negative.
     pub fn set_wall_ahead(&self, ms: i64) {
         self.0.wall_set_ms.store(ms, Ordering::Relaxed);
     }
@@ -78,7 +78,7 @@ impl SimClock {
         *self.0.paused_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nanoseconds on this clock for nanoseconds of the world.
+    /// Converts nanoseconds of simulated time into nanoseconds on this clock.
     fn scale(&self, world_ns: u128) -> u128 {
         let rate = 1_000_000 + i128::from(self.0.skew.rate_ppm);
         (world_ns.cast_signed() * rate / 1_000_000).cast_unsigned()
@@ -89,13 +89,13 @@ impl SimClock {
         self.scale(Instant::now().duration_since(self.0.world).as_nanos()) + suspended_ns
     }
 
-    /// The first instant of the world at which this clock shows `moment`.
+    /// Returns the first simulated instant at which this clock shows `moment`.
     fn world_instant(&self, moment: MonotonicTime) -> Instant {
         let suspended_ns = self.0.suspended_ns.load(Ordering::Relaxed);
         let here = u128::from(moment.0.saturating_sub(self.0.skew.boot_offset_ns).saturating_sub(suspended_ns));
         let rate = (1_000_000 + self.0.skew.rate_ppm).unsigned_abs();
         let world_ns = (here * 1_000_000).div_ceil(u128::from(rate));
-        // Tokio's timers are limited to some years; a moment beyond them never comes in a simulation.
+        // tokio's timers are limited to a few years, and no simulation runs that long.
         let far = Duration::from_hours(24 * 365);
         self.0.world + Duration::from_nanos(u64::try_from(world_ns).unwrap_or(u64::MAX)).min(far)
     }
@@ -133,7 +133,7 @@ impl Clock for SimClock {
 pub struct SimEntropy(Mutex<StdRng>);
 
 impl SimEntropy {
-    /// The generator of `seed`.
+    /// Creates a generator from a random seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(StdRng::seed_from_u64(seed)))

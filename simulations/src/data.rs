@@ -1,5 +1,5 @@
-//! The data of one workload in a simulated world: each host's files, the program that writes them, and every moment that
-//! they have had. The real copier runs on them.
+//! Simulates one workload's data: each host's files, the program that writes them, and every state that they have been
+//! in. The real copier runs on these files.
 #![doc(hidden)]
 
 use std::{
@@ -38,28 +38,28 @@ mod twin;
 /// The name of the attribute with the record of finished services.
 const FINISHED: &[u8] = b"user.postroad.finished";
 
-/// How often the program writes while no copier calls.
+/// How often the program writes while the copier is idle.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 pub struct SimData(Arc<Mutex<Truth>>);
 
-/// What somebody does to a host's data while the program does not run there.
+/// Damage to a host's data while the program is not running there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     /// The first root is gone, as with a disk that is not mounted.
     RootRemoved,
-    /// A new, empty directory has its name.
+    /// The first root is replaced by a new, empty directory.
     RootReplaced,
-    /// It is the same directory, with nothing in it.
+    /// The first root is still the same directory, but is empty.
     RootEmptied,
-    /// One file has other bytes.
+    /// The contents of one file change.
     FileEdited,
     /// The copier's records are gone too, and each root is a new, empty directory.
     DiskReplaced,
 }
 
-/// A copy that a host lists, and the files that its restore gives.
+/// A copy that a host lists, and the result of restoring it.
 #[derive(Debug)]
 pub struct Listed {
     pub copy: EarlierCopy,
@@ -93,7 +93,7 @@ impl SimData {
         self.truth().machines.insert(host, Machine::new(Disk::new(), clock));
     }
 
-    /// Puts the first files on a host. From now on the replicas of this workload write to them.
+    /// Creates the initial files on a host. From now on, this workload's replicas write to them.
     pub fn install(&self, workload: &Name, roots: &[DataRoot], host: Host) {
         let (mut truth, roots) = (self.truth(), roots.iter().map(host::root_name).collect::<Vec<_>>());
         assert!(truth.history.is_empty(), "a world has one workload with data");
@@ -106,7 +106,8 @@ impl SimData {
         truth.last = Some((host, vec![image]));
     }
 
-    /// The port for a node that starts. What its last run has left on threads has ended.
+    /// Returns the port for a node that is starting. Any background work from the node's previous run fails from now
+    /// on.
     #[must_use]
     pub fn on(&self, host: Host) -> SimDataHost {
         self.kill(host);
@@ -115,7 +116,7 @@ impl SimData {
         SimDataHost { data: self.clone(), host, clock: machine.clock.clone(), run: machine.run }
     }
 
-    /// The node's process ends. The program goes on.
+    /// Kills the node's process. The workload's program keeps running.
     pub fn kill(&self, host: Host) {
         self.truth().machine(host).run += 1;
     }
@@ -124,7 +125,7 @@ impl SimData {
         self.truth().cut_power(host);
     }
 
-    /// Cuts the power before the copier's `calls`-th call from now on, and then notifies.
+    /// Cuts the power just before the copier's `calls`-th call from now, and then notifies the returned handle.
     #[must_use]
     pub fn cut_power_at(&self, host: Host, calls: u64) -> Arc<Notify> {
         let (mut truth, cut) = (self.truth(), Arc::new(Notify::new()));
@@ -139,7 +140,7 @@ impl SimData {
         self.truth().machine(host).calls
     }
 
-    /// Grows whenever anything on a host's disk may have changed.
+    /// Returns a counter that increases whenever anything on a host's disk may have changed.
     #[must_use]
     pub fn changes(&self, host: Host) -> u64 {
         self.truth().machine(host).disk.changes
@@ -149,7 +150,7 @@ impl SimData {
         self.truth().workload.as_ref() == Some(workload)
     }
 
-    /// A replica of a workload starts. Nothing happens if it has no data, or runs there already.
+    /// Starts a workload's replica. Does nothing if the workload has no data or is already running on that host.
     pub fn start(&self, host: Host, workload: &Name) {
         if !self.is_written_by(workload) || self.truth().machine(host).program.is_some() {
             return;
@@ -168,7 +169,7 @@ impl SimData {
         });
     }
 
-    /// Its keeper thaws it, and asks it to stop.
+    /// Simulates the keeper thawing the program and asking it to stop.
     pub(crate) fn terminate(&self, host: Host, workload: &Name) {
         if self.is_written_by(workload) {
             let mut truth = self.truth();
@@ -183,25 +184,25 @@ impl SimData {
         }
     }
 
-    /// Where the program runs.
+    /// Returns the host on which the program is running.
     #[must_use]
     pub fn place(&self) -> Option<Host> {
         self.truth().machines.iter().find(|(_, machine)| machine.program.is_some()).map(|(host, _)| *host)
     }
 
-    /// Every start of the program from the one with this index on.
+    /// Returns the program's starts, beginning at index `from`.
     #[must_use]
     pub fn starts(&self, from: usize) -> Vec<Start> {
         self.truth().starts[from..].to_vec()
     }
 
-    /// The longest time that each freeze so far was to last.
+    /// Returns the time limit of each freeze so far.
     #[must_use]
     pub fn freezes(&self) -> Vec<Duration> {
         self.truth().freezes.clone()
     }
 
-    /// How many freezes nobody has ended before their deadline.
+    /// Returns how many freezes reached their deadline without being thawed.
     #[must_use]
     pub fn expired_freezes(&self) -> usize {
         self.truth().expired
@@ -212,12 +213,12 @@ impl SimData {
         self.truth().machine(host).freeze.as_ref().is_some_and(|freeze| freeze.until > Instant::now())
     }
 
-    /// From now on a freeze ends by itself with this probability.
+    /// Sets the probability that a freeze ends spontaneously.
     pub fn thaw_early(&self, probability: f64) {
         self.truth().early_thaws = probability;
     }
 
-    /// Other files take all but so much of a host's disk, or with nothing, leave it plenty again.
+    /// Fills a host's disk until only `bytes` are free. `None` restores plenty of free space.
     pub fn leave_free(&self, host: Host, bytes: Option<u64>) {
         let mut truth = self.truth();
         let disk = &mut truth.machine(host).disk;
@@ -225,7 +226,7 @@ impl SimData {
         disk.room = bytes.map_or(disk.room, |bytes| disk.room - disk.free() + bytes);
     }
 
-    /// The program writes a file of this size anew.
+    /// Makes the program rewrite a file of this size.
     pub fn rewrite(&self, host: Host, bytes: usize) {
         let mut truth = self.truth();
         let (root, first) = (truth.roots[0].clone(), truth.rng.random::<u64>());
@@ -257,12 +258,13 @@ impl SimData {
         truth.note_moment(host);
     }
 
-    /// The operator has asked that this host's data be deleted.
+    /// Records that the operator asked to delete this host's data.
     pub fn allow_discard(&self, host: Host) {
         self.truth().discardable.insert(host);
     }
 
-    /// The operator has ordered a restore on this host. Its next start may find this moment, or the files from before.
+    /// Records that the operator ordered a restore on this host. The next start may see either this restore point or
+    /// the previous files.
     pub fn allow_restore(&self, host: Host, moment: Image) {
         self.truth().restoring = Some((host, moment));
     }
@@ -289,7 +291,7 @@ impl SimData {
             disk.modify(file).content.write(0, b"edited by hand");
         }
         for root in roots.iter().filter(|_| harm != Harm::RootRemoved) {
-            // Those that are there stay.
+            // Existing roots are left as they are.
             _ = disk.create(root, b"", Kind::Directory, b"");
         }
         harmed.iter().chain(&roots).for_each(|root| disk.sync(root));
@@ -302,17 +304,17 @@ impl SimData {
         self.truth().image(host)
     }
 
-    /// The files that a restore has written into a directory.
+    /// Returns the files that a restore wrote into a directory.
     #[must_use]
     pub fn image_in(&self, host: Host, directory: &str) -> Image {
         let truth = self.truth();
         Image::of(&truth.machines[&host].disk, &host::places(directory, &truth.roots))
     }
 
-    /// When the program's files were last like this.
+    /// Returns when the program's files last matched `image`.
     ///
     /// # Errors
-    /// How it differs from the nearest moment.
+    /// If they never did, describes how `image` differs from the closest state.
     pub fn moment_of(&self, image: &Image) -> Result<Instant, String> {
         let truth = self.truth();
         // An owner may send its restored files before the program has started on them.
@@ -325,7 +327,7 @@ impl SimData {
         truth.history.find(image)
     }
 
-    /// What has gone wrong since the last look, each with the name of its property.
+    /// Returns the violations since the last call, each with the name of its property.
     #[must_use]
     pub fn take_findings(&self) -> Vec<(&'static str, String)> {
         let mut truth = self.truth();

@@ -1,4 +1,4 @@
-//! The workloads of a random world, and their updates.
+//! The workloads of a random run, and their updates.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -24,21 +24,21 @@ use crate::{
     world::World,
 };
 
-/// How long a replica proves its revision: so short that several rollouts end while faults happen.
+/// How long a replica must run to prove its revision. It is short, so that several rollouts finish during the faults.
 const PROVE_AFTER_SECONDS: u32 = 8;
 
-/// How long a process takes to stop. Nobody is connected to it, so it has no drain, and the checks would miss a replica
-/// that is away only for an instant.
+/// How long a process takes to stop. It has no connections to drain, and the checks would miss a replica that is down
+/// for only an instant.
 const STOP_TAKES: Duration = Duration::from_millis(1_800);
 
-/// After so long without a majority of the control nodes, spares have replaced every replica that they can: other faults
-/// have ended, nodes have dialled their relays again, and `--replace-after` has passed.
+/// After this long without quorum, spares have replaced every replica that they can. By then, other faults have ended,
+/// nodes have reconnected to their relays, and `--replace-after` has passed.
 pub(crate) const OUTAGE: Duration = Duration::from_mins(1);
 
 /// The memory limit of every replica.
 pub(crate) const REPLICA_BYTES: u64 = 1 << 30;
 
-/// A workload of a random world, named after how its replicas are replaced.
+/// A workload in a random run, named after how its replicas are replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -98,10 +98,10 @@ impl Kind {
         8_080 + self as u16
     }
 
-    /// Adds the workload with a good program.
+    /// Adds the workload with a program that has no defect.
     ///
     /// # Errors
-    /// The cluster's refusal.
+    /// Fails if the cluster rejects the change.
     pub async fn add(self, world: &World) -> Result<(), Refusal> {
         self.add_with(BTreeMap::new(), world).await
     }
@@ -154,7 +154,7 @@ impl Kind {
         }
     }
 
-    /// The workload as the most advanced control node that runs has it.
+    /// Returns the workload's record from the most up-to-date control node that is running.
     #[must_use]
     pub fn record(self, world: &World) -> Option<WorkloadRecord> {
         let members = world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.as_ref());
@@ -163,13 +163,15 @@ impl Kind {
     }
 }
 
-/// The action that adds a workload of containers with an encrypted definition, whose key the control nodes have stored.
+/// Builds the action that adds a container workload with an encrypted definition, after storing its key on the control
+/// nodes.
 ///
 /// # Errors
-/// The refusal to store the key.
+/// Fails if the control nodes reject the key.
 ///
 /// # Panics
-/// If no control node runs.
+///
+/// Panics if no control node is running.
 pub async fn defining(
     world: &World,
     name: Name,
@@ -189,20 +191,21 @@ pub struct Deploy {
     pub workload: Kind,
     /// What is wrong with the new program.
     pub defect: Option<Defect>,
-    /// How long after a replica's start that shows.
+    /// How long after a replica's start the defect appears.
     pub after_ms: u64,
 }
 
 impl Deploy {
-    /// A random update. A defect shows before the proof is over, so that no bad revision may be proven.
+    /// Generates a random update. A defect appears before the proving period ends, so a bad revision must never be
+    /// proven.
     #[must_use]
     pub fn draw(workload: Kind, rng: &mut StdRng) -> Self {
         let defect = [Defect::Crash, Defect::Unhealthy, Defect::Hang].get(rng.random_range(0..5_usize)).copied();
         Self { workload, defect, after_ms: if rng.random_bool(0.5) { 0 } else { rng.random_range(1_500..4_000) } }
     }
 
-    /// Proposes it at a control node, and does not wait: like an operator's command, it may be refused or lost. `number`
-    /// tells its program from all others.
+    /// Proposes the update on a control node without waiting. Like an operator's command, it may be rejected or lost.
+    /// `number` makes the program unique.
     pub fn propose(self, number: usize, world: &World) {
         let service = world.hosts.iter().find_map(|host| host.node.as_ref()?.service().map(Arc::clone));
         let Some((service, known)) = service.zip(self.workload.record(world)) else { return };

@@ -1,5 +1,5 @@
-//! The names that earlier releases had for items of this crate. The module `in_root` is exported at its root.
-//! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
+//! Deprecated names of this crate's items from earlier releases. The `in_root` module is re-exported at the crate root.
+//! `docs/reference/compatibility.md` lists the names whose old meaning could not be kept.
 
 use postroad_actors::ports::alert::OutgoingAlert;
 

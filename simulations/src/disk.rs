@@ -1,4 +1,4 @@
-//! The simulated disk: files in memory that lose and tear, at a crash, everything that was not synced.
+//! The simulated disk: in-memory files whose unsynced writes may be lost or torn in a crash.
 
 use std::{
     collections::BTreeMap,
@@ -9,35 +9,34 @@ use std::{
 use postroad_store::{Disk, DiskFile};
 use rand::{Rng, RngExt};
 
-/// What a disk writes atomically.
+/// The size of an atomic write.
 const SECTOR_BYTES: u64 = 512;
 
-/// How the disk fails until [`SimDisk::fail`] changes that.
+/// A failure mode of the disk, which stays active until [`SimDisk::fail`] changes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// Every change that would make a file longer fails with `StorageFull`.
     Full,
-    /// Every write fails with `StorageFull`, as in the holes of a file, or on a file system that never overwrites.
+    /// Every write fails with `StorageFull`, as it would in a file's holes or on a copy-on-write file system.
     FullToTheLastBlock,
     /// Every write fails with an input/output error.
     Writes,
-    /// Every sync fails with an input/output error. As on Linux, what it should have written is not written by a
-    /// later sync either, though that one succeeds.
+    /// Every sync fails with an I/O error. As on Linux, a later sync succeeds but does not write the lost data.
     Syncs,
     /// Every read fails with an input/output error.
     Reads,
 }
 
-/// What happened to a disk since it was created.
+/// Statistics since the disk was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Writes, changes of length and syncs: the points at which power can fail.
     pub operations: u64,
-    /// Syncs alone.
+    /// The number of syncs.
     pub syncs: u64,
     /// Bytes written.
     pub bytes: u64,
-    /// A hash over all operations and their content: the same in two runs of one seed.
+    /// A hash of all operations and their data. Two runs with the same random seed give the same hash.
     pub digest: u64,
 }
 
@@ -48,12 +47,12 @@ enum Change {
     Write {
         offset: u64,
         data: Vec<u8>,
-        /// Whether the file grew by it.
+        /// Whether the write extended the file.
         grows: bool,
     },
 }
 
-/// A file: what its reader sees, what the disk surely holds, and the changes between the two.
+/// A file: what readers see, what is guaranteed to be on disk, and the changes between the two.
 #[derive(Clone, Debug, Default)]
 struct Content {
     seen: Vec<u8>,
@@ -74,8 +73,8 @@ struct State {
     counts: Counts,
 }
 
-/// The disk of one simulated node, as one incarnation of that node sees it. Clones are the same incarnation;
-/// [`SimDisk::crash`] ends it, and [`SimDisk::restarted`] is the next one's.
+/// One simulated node's disk, as seen by one incarnation of that node. Clones belong to the same incarnation.
+/// [`SimDisk::crash`] ends the incarnation, and [`SimDisk::restarted`] returns the disk for the next.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -101,14 +100,14 @@ impl SimDisk {
         Self { state: Arc::default(), incarnation: 0 }
     }
 
-    /// The disk for the incarnation that runs now.
+    /// Returns a handle for the current incarnation.
     #[must_use]
     pub fn restarted(&self) -> Self {
         Self { state: Arc::clone(&self.state), incarnation: self.lock().incarnation }
     }
 
-    /// Power fails and comes back: of the changes that were not synced, any subset survives, by sector and by change of
-    /// length. The handles of this incarnation fail from here on. Failures that were set end.
+    /// Simulates a power failure. A random subset of the unsynced sectors and length changes survives. This
+    /// incarnation's handles fail from now on, and any injected failure is cleared.
     pub fn crash(&self, generator: &mut impl Rng) {
         let mut state = self.lock();
         // A single rate would hardly ever produce the subsets that matter: all, none, all but one, one alone.
@@ -138,20 +137,21 @@ impl SimDisk {
         *state = State { incarnation, counts: state.counts, ..State::default() };
     }
 
-    /// Power fails in the `operation`-th operation from now, counted from 1: it counts as tried, and its result is an
-    /// error, as is that of everything after it. [`SimDisk::crash`] then decides what survived. `None` cancels that.
+    /// Makes the power fail during the `operation`-th operation from now, counting from 1. That operation is attempted
+    /// but returns an error, as do all later operations. [`SimDisk::crash`] then decides what survived. `None` cancels
+    /// the power failure.
     pub fn stop_at(&self, operation: Option<u64>) {
         let mut state = self.lock();
         state.left = operation;
         state.powerless = false;
     }
 
-    /// Has the disk fail in this way, or not any more.
+    /// Sets or clears the failure mode.
     pub fn fail(&self, failure: Option<Failure>) {
         self.lock().failure = failure;
     }
 
-    /// What happened so far, over all incarnations.
+    /// Returns the statistics across all incarnations.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.lock().counts
@@ -163,7 +163,8 @@ impl SimDisk {
         self.lock().files.get(name).map(|content| content.seen.clone())
     }
 
-    /// Replaces the content of a file from outside, as synced: damage, a restored copy, another node's file.
+    /// Replaces a file's content externally and durably, to simulate corruption, a restored copy or another node's
+    /// file.
     pub fn overwrite(&self, name: &str, bytes: Vec<u8>) {
         let content = Content { seen: bytes.clone(), synced: bytes, ..Content::default() };
         self.lock().files.insert(name.to_owned(), content);
@@ -215,8 +216,7 @@ impl Content {
         }
     }
 
-    /// What the disk holds after a crash: the synced content, and of the changes those sectors and lengths that are
-    /// kept, in their order.
+    /// Returns the content after a crash: the synced content, plus the surviving sectors and length changes in order.
     fn survive(&self, mut is_kept: impl FnMut() -> bool) -> Vec<u8> {
         let mut bytes = self.synced.clone();
         for change in &self.changes {
@@ -234,7 +234,7 @@ impl Content {
                     let mut start = *offset;
                     while start < end {
                         let sector_end = ((start / SECTOR_BYTES + 1) * SECTOR_BYTES).min(end);
-                        // Beyond the end of the file that survived there is nothing.
+                        // Sectors beyond the surviving end of the file are lost.
                         if is_kept() && sector_end <= bytes.len() as u64 {
                             let piece = &data[(start - offset) as usize..(sector_end - offset) as usize];
                             bytes[start as usize..sector_end as usize].copy_from_slice(piece);
@@ -268,7 +268,7 @@ impl State {
 
 impl Disk for SimDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        // A new file's name is durable at once: to a store an empty file and none are the same.
+        // A new file's name is durable immediately, because the store treats an empty file like a missing file.
         self.enter()?.files.entry(name.to_owned()).or_default();
         Ok(Arc::new(SimFile { disk: self.clone(), name: name.to_owned() }))
     }
@@ -281,7 +281,7 @@ struct SimFile {
     name: String,
 }
 
-/// `EIO`, as the kernel words it.
+/// Returns `EIO`, with the system's message.
 fn broken() -> io::Error {
     io::Error::from_raw_os_error(5)
 }

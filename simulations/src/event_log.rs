@@ -1,7 +1,7 @@
-//! The event log of a world, line by line: always hashed, and kept as text on request.
+//! The line-by-line event log of a run. It is always hashed, and is kept as text on request.
 //!
-//! Lines hold virtual time, ends, lengths and plaintext facts only: ciphertext, global ids and wall times differ
-//! between two runs of one seed.
+//! Lines may contain only virtual time, addresses, lengths and plaintext facts, because ciphertext, global IDs and wall
+//! times differ between two runs with the same random seed.
 
 use std::{
     fmt::{self, Write as _},
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::network::Host;
 
-/// The maximum of lines that are kept as text: some ten minutes of a busy world. The hash covers all lines.
+/// The maximum number of lines that are kept as text, about ten minutes of a busy run. The hash covers all lines.
 const LINES_MAX: usize = 4_000_000;
 
 struct Inner {
@@ -24,7 +24,7 @@ struct Inner {
     kept: Option<Vec<String>>,
 }
 
-/// The event log of one world; clones write to the same one.
+/// The event log of one run. Clones write to the same log.
 #[derive(Clone)]
 pub struct EventLog(Arc<Mutex<Inner>>);
 
@@ -44,7 +44,7 @@ pub struct EventLogSummary {
 }
 
 impl EventLog {
-    /// An event log that begins now; with `keeps` its lines can be read afterwards.
+    /// Creates a log that starts now. If `keeps` is set, its lines can be read afterwards.
     #[must_use]
     pub fn new(keeps: bool) -> Self {
         let kept = keeps.then(Vec::new);
@@ -103,7 +103,7 @@ impl Inner {
     }
 }
 
-/// Where two event logs differ: the number of the line, counted from 1, and the line of each, if it has one.
+/// Finds the first difference between two event logs. Returns the 1-based line number and each log's line, if any.
 #[must_use]
 pub fn difference<'a>(one: &'a [String], other: &'a [String]) -> Option<(usize, Option<&'a str>, Option<&'a str>)> {
     let place = one.iter().zip(other).position(|(here, there)| here != there);

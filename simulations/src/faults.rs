@@ -1,4 +1,4 @@
-//! The faults of a world: paths that lose, delay, duplicate or drop packets, and hosts that crash, restart or freeze.
+//! The faults that a run can inject. Paths lose, delay, duplicate or drop packets, and hosts crash, restart or freeze.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,11 +15,11 @@ use crate::{
     world::{CONTROLS, HOSTS, RELAYS, World, host},
 };
 
-/// A fault and when it begins, counted from the moment at which the world is ready.
+/// A fault and its start time, measured from when the cluster is ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScheduledFault {
-    /// When, in virtual milliseconds.
+    /// The start time, in virtual milliseconds.
     pub at_ms: u64,
     pub fault: Fault,
 }
@@ -34,11 +34,11 @@ pub enum Fault {
         percent: u8,
         for_ms: u64,
     },
-    /// Every path is slower, by a time that differs from packet to packet, so that they are reordered.
+    /// Every path adds a delay that varies per packet, so packets are reordered.
     Delay {
-        /// The minimum of the additional delay.
+        /// The minimum additional delay.
         min_ms: u64,
-        /// The maximum that is added at random.
+        /// The maximum random delay on top of the minimum.
         jitter_ms: u64,
         for_ms: u64,
     },
@@ -50,7 +50,7 @@ pub enum Fault {
     },
     /// One direction between two hosts drops everything.
     Cut { from: usize, to: usize, for_ms: u64 },
-    /// These hosts and the others do not reach each other.
+    /// These hosts and the remaining hosts cannot reach each other.
     Partition {
         /// One side.
         hosts: Vec<usize>,
@@ -59,21 +59,21 @@ pub enum Fault {
     /// The paths from and to one host are slow.
     Slow {
         host: usize,
-        /// Bytes a second in each direction and to each other host.
+        /// The bandwidth in bytes per second, for each direction and each peer.
         bytes_per_second: u64,
         for_ms: u64,
     },
     /// A firewall drops all UDP from and to one host, and no TCP.
     BlockUdp { host: usize, for_ms: u64 },
-    /// The resolver of a host answers for no name.
+    /// A host's resolver fails every lookup.
     Resolver { host: usize, for_ms: u64 },
-    /// The disk of a host is full, and then has room again.
+    /// A host's disk is temporarily full.
     FullDisk { host: usize, for_ms: u64 },
     /// A relay tampers with the lanes that it carries.
     Tamper {
         /// The host of the relay.
         host: usize,
-        /// What it does.
+        /// How it tampers.
         tampering: Tampering,
         for_ms: u64,
     },
@@ -89,7 +89,7 @@ pub enum Fault {
         /// How long it is down.
         for_ms: u64,
     },
-    /// The node is stopped in order and started again.
+    /// The node is stopped gracefully and started again.
     Restart {
         host: usize,
         /// How long it is down.
@@ -97,8 +97,8 @@ pub enum Fault {
     },
     /// The node freezes, as after a SIGSTOP, and resumes.
     Pause { host: usize, for_ms: u64 },
-    /// Power fails on the host that leads the control plane, and on the first other control node that votes then, at
-    /// the moment of its vote.
+    /// Power fails on the control plane's leader, and then on the first other control node that votes, at the instant
+    /// of its vote.
     Election {
         /// How long the leader is down.
         for_ms: u64,
@@ -111,17 +111,17 @@ pub enum Fault {
         host: usize,
         for_ms: u64,
     },
-    /// The node reads only format level 1 until it is stopped in order and started with this release.
+    /// The node reads only format level 1 until it is stopped gracefully and started with this release.
     Upgrade {
         host: usize,
         /// How long it is down.
         for_ms: u64,
     },
-    /// An operator updates a workload. The world has the workloads that its updates name.
+    /// An operator updates a workload. A run has exactly the workloads that its updates name.
     Deploy(Deploy),
     /// The host's container engine misbehaves.
     Engine { host: usize, how: EngineFault, for_ms: u64 },
-    /// The node changes its worker. That is not a failure: no flow may notice, unless a mishap explains it.
+    /// The node replaces its worker. This is not a failure, so no flow may be affected unless there is a mishap.
     Reload {
         host: usize,
         /// How long it has no worker.
@@ -129,42 +129,43 @@ pub enum Fault {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         mishap: Option<Mishap>,
     },
-    /// The connections between a host's node and its applications take no bytes.
+    /// The connections between a host's node and its applications stop accepting bytes.
     FullBuffers { host: usize, for_ms: u64 },
-    /// The world has begun after a power cut of some hours, and this host with a wrong clock. Now that is set right.
+    /// The run started after a power outage of several hours, with a wrong clock on this host. The clock is now
+    /// corrected.
     ClockSet {
         host: usize,
-        /// How far it was ahead; negative if it was behind.
+        /// How far the clock was ahead, or negative if it was behind.
         ahead_ms: i64,
     },
     /// An operator updates every node to a new release.
     Update {
-        /// How long each of its workers lives, if it is a bad one.
+        /// For a bad release, how long each of its workers runs before it crashes.
         crashes_after_ms: Option<u64>,
     },
-    /// Something happens to the workload with data. The world has one if it has such a fault.
+    /// An event for the workload with data. A run has that workload only if it has such a fault.
     #[doc(hidden)]
     Data(DataEvent),
-    /// The nodes of these hosts share a small processor with other programs.
+    /// The nodes on these hosts share a small CPU with other programs.
     Overload {
         hosts: Vec<usize>,
-        /// Its size, in thousandths of a core.
+        /// The CPU capacity, in thousandths of a core.
         millicores: u32,
-        /// The longest that the other programs keep it.
+        /// The longest time for which the other programs hold the CPU.
         wait_ms: u64,
         for_ms: u64,
     },
 }
 
-/// What costs a reload some flows. They must be reset then, and never get a wrong byte.
+/// A problem that makes a reload lose some flows. Those flows must be reset, and must never deliver a wrong byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mishap {
-    /// The operator has it wait for no flow.
+    /// The operator forces the reload without waiting for flows.
     Forced,
     /// Every parcel loses its last byte.
     ParcelsCut,
-    /// The new worker is killed so many milliseconds after its start, and another one follows.
+    /// The new worker is killed this many milliseconds after it starts, and another worker replaces it.
     WorkerDies(u64),
 }
 
@@ -201,25 +202,25 @@ impl Fault {
         Self::Drain { host: rng.random_range(0..RELAYS), for_ms: rng.random_range(500..15_000) }
     }
 
-    /// A random host without UDP, for long enough to find another way.
+    /// Blocks UDP on a random host, for long enough that it finds another path.
     #[must_use]
     pub fn draw_blocked_udp(rng: &mut StdRng) -> Self {
         Self::BlockUdp { host: rng.random_range(0..HOSTS), for_ms: rng.random_range(2_000..40_000) }
     }
 
-    /// A random fault of what a node needs from its host.
+    /// A random failure of a host's resolver or disk.
     #[must_use]
     pub fn draw_of_host(rng: &mut StdRng) -> Self {
         let for_ms = rng.random_range(2_000..30_000);
         if rng.random_bool(0.5) {
             Self::Resolver { host: rng.random_range(0..HOSTS), for_ms }
         } else {
-            // A control node stops at a full disk, and to the others that is a kill.
+            // A control node stops when its disk is full, which looks like a kill to the other nodes.
             Self::FullDisk { host: rng.random_range(CONTROLS..HOSTS), for_ms }
         }
     }
 
-    /// A random clock that is wrong at the start. One that is more than an hour ahead needs an operator.
+    /// A random wrong clock at startup. A clock that is more than an hour ahead would need an operator.
     #[must_use]
     pub(crate) fn draw_of_clock(rng: &mut StdRng) -> Self {
         const AHEAD_MINUTES: [i64; 5] = [-180, -180, -90, -20, 20];
@@ -227,7 +228,7 @@ impl Fault {
         Self::ClockSet { host: rng.random_range(0..HOSTS), ahead_ms }
     }
 
-    /// A random overload of all hosts, or of some. The smallest processors cannot keep up with a world's flows.
+    /// A random overload of some or all hosts. The smallest CPUs cannot keep up with a run's flows.
     #[must_use]
     pub(crate) fn draw_overload(rng: &mut StdRng) -> Self {
         let (first, count) = (rng.random_range(0..HOSTS), rng.random_range(1..2 * HOSTS).min(HOSTS));
@@ -249,7 +250,8 @@ impl Fault {
     /// A random relay that tampers with lanes.
     #[must_use]
     pub fn draw_tampering(rng: &mut StdRng) -> Self {
-        // Half of them swallow: only then do acknowledgements still come back after a cut in the middle of a record.
+        // Half of them swallow data, because only then do acknowledgments still return after a cut in the middle of a
+        // record.
         let any = Tampering::ALL[rng.random_range(0..Tampering::ALL.len())];
         let tampering = if rng.random_bool(0.4) { Tampering::Swallow } else { any };
         Self::Tamper { host: rng.random_range(0..RELAYS), tampering, for_ms: rng.random_range(500..15_000) }
@@ -305,14 +307,14 @@ impl Fault {
             | Self::Overload { for_ms, .. }
             | Self::Drain { for_ms, .. } => *for_ms,
             Self::Election { for_ms, voter_for_ms } => *for_ms.max(voter_for_ms),
-            // The node notices it, has it confirmed, and dials again.
+            // The node needs time to notice the change, get it confirmed and reconnect.
             Self::ClockSet { .. } => 40_000,
             Self::Deploy(_) | Self::Update { .. } | Self::Data(_) => 0,
         };
         Duration::from_millis(ms)
     }
 
-    /// Adds it to the condition of one path.
+    /// Applies this fault to the condition of one path.
     fn shape(&self, from: usize, to: usize, condition: &mut PathCondition) {
         match self {
             Self::Loss { percent, .. } => condition.loss = condition.loss.max(f64::from(*percent) / 100.0),
@@ -334,14 +336,14 @@ impl Fault {
     }
 }
 
-/// The faults of paths, processors, resolvers, disks and engines that are in force.
+/// The active faults of paths, CPUs, resolvers, disks and engines.
 #[derive(Debug, Default)]
 pub struct ActiveFaults {
     present: BTreeMap<usize, Fault>,
 }
 
 impl ActiveFaults {
-    /// Begins a fault; `number` identifies it when it ends.
+    /// Starts a fault. `number` identifies it when it ends.
     pub fn begin(&mut self, number: usize, fault: Fault, world: &World) {
         self.present.insert(number, fault);
         self.apply(world);
@@ -364,7 +366,7 @@ impl ActiveFaults {
         self.present.values().any(|fault| matches!(fault, Fault::FullDisk { host, .. } if *host == index))
     }
 
-    /// Whether a host's resolver answers nothing.
+    /// Whether a host's resolver is failing.
     #[must_use]
     pub fn fails_resolver(&self, index: usize) -> bool {
         self.present.values().any(|fault| matches!(fault, Fault::Resolver { host, .. } if *host == index))

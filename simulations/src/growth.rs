@@ -1,5 +1,5 @@
-//! A world of its own: a fleet grows in the order of `setup` and `node add`, with every setting at its default. Then
-//! all its control nodes die, and a strict workload must outlive them wherever the fleet allows it (AV-50).
+//! A separate simulation in which a fleet with default settings grows in the same order as with `setup` and `node add`.
+//! Then all control nodes die, and a strict workload must survive whenever the fleet makes that possible (AV-50).
 
 use std::time::Duration;
 
@@ -31,13 +31,13 @@ use crate::{
 
 pub(crate) const NAMES: [&str; 8] = ["ams", "fra", "par", "nyc", "lon", "ber", "osl", "mad"];
 
-/// Every so many seeds have a growing fleet too.
+/// One in this many random seeds also runs the growth simulation.
 const GROWTH_EVERY: u64 = 10;
 
-/// The longest wait for anything: voters need up to six steps of 41 s, and a fault delays them.
+/// The timeout for every wait. Changing the voters takes up to six steps of 41 s, and a fault delays them.
 const PATIENCE: Duration = Duration::from_mins(8);
 
-/// After this time a lost lease has ended, and another node has taken it if any can.
+/// After this time, a lost lease has expired and another node has taken it, if any node can.
 const TAKEOVER: Duration = Duration::from_secs(15);
 
 /// How a fleet grows.
@@ -52,7 +52,7 @@ pub struct Growth {
     pub workload_at: usize,
     /// Whether a control node reads only format level 3, so that the first voters are those of that level.
     pub has_old_release: bool,
-    /// The host that is cut off for a while when the voters first change.
+    /// The host that is temporarily partitioned when the voters first change.
     pub cut_off: Option<usize>,
 }
 
@@ -74,7 +74,7 @@ impl Growth {
         })
     }
 
-    /// Whether it names only hosts that it has.
+    /// Whether the plan refers only to hosts that exist.
     pub(crate) fn is_sound(&self) -> bool {
         (CONTROLS..=NAMES.len()).contains(&self.hosts)
             && self.relays <= self.hosts - CONTROLS
@@ -82,10 +82,10 @@ impl Growth {
             && self.cut_off.is_none_or(|index| index < self.hosts)
     }
 
-    /// Runs the world. Call it inside a paused current-thread runtime.
+    /// Runs the simulation. Call it inside a paused current-thread runtime.
     ///
     /// # Errors
-    /// The promise that was broken.
+    /// Describes the guarantee that was violated.
     pub async fn run(self, seed: u64) -> Result<(), String> {
         let mut world = World::new(seed, PathCondition::default(), None);
         self.grow(&mut world).await?;
@@ -131,7 +131,7 @@ impl Growth {
         until("a confirmed lease", is_confirmed).await
     }
 
-    /// Waits until most voters, and a candidate, are off the control nodes.
+    /// Waits until a majority of the voters and at least one candidate are not control nodes.
     async fn await_voters(self, world: &World) -> Result<(), String> {
         let is_off_control = |node| world.index_of(node).is_some_and(|index| !is_control(index));
         let lease = || Kind::Strict.record(world).map(|record| record.lease);
@@ -158,7 +158,7 @@ impl Growth {
     }
 }
 
-/// Adds a host without the short timeouts that other worlds have.
+/// Adds a host with default settings, instead of the short timeouts that other simulations use.
 pub(crate) fn add_default_host(world: &mut World, index: usize) {
     let role = if is_control(index) { Role::Control } else { Role::Node };
     world.add(HostPlan { name: NAMES[index], role });
@@ -169,14 +169,14 @@ pub(crate) fn add_default_host(world: &mut World, index: usize) {
     *settings = NodeSettings { domain: settings.domain.clone(), advertised: settings.advertised.clone(), ..defaults };
 }
 
-/// Makes the next host a member, as `setup` and `node add` do.
+/// Enrolls the next host, as `setup` and `node add` do.
 pub(crate) async fn enrol(world: &mut World, index: usize, becomes_relay: bool) -> Result<(), String> {
     if index == 0 {
         world.init_cluster(index).await?;
     } else {
         world.join(index).await?;
     }
-    // The second control node gets its vote only together with the third.
+    // The second control node becomes a Raft voter only together with the third.
     if index + 1 == CONTROLS {
         world.promote(1).await?;
         world.promote(2).await?;
@@ -206,7 +206,7 @@ async fn add_workload(world: &World) -> Result<(), String> {
     until("the first replica", || world.replicas.running(&name).is_some() && is_proven()).await
 }
 
-/// What `workload check` would say.
+/// Whether `workload check` would predict that the workload survives the loss of all control nodes.
 fn is_said_to_outlive(world: &World) -> Result<bool, String> {
     let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
     let seen = ProblemAges::default();
@@ -227,7 +227,7 @@ pub(crate) async fn propose(world: &World, action: Action) -> Result<(), String>
     world.propose(action).await.map(drop).map_err(|refusal| refusal.to_string())
 }
 
-/// It looks often, so that a cut can begin before a change has reached every node.
+/// Waits for a condition. It polls often, so that a partition can start before a change has reached every node.
 async fn until(what: &str, is_there: impl Fn() -> bool) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     while !is_there() {

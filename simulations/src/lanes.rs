@@ -1,4 +1,4 @@
-//! Whoever sits at a relay and its lanes: reads all of them, and tampers with them while a fault says so.
+//! An attacker at a relay, who reads all lanes and tampers with them while a fault is active.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,30 +20,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::network::{Host, SimNetwork, VirtualNetwork};
 
-/// The greeting of a lane with its token.
+/// The length of a lane's greeting, including its token.
 const GREETING_BYTES: usize = FOR_LANE.len() + 8;
 
-/// Bytes of a record that identify its key stream, by one bit each.
+/// How many bytes of a record identify its key stream. Each byte contributes one bit.
 const FINGERPRINT_BYTES: usize = 96;
 
 /// A host outside the cluster.
 const STRANGER: Host = Host(60_000);
 
-/// What is done to the connections of lanes, at a random byte of each.
+/// How a lane's connection is attacked, starting at a random byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Tampering {
-    /// It is reset, which both ends notice at once.
+    /// The connection is reset, which both ends notice immediately.
     Reset,
-    /// It ends as if all had been sent.
+    /// The connection is closed cleanly, as if all data had been sent.
     Truncate,
-    /// Nothing more is passed on.
+    /// All further data is silently dropped.
     Swallow,
     /// A bit is flipped.
     Alter,
-    /// Bytes that came before, on this lane or another, take the place of its own.
+    /// The data is replaced by earlier bytes from this or another lane.
     Mix,
-    /// A stranger shows its token again.
+    /// An outside host replays the lane's token.
     Replay,
 }
 
@@ -52,19 +52,19 @@ impl Tampering {
     pub const ALL: [Self; 6] = [Self::Reset, Self::Truncate, Self::Swallow, Self::Alter, Self::Mix, Self::Replay];
 }
 
-/// What was seen on lanes. The traffic of a scenario has no byte above 127, so the top bits of a record are those of its
-/// key stream.
+/// Statistics about the observed lanes. Scenario traffic has no byte above 127, so the top bits of a record equal the
+/// top bits of its key stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
-    /// Reads of records or acknowledgements. A relay that is the sender of a lane reads only the latter.
+    /// Reads of records or acknowledgments. A relay that is itself the lane's sender reads only acknowledgments.
     pub reads: u64,
-    /// Records that were long enough to tell.
+    /// Records that were long enough to fingerprint.
     pub records: u64,
-    /// Those whose key stream was seen before, or that had none.
+    /// Records that reused a key stream or were not encrypted.
     pub readable: u64,
     /// Connections that were tampered with.
     pub tampered: u64,
-    /// Tokens that got a stranger something of a lane.
+    /// Replayed tokens that gave the outside host any data from a lane.
     pub hijacked: u64,
 }
 
@@ -72,12 +72,12 @@ struct State {
     rng: StdRng,
     tampering: BTreeMap<Host, Tampering>,
     key_streams: BTreeSet<u128>,
-    /// What was read last while lanes are mixed.
+    /// The most recently read bytes, for mixing into other lanes.
     last: Vec<u8>,
     seen: Seen,
 }
 
-/// The tap on all lanes of a network; clones are the same.
+/// A tap on all lanes of a network. Clones share their state.
 #[derive(Clone)]
 pub struct LaneTap(Arc<Mutex<State>>);
 
@@ -100,7 +100,7 @@ impl LaneTap {
         tap
     }
 
-    /// Which relays tamper with lanes from now on, and how.
+    /// Sets which relays tamper with lanes, and how.
     pub fn tamper(&self, tampering: BTreeMap<Host, Tampering>) {
         lock(&self.0).tampering = tampering;
     }
@@ -112,14 +112,14 @@ impl LaneTap {
     }
 }
 
-/// What a relay reads of one connection.
+/// The relay's read half of one tapped connection.
 struct Tapped {
     read: Box<dyn TcpRead>,
     tap: LaneTap,
     relay: SocketAddr,
     stranger: SimNetwork,
     greeting: Vec<u8>,
-    /// What has come of the next record; nothing where acknowledgements come.
+    /// The received part of the next record. `None` in the direction that carries acknowledgments.
     unparsed: Option<Vec<u8>>,
     suffered: Option<Tampering>,
 }
@@ -188,7 +188,7 @@ impl TcpRead for Tapped {
             Some(Tampering::Truncate) => 0,
             _ => self.read.try_read(buffer)?,
         };
-        // A relay reads the greeting by itself.
+        // A relay reads the greeting in a separate call.
         if self.greeting.len() < GREETING_BYTES {
             self.greeting.extend_from_slice(&buffer[..count]);
             return Ok(count);

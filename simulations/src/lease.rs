@@ -1,13 +1,14 @@
-//! The lease of one workload in random worlds: the real voters, claimants and keepers on machines whose clocks drift, whose
-//! disks are slow and whose processes die, over a network that loses, delays and repeats. What runs is known to the
-//! machines alone, and is compared with what the protocol promises. As on real nodes, a policy arrives only with a snapshot,
-//! and a relay that it no longer names forgets its promises.
+//! A randomized simulation of one workload's lease. The real voters, claimants and keepers run on machines with
+//! drifting clocks, slow disks and crashing processes, over a network that loses, delays and duplicates messages. Only
+//! the simulated machines know what is actually running, and that is compared with the protocol's guarantees. As on
+//! real nodes, a policy arrives only with a snapshot, and a relay forgets its promises once the policy no longer lists
+//! it.
 //!
-//! - `machine`: clocks and what a machine has
-//! - `world`: messages, writes and timers, one after the other
-//! - `keeper`: a replica from its start to its end
-//! - `chaos`: what goes wrong, and what operators change meanwhile
-//! - `truth`: what must never be seen
+//! - `machine`: clocks and per-machine state
+//! - `world`: the event loop for messages, writes and timers
+//! - `keeper`: the life cycle of a replica
+//! - `chaos`: faults, and concurrent changes by operators
+//! - `truth`: the safety checks
 
 mod chaos;
 mod keeper;
@@ -61,26 +62,26 @@ pub enum Defect {
     StopOutlastsLease,
 }
 
-/// One world.
+/// The inputs of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The source of all chance.
+    /// The random seed.
     pub seed: u64,
-    /// The mistake in it, if any.
+    /// The injected bug, if any.
     pub defect: Option<Defect>,
 }
 
-/// What came of a world.
+/// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub seed: u64,
-    /// What broke a promise of the protocol, and when.
+    /// The first violation of the protocol's guarantees, and when it happened.
     pub broken: Option<(Duration, String)>,
-    /// Things that went wrong, and changes by operators.
+    /// The number of faults and operator changes.
     pub faults: u64,
     /// Replicas that were started.
     pub starts: u64,
-    /// How long the world lasted.
+    /// The duration of the run.
     pub lasted: Duration,
 }
 
@@ -92,23 +93,23 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Runs one world. The same plan has the same outcome.
+/// Executes one run. The same plan always has the same outcome.
 #[must_use]
 pub fn run(plan: Plan) -> Outcome {
     World::new(plan).live()
 }
 
-/// What came of many worlds.
+/// The combined results of many runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Total {
     pub worlds: u64,
     pub faults: u64,
     pub starts: u64,
-    /// The first that broke a promise, if one did.
+    /// The first run that violated a guarantee, if any.
     pub broken: Option<Outcome>,
 }
 
-/// Runs worlds until one breaks a promise, one on each processor.
+/// Executes runs on all CPUs until one violates a guarantee or `count` is reached.
 #[must_use]
 pub fn sweep(first: u64, count: u64, defect: Option<Defect>) -> Total {
     let (next, is_broken, total) = (AtomicU64::new(first), AtomicBool::new(false), Mutex::new(Total::default()));

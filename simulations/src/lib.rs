@@ -1,41 +1,42 @@
-//! Runs whole clusters in one deterministic *world*. The actors, transport, Raft and store are the real ones, and the
-//! clocks, networks and disks below them are simulated. A seed decides every fault, so each run can be repeated.
+//! Deterministic simulation of entire clusters. The actors, transport, Raft and store are the production code, and the
+//! clocks, networks and disks below them are simulated. A random seed determines every fault, so any run can be
+//! reproduced. The code calls one simulation run a *world*.
 //!
-//! Start with `run.rs`: it builds a world from a scenario, and judges it by the properties in `checks.rs`.
+//! Start with `run.rs`, which builds a run from a scenario and verifies the properties in `checks.rs`.
 //!
-//! | file              | what                                                                      |
-//! |-------------------|---------------------------------------------------------------------------|
-//! | `world.rs`        | starts, crashes and restarts hosts and the nodes on them                  |
-//! | `network.rs`      | conditions between hosts, UDP and TCP over them, and limited processors   |
-//! | `probe.rs`        | probes of servers                                                         |
-//! | `alert.rs`        | notices of problems                                                       |
-//! | `replicas.rs`     | replicas of workloads, their keepers, and container engines               |
-//! | `update.rs`       | the releases on a host                                                    |
-//! | `disk.rs`         | files that lose and tear what was not synced                              |
-//! | `data.rs`         | the files of a workload, the program that writes them, and their history  |
-//! | `clock.rs`        | clocks with an offset, a rate and pauses of their own                     |
-//! | `scenario.rs`     | all inputs of a world, as a value                                         |
-//! | `faults.rs`       | faults of the network and of hosts                                        |
-//! | `deploys.rs`      | the workloads of a random world, and their updates                        |
-//! | `owners.rs`       | the workload with data, its moves and its promotions                      |
-//! | `orders.rs`       | certificates by ACME, from an authority that fails                        |
-//! | `lanes.rs`        | an observer at a relay that reads its lanes, and tampers with them        |
-//! | `traffic.rs`      | flows with verified content                                               |
-//! | `visitors.rs`     | HTTP requests through the ingress                                         |
-//! | `checks.rs`       | the properties that must hold in every world, one in each file below it   |
-//! | `run.rs`          | runs one world from its scenario to its report, in a thread of its own    |
-//! | `balancer.rs`     | a world of its own: database balancers over nodes that fail over          |
-//! | `growth.rs`       | a world of its own: a fleet that grows, and loses its control nodes       |
-//! | `survival.rs`     | a world of its own: one loss, compared with the verdict on each workload  |
-//! | `mesh.rs`         | a mesh of many servers that probe each other, without the rest of a node  |
-//! | `lease.rs`        | the lease of one workload among voters, nodes and keepers                 |
-//! | `scale.rs`        | a fleet of any size, and what its traffic, changes and failures cost      |
-//! | `sweep.rs`        | runs many seeds, one world on each processor                              |
-//! | `shrink.rs`       | shrinks a failing scenario                                                |
-//! | `event_log.rs`    | what happened, line by line                                               |
-//! | `report.rs`       | the outcome of a run, for people                                          |
-//! | `recording.rs`    | replays the recording of one actor of a real node                         |
-//! | `mutation.rs`     | defects in the code that the checks must find                             |
+//! | File           | Contents                                                                              |
+//! |----------------|---------------------------------------------------------------------------------------|
+//! | `world.rs`     | Starts, crashes and restarts hosts and their nodes                                    |
+//! | `network.rs`   | Network conditions between hosts, UDP and TCP sockets, and CPU limits                 |
+//! | `probe.rs`     | Health probes of servers                                                              |
+//! | `alert.rs`     | A receiver for alerts                                                                 |
+//! | `replicas.rs`  | Workload replicas, their keepers, and container engines                               |
+//! | `update.rs`    | The releases that are installed on a host                                             |
+//! | `disk.rs`      | Files that lose or tear unsynced writes                                               |
+//! | `data.rs`      | A workload's files, the program that writes them, and their history                   |
+//! | `clock.rs`     | Clocks with their own offset, rate and pauses                                         |
+//! | `scenario.rs`  | All inputs of a run, as a value                                                       |
+//! | `faults.rs`    | Network and host faults                                                               |
+//! | `deploys.rs`   | The workloads of a random run, and their updates                                      |
+//! | `owners.rs`    | The workload with data, and its moves and promotions                                  |
+//! | `orders.rs`    | ACME certificate orders from an unreliable CA                                         |
+//! | `lanes.rs`     | An attacker at a relay, who reads its lanes and tampers with them                     |
+//! | `traffic.rs`   | Flows with verified content                                                           |
+//! | `visitors.rs`  | HTTP requests through the ingress                                                     |
+//! | `checks.rs`    | The properties that must hold in every run, with one submodule for each               |
+//! | `run.rs`       | Executes one run on a dedicated thread, from scenario to report                       |
+//! | `balancer.rs`  | Separate simulation: database balancers during database failovers                     |
+//! | `growth.rs`    | Separate simulation: a fleet grows and then loses its control nodes                   |
+//! | `survival.rs`  | Separate simulation: compares one failure with the prediction for each workload       |
+//! | `mesh.rs`      | Many servers that probe each other, without the rest of a node                        |
+//! | `lease.rs`     | The lease protocol for one workload, with voters, nodes and keepers                   |
+//! | `scale.rs`     | A fleet of any size, and the cost of its traffic, changes and failures                |
+//! | `sweep.rs`     | Runs many random seeds, one per CPU at a time                                         |
+//! | `shrink.rs`    | Shrinks a failing scenario                                                            |
+//! | `event_log.rs` | A line-by-line log of what happened                                                   |
+//! | `report.rs`    | The human-readable outcome of a run                                                   |
+//! | `recording.rs` | Replays the recording of one actor from a real node                                   |
+//! | `mutation.rs`  | Injected bugs that the checks must detect                                             |
 
 pub mod alert;
 pub mod balancer;

@@ -1,10 +1,10 @@
-//! A mesh of many servers in virtual time: the real behaviors of mesh health over a simple model of their probes and
-//! reports, without Raft, actors and transport, so that a day of 200 servers takes less than a minute.
+//! Simulates a health mesh of many servers in virtual time. The real health behaviors run on a simple model of probes
+//! and reports, without Raft, actors or transport, so a day with 200 servers takes less than a minute.
 //!
-//! - `faults`: what fails in each scenario, and what has to follow
-//! - `fleet`: the state that the cluster agrees on
-//! - `world`: probes, reports and votes, one event after the other
-//! - [`table`]: the outcomes for people, and the bounds that they have to keep
+//! - `faults`: the faults in each scenario, and the expected results
+//! - `fleet`: the replicated cluster state
+//! - `world`: the event loop for probes, reports and votes
+//! - [`table`]: the results table, and the bounds that results must meet
 
 mod faults;
 mod fleet;
@@ -79,7 +79,7 @@ impl Scenario {
     }
 }
 
-/// One run.
+/// The inputs of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// What goes wrong.
@@ -88,24 +88,24 @@ pub struct Plan {
     pub servers: usize,
     /// The time between two probes of a server.
     pub period: Duration,
-    /// How long faults last that make no verdict by themselves.
+    /// The duration of faults that should not cause a verdict on their own.
     pub lasting: Duration,
-    /// The source of all chance.
+    /// The random seed.
     pub seed: u64,
 }
 
-/// What came of a run.
+/// The result of one run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
     /// What was run.
     pub plan: Plan,
     /// How long it lasted in virtual time.
     pub lasted: Duration,
-    /// Servers that had to get a verdict.
+    /// The number of servers that should get a verdict.
     pub victims: usize,
-    /// How long each of them waited for its first one, in order.
+    /// The time until each of those servers got its first verdict, sorted.
     pub found: Vec<Duration>,
-    /// How long each was hidden after it was well again, in order.
+    /// How long each server stayed hidden after it recovered, sorted.
     pub returned: Vec<Duration>,
     /// Verdicts on servers that clients could reach.
     pub false_verdicts: Vec<FalseVerdict>,
@@ -113,18 +113,18 @@ pub struct Outcome {
     pub removals: usize,
     /// Changes that put servers into routes.
     pub additions: usize,
-    /// Entries of the cluster's log.
+    /// The number of Raft log entries.
     pub entries: usize,
-    /// What health adds to the reports of a node, in bytes a second.
+    /// How much health data adds to a node's reports, in bytes per second.
     pub report_bytes: f64,
-    /// Probes of a node in a second.
+    /// Probes per node per second.
     pub probes: f64,
 }
 
 /// A verdict on a server that clients could reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FalseVerdict {
-    /// When, since the beginning.
+    /// The time since the start of the run.
     pub at: Duration,
     pub server: String,
     /// The votes.
@@ -143,7 +143,7 @@ pub fn run(plan: Plan) -> Outcome {
     Mesh::new(plan).live()
 }
 
-/// Runs several, one on each processor, and returns the outcomes in the order of the plans.
+/// Runs several plans on all CPUs, and returns the outcomes in the order of the plans.
 #[must_use]
 pub fn run_all(plans: &[Plan]) -> Vec<Outcome> {
     let (next, outcomes) = (AtomicUsize::new(0), Mutex::new(Vec::new()));

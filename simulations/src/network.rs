@@ -28,10 +28,10 @@ use self::{
     processor::{Processes, Work},
 };
 
-/// Sockets that ask for no port get one above this.
+/// Ephemeral ports are allocated above this number.
 const FREE_PORTS_ABOVE: u16 = 40_000;
 
-/// One datagram buffer in flight: equal segments, as they were sent at once.
+/// A batch of equal-sized datagram segments in flight, which were sent in one call.
 pub(crate) struct Parcel {
     from: SocketAddr,
     to: SocketAddr,
@@ -39,10 +39,10 @@ pub(crate) struct Parcel {
     stride: usize,
 }
 
-/// What arrives at a certain time.
+/// Something that is scheduled to arrive.
 enum InFlight {
     Datagrams(Parcel),
-    /// The ICMP error for a packet that met a closed port.
+    /// The ICMP error for a packet that was sent to a closed port.
     Refused {
         sender: SocketAddr,
         quoted: Vec<u8>,
@@ -52,41 +52,42 @@ enum InFlight {
         path: (Host, Host),
         pipe: tcp::WeakPipe,
     },
-    /// The processors that have work go on with it.
+    /// The busy CPUs process their next time slice.
     Tick,
 }
 
 pub(crate) struct Inner {
     rng: StdRng,
     default: PathCondition,
-    /// They take the place of the default's, and outlast faults.
+    /// Per-path MTUs, which override the default and are not reset when faults end.
     mtus: Option<PathMtus>,
     conditions: BTreeMap<(Host, Host), PathCondition>,
     path_free_at: BTreeMap<(Host, Host), Instant>,
-    /// The same for TCP, which has a share of its own: its senders would hold back before they starve everybody else.
+    /// Like `path_free_at`, for TCP. TCP gets its own bandwidth, because real senders back off before they starve other
+    /// traffic.
     tcp_free_at: BTreeMap<(Host, Host), Instant>,
     paused_until: BTreeMap<Host, Instant>,
     processes: Processes,
     incarnations: BTreeMap<Host, u64>,
-    /// How many workers have ended on each host.
+    /// How many workers have exited on each host.
     workers_ended: BTreeMap<Host, u64>,
     in_flight: BTreeMap<(Instant, u64), InFlight>,
     sent: u64,
-    /// When the delivery wakes up next.
+    /// When the delivery task wakes up next.
     wakes_at: Option<Instant>,
     udp: BTreeMap<SocketAddr, Bound<udp::Port>>,
     tcp: BTreeMap<SocketAddr, Bound<tcp::AcceptQueue>>,
     pipes: BTreeMap<Host, Vec<tcp::WeakPipe>>,
     next_port: BTreeMap<Host, u16>,
     names: BTreeMap<String, Vec<IpAddr>>,
-    /// The hosts whose resolver answers nothing.
+    /// The hosts whose resolver fails every lookup.
     without_resolver: BTreeSet<Host>,
     observer: Option<Observer>,
     filter: Option<PacketFilter>,
     pub(crate) tap: Option<tcp::Tap>,
 }
 
-/// Sees every datagram that is sent: its ends, its length and whether it was lost.
+/// Observes every datagram that is sent: its addresses, its length and whether it was lost.
 pub type Observer = Box<dyn FnMut(Instant, SocketAddr, SocketAddr, usize, bool) + Send>;
 
 /// One datagram, as an attacker who controls a host or a path sees it.
@@ -106,7 +107,7 @@ pub struct Datagram {
 /// all.
 pub type PacketFilter = Box<dyn FnMut(Datagram) -> Vec<Datagram> + Send>;
 
-/// The network of the world; clones are the same network.
+/// The simulated network. Clones share their state.
 #[derive(Clone)]
 pub struct VirtualNetwork {
     inner: Arc<Mutex<Inner>>,
@@ -159,13 +160,12 @@ impl VirtualNetwork {
         self.lock().observer = Some(observer);
     }
 
-    /// Passes every datagram through `filter`, or through none any more. What it returns is subject to the conditions
-    /// of its path as usual.
+    /// Sets or clears a filter for every datagram. The filter's output is still subject to the path's conditions.
     pub fn tamper(&self, filter: Option<PacketFilter>) {
         self.lock().filter = filter;
     }
 
-    /// Sends a datagram that comes from no socket, with any sender's address.
+    /// Injects a datagram with an arbitrary source address, without a socket.
     pub fn inject(&self, datagram: Datagram) {
         let mut inner = self.lock();
         inner.carry(datagram);
@@ -178,12 +178,12 @@ impl VirtualNetwork {
         self.name_addresses(name, &[host.ip()]);
     }
 
-    /// Has a name stand for these addresses, in this order.
+    /// Makes a name resolve to these addresses, in this order.
     pub fn name_addresses(&self, name: &str, addresses: &[IpAddr]) {
         self.lock().names.insert(name.to_owned(), addresses.to_vec());
     }
 
-    /// Has every look-up of a name fail on a host, or no longer.
+    /// Sets whether every name lookup on a host fails.
     pub fn fail_resolver(&self, host: Host, fails: bool) {
         let hosts = &mut self.lock().without_resolver;
         if fails {
@@ -219,7 +219,8 @@ impl VirtualNetwork {
         self.lock().paused_until.insert(host, end);
     }
 
-    /// The network as a new incarnation of the host sees it; every socket of an earlier one fails from now on.
+    /// Starts a new incarnation of the host and returns its network port. Sockets of earlier incarnations fail from now
+    /// on.
     #[must_use]
     pub fn boot(&self, host: Host) -> SimNetwork {
         let incarnation = self.fence(host);
@@ -270,7 +271,7 @@ impl VirtualNetwork {
         }
     }
 
-    /// When bytes arrive that a host sends now over TCP.
+    /// Returns the arrival time of TCP bytes that are sent now.
     pub(crate) fn arrival(&self, from: Host, to: Host, bytes: usize) -> Instant {
         let (condition, now) = (self.condition(from, to), Instant::now());
         let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(condition.bytes_per_second) else {
@@ -282,7 +283,7 @@ impl VirtualNetwork {
         *free_at + condition.delay
     }
 
-    /// Has a pipe's reader look for what has arrived then.
+    /// Schedules a wake-up for a pipe's reader at `due`.
     pub(crate) fn wake_reader(&self, due: Instant, path: (Host, Host), pipe: tcp::WeakPipe) {
         self.lock().put(due, InFlight::Bytes { path, pipe });
         self.posted.notify_one();
@@ -363,7 +364,7 @@ impl Inner {
         self.in_flight.insert((due, self.sent), what);
     }
 
-    /// Tells the sender that the port is closed, if ICMP gets there.
+    /// Sends an ICMP port unreachable error to the sender, if the path allows it.
     fn refuse(&mut self, now: Instant, parcel: Parcel) {
         let (Some(source), Some(target)) = (Host::of(parcel.from.ip()), Host::of(parcel.to.ip())) else { return };
         let back = self.condition(target, source);
@@ -372,7 +373,7 @@ impl Inner {
         }
     }
 
-    /// Sends a single datagram, by the conditions of its path.
+    /// Sends a single datagram, subject to the conditions of its path.
     fn carry(&mut self, datagram: Datagram) {
         let Datagram { from, to, bytes, late } = datagram;
         let (Some(source), Some(target)) = (Host::of(from.ip()), Host::of(to.ip())) else { return };
@@ -385,8 +386,8 @@ impl Inner {
         }
     }
 
-    /// Sends equal segments; those that survive travel together. Returns whether the delivery must wake up earlier than
-    /// planned.
+    /// Sends a batch of equal-sized segments. Those that are not lost travel together. Returns whether the delivery
+    /// task must wake up earlier than planned.
     fn send(&mut self, from: SocketAddr, to: SocketAddr, contents: &[u8], stride: usize) -> bool {
         if let Some(mut filter) = self.filter.take() {
             for segment in contents.chunks(stride) {

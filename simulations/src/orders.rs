@@ -1,6 +1,6 @@
-//! Certificates by ACME in a world: the names that its ingress nodes serve, and what goes wrong with their orders.
+//! Simulates ACME certificate orders: the names that the ingress nodes serve, and the faults that affect their orders.
 //!
-//! - `authority`: the simulated authority
+//! - `authority`: the simulated CA
 
 mod authority;
 
@@ -25,17 +25,17 @@ use crate::world::World;
 /// The names, each with the hosts that serve it. One of those is a control node.
 pub const NAMES: [(&str, &[usize]); 2] = [("blog.test", &[1]), ("shop.test", &[3, 4])];
 
-/// Every so many seeds order certificates. They are other seeds than those with rollouts, updates or wrong clocks.
+/// One in this many random seeds orders certificates. These seeds have no rollouts, updates or wrong clocks.
 const ORDERS_EVERY: u64 = 10;
 
-/// As long as faults happen in a random world.
+/// The length of the fault period in a random run.
 const LONG_CRASH_MS: u64 = 60_000;
 
-/// The orders of a random world.
+/// The plan for certificate orders in a random run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Orders {
-    /// So short that renewals fall among the faults.
+    /// The certificate lifetime. It is short, so that renewals happen during the faults.
     pub lifetime_seconds: u64,
     pub troubles: Vec<Trouble>,
 }
@@ -48,25 +48,26 @@ pub struct Trouble {
     pub kind: TroubleKind,
 }
 
-/// Those of the leader wait for the next validation, since other faults would hardly ever meet an order by chance.
+/// A fault that affects orders. Leader faults wait for the next validation, because they would rarely hit an order by
+/// chance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TroubleKind {
     Authority(AuthorityFault),
     LeaderCrashes,
-    /// It reaches only the authority, whose validation lasts as long.
+    /// The leader can reach only the CA, whose validation lasts as long as the partition.
     LeaderIsCutOff,
 }
 
 impl Orders {
-    /// The orders of a seed, if it has any.
+    /// Generates the plan for a random seed, if that seed orders certificates.
     #[must_use]
     pub fn draw(seed: u64) -> Option<Self> {
         if seed % ORDERS_EVERY != 2 {
             return None;
         }
         let mut rng = StdRng::seed_from_u64(seed ^ 0x6F72_6465_7273);
-        // The first orders are placed at once, and their renewals from half a minute on.
+        // The first orders are placed immediately, and renewals start after half a minute.
         let of_leader = |kind, rng: &mut StdRng| {
             let at_ms = if rng.random_bool(0.5) { 0 } else { 20_000 };
             Trouble { at_ms, for_ms: rng.random_range(10_000..12_000), kind }
@@ -77,28 +78,28 @@ impl Orders {
             Trouble { at_ms, for_ms: rng.random_range(2_000..25_000), kind }
         };
         let troubles = match seed / ORDERS_EVERY % 4 {
-            // Alone, since only a name without a failure is due soon enough for the next leader to order it meanwhile.
+            // No other fault, because only a name without failures is due soon enough for the next leader to order it.
             0 => vec![of_leader(TroubleKind::LeaderIsCutOff, &mut rng)],
             1 => (0..3).map(|_| of_authority(&mut rng)).collect(),
             2 => vec![of_leader(TroubleKind::LeaderCrashes, &mut rng), of_authority(&mut rng)],
-            // Another leader has to end this order. So the node stays down while other faults could elect it again, and
-            // the authority has no trouble that could put off the validation for which the crash waits.
+            // Another leader has to finish this order. The node therefore stays down for as long as other faults could
+            // get it re-elected, and the CA has no fault that could delay the validation that triggers the crash.
             _ => vec![Trouble { at_ms: 0, for_ms: LONG_CRASH_MS, kind: TroubleKind::LeaderCrashes }],
         };
         Some(Self { lifetime_seconds: rng.random_range(60..80), troubles })
     }
 }
 
-/// The ingress nodes of a world, and their authority.
+/// The ingress nodes of a run, and their CA.
 #[derive(Debug)]
 pub struct Site {
     pub authority: SimAuthority,
-    /// What each ingress node that runs has for each of its names.
+    /// The certificate that each running ingress node has for each of its names.
     pub held: BTreeMap<(&'static str, usize), Option<Validity>>,
 }
 
 impl Site {
-    /// Lets every host reach a new authority; in force from its next start on.
+    /// Creates a CA and gives every host a client for it, which takes effect at the host's next start.
     pub fn new(world: &mut World, lifetime: Duration) -> Self {
         let authority = SimAuthority::new(world, lifetime);
         for host in &mut world.hosts {
@@ -107,10 +108,10 @@ impl Site {
         Self { authority, held: BTreeMap::new() }
     }
 
-    /// Gives the names to a link, and enables ACME.
+    /// Assigns the names to a link, and enables ACME.
     ///
     /// # Errors
-    /// The cluster's refusal.
+    /// Fails if the cluster rejects the change.
     pub async fn open(world: &World) -> Result<(), String> {
         let id = |index: usize| world.hosts[index].id.ok_or("the node has not joined");
         let mut consumers = BTreeMap::new();
@@ -128,14 +129,14 @@ impl Site {
     /// Enables or disables ACME.
     ///
     /// # Errors
-    /// The cluster's refusal.
+    /// Fails if the cluster rejects the change.
     pub async fn enable(world: &World, is_enabled: bool) -> Result<(), String> {
         let authority = Authority { directory: "https://ca.test/dir".to_owned(), roots: Vec::new() };
         let action = if is_enabled { CertificateAction::Enable(authority) } else { CertificateAction::Disable };
         world.propose(Action::Capability(action.into())).await.map(drop).map_err(|refusal| refusal.to_string())
     }
 
-    /// Does what each ingress does beside its requests: it decrypts its certificate, and notes what it shows.
+    /// Simulates each ingress's certificate handling: it decrypts its certificate and reports what it serves.
     pub fn serve(&mut self, world: &World) {
         for (name, hosts) in NAMES {
             let mut addresses = Vec::new();

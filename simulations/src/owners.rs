@@ -1,4 +1,4 @@
-//! The workload with data of a world, and what an operator does with it.
+//! A run's workload with data, and the operator's actions on it.
 #![doc(hidden)]
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -30,22 +30,22 @@ use crate::{
     world::{HOSTS, World, host},
 };
 
-/// So short that a minute has several copies.
+/// Short enough that several copies are made per minute.
 pub const COPY_EVERY_SECONDS: u32 = 10;
 
 const DIRECTORIES: [&str; 2] = ["/srv/shop/db", "/srv/shop/uploads"];
 const VOLUME: &str = "shop_db";
 
-/// What happens to the workload in a random world. Each counts among the three hosts that it names.
+/// An event for the workload in a random run. Positions refer to the three hosts that the workload lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum DataEvent {
-    /// A move to the host so many places after the owner, which may be cancelled or lose a host.
+    /// A move to the host that is `ahead` positions after the owner. The move may be canceled or lose a host.
     Move {
         ahead: usize,
         upset: Option<(u64, Upset)>,
     },
-    /// The owner is gone for so long, and an operator tries to promote the standby all that time.
+    /// The owner is gone for `for_ms`, and an operator keeps trying to promote the standby during that time.
     Loss {
         how: Loss,
         for_ms: u64,
@@ -57,24 +57,25 @@ pub enum DataEvent {
         place: usize,
         for_ms: u64,
     },
-    /// It waits until the workload runs on its owner, and the standby has a copy.
+    /// An accident. It is delayed until the workload runs on its owner and the standby has a copy.
     Accident(Accident),
 }
 
-/// A mistake or a fault that must not cost the data.
+/// A mistake or fault that must not cause data loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Accident {
-    /// Somebody deletes all that a directory of the running workload holds.
+    /// The contents of one of the running workload's directories are deleted.
     Emptied,
-    /// A directory is deleted while the owner is down, and is made anew.
+    /// A directory is deleted and recreated while the owner is down.
     OwnerPruned,
     StandbyPruned,
-    /// The owner's disk returns to a snapshot. The operator then accepts its files, or else promotes the standby.
+    /// The owner's disk is rolled back to a snapshot. The operator then either accepts its files or promotes the
+    /// standby.
     SetBack {
         is_accepted: bool,
     },
-    /// After so many calls, all of the copier's calls on the standby fail with one of `SimData::ERRORS`.
+    /// After `after_calls` calls, all of the copier's calls on the standby fail with one of `SimData::ERRORS`.
     FailingCalls {
         error: usize,
         after_calls: u64,
@@ -82,7 +83,7 @@ pub enum Accident {
     },
 }
 
-/// What happens some milliseconds after a move was ordered.
+/// A disruption that happens shortly after a move was ordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Upset {
@@ -97,7 +98,7 @@ pub enum Upset {
 pub enum Loss {
     Crash,
     Cut,
-    /// It crashes, and returns without its data.
+    /// The owner crashes, and comes back without its data.
     EmptyDisk,
 }
 
@@ -124,8 +125,8 @@ impl DataEvent {
 }
 
 impl Accident {
-    /// A standby with a full disk may refuse copies before it sees their numbers, and then misses that they repeat. So
-    /// no owner is set back in a world that has one.
+    /// Generates a random accident. A standby with a full disk may reject copies before it sees their numbers, and
+    /// would then not notice repeated numbers. A run with a full disk therefore never rolls back an owner.
     #[must_use]
     pub fn draw(rng: &mut StdRng, has_full_disk: bool) -> Self {
         match rng.random_range(0..6) {
@@ -142,7 +143,7 @@ impl Accident {
     }
 }
 
-/// The hosts that the workload of a random world names.
+/// Returns the hosts that the workload lists in a random run.
 #[must_use]
 pub fn hosts(seed: u64) -> [usize; 3] {
     [0, 1, 3].map(|ahead| ((seed / 10) as usize + ahead) % HOSTS)
@@ -178,10 +179,10 @@ pub fn spec(world: &World, on: &[usize], has_containers: bool) -> WorkloadSpec {
     WorkloadSpec { program, on, data, failover: FailoverSpeed::Normal, ..WorkloadSpec::default() }
 }
 
-/// Puts the first files on the first host that it names, and adds it.
+/// Creates the initial files on the workload's first host, and adds the workload.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails if the cluster rejects the change.
 pub async fn add(world: &World, spec: WorkloadSpec) -> Result<(), Refusal> {
     let mut roots = DIRECTORIES.map(|path| DataRoot::Path(path.to_owned()));
     if spec.program.containers.is_some() {
@@ -207,14 +208,14 @@ pub fn ordering(order: DataOrder) -> Action {
     Action::Capability(WorkloadAction::Data { name: name(), order }.into())
 }
 
-/// Proposes at a control node, and does not wait: like an operator's command, it may be refused or lost.
+/// Proposes an action on a control node without waiting. Like an operator's command, it may be rejected or lost.
 pub fn propose(world: &World, action: Action) {
     if let Some(service) = world.hosts.iter().find_map(|host| host.node.as_ref()?.service().map(Arc::clone)) {
         tokio::spawn(async move { _ = service.propose(action, None).await });
     }
 }
 
-/// The workload as the most advanced control node that runs has it.
+/// Returns the workload's record from the most up-to-date control node that is running.
 #[must_use]
 pub fn record(world: &World) -> Option<WorkloadRecord> {
     let members = world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.as_ref());
@@ -227,7 +228,7 @@ pub fn ownership(world: &World) -> Option<Ownership> {
     record(world)?.ownership.map(|ownership| *ownership)
 }
 
-/// What each host has last told the leader.
+/// Returns each host's latest workload report to the leader.
 fn workload_reports(world: &World) -> impl Iterator<Item = (usize, WorkloadReport)> {
     let leader = world.leader().and_then(|leader| world.hosts[leader].node.as_ref());
     let facts = leader.and_then(|node| leader_facts(node.control(), &ProblemAges::default()));
@@ -235,13 +236,13 @@ fn workload_reports(world: &World) -> impl Iterator<Item = (usize, WorkloadRepor
     reports.into_iter().filter_map(move |(node, report)| Some((world.index_of(node)?, report.workloads)))
 }
 
-/// What each host has last told the leader of its data.
+/// Returns each host's latest report about its data.
 #[must_use]
 pub fn reports(world: &World) -> BTreeMap<usize, DataReport> {
     workload_reports(world).filter_map(|(index, mut report)| Some((index, report.data.remove(&name())?))).collect()
 }
 
-/// The same of its copies, backups and restores.
+/// Returns each host's latest report about its copies, backups and restores.
 #[must_use]
 pub fn archivist_reports(world: &World) -> BTreeMap<usize, ArchivistReport> {
     workload_reports(world)

@@ -1,6 +1,7 @@
-//! Probes in a simulated world: a connection over its TCP, whatever the protocol, since its services speak none.
+//! Simulated health probes. A probe is a plain TCP connection regardless of protocol, because simulated services
+//! implement no protocol.
 //!
-//! That TCP knows no paths between hosts, so the conditions of the path count here.
+//! The probe itself applies the delay and cuts of the path between the hosts before it connects.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +26,7 @@ use crate::network::{Host, SimNetwork};
 pub struct SimServerProbes(pub SimNetwork);
 
 impl SimServerProbes {
-    /// Waits for as long as a packet to a host and its answer take: for ever if one of them is lost for good.
+    /// Waits for one round trip to a host. Never completes if the path is cut in either direction.
     async fn travel(&self, to: IpAddr) {
         let Some(to) = Host::of(to) else { return };
         let (own, fabric) = (self.0.host, &self.0.fabric);
@@ -38,7 +39,7 @@ impl SimServerProbes {
 
     async fn connect(&self, address: SocketAddr) -> io::Result<()> {
         self.travel(address.ip()).await;
-        // The kind has the words of a real probe.
+        // Keep only the error kind, whose text matches that of a real probe.
         self.0.tcp_connect(address).await.map(drop).map_err(|error| error.kind().into())
     }
 }

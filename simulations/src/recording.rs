@@ -1,5 +1,5 @@
-//! Replays the recording of one actor of a real node, as the console saves it, turn by turn: the same events must have
-//! the same effects.
+//! Replays the recording of one actor from a real node, as saved by the console. In each turn, the same event must
+//! produce the same effects.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -45,7 +45,7 @@ pub struct ReplayReport {
     pub difference: Option<String>,
 }
 
-/// The recording in a file's text, if that is one at all.
+/// Parses a recording file. Returns `None` if the text is not a recording.
 #[must_use]
 pub fn read(text: &str) -> Option<RecordingFile> {
     serde_json::from_str(text).or_else(|_| serde_json::from_str::<v0::file::RecordingFile>(text).map(Into::into)).ok()
@@ -54,7 +54,7 @@ pub fn read(text: &str) -> Option<RecordingFile> {
 /// Replays a recording.
 ///
 /// # Errors
-/// When the file is of a later release or broken, or names an unknown behavior.
+/// Fails if the file is corrupt, comes from a newer release, or names an unknown behavior.
 pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
     const V0: u32 = v0::file::VERSION;
     if file.recording > RecordingFile::VERSION {
@@ -125,7 +125,7 @@ fn turns<B: Behavior>(decoded: Result<Recording<B>, WireError>) -> Result<Replay
     };
     let outcome = catch_unwind(AssertUnwindSafe(|| recording.replay(compare)));
     if outcome.is_err() {
-        // The turn that failed showed nothing, so it is the one after those that did.
+        // The failed turn produced no output, so it is the turn after the last one that did.
         let failed = recording.turns.get(played.turns);
         let failure = failed.and_then(|turn| Some((turn.number, turn.failure.as_ref()?)));
         match failure {

@@ -1,5 +1,5 @@
-//! Replicas of workloads in a simulated world. Each has a keeper with the decisions of the real one, which lives on its
-//! host whatever becomes of the node there. The world knows the truth: which replicas run.
+//! Simulated workload replicas. Each has a keeper (a watchdog process) that runs the real keeper's logic and stays
+//! alive on its host whatever happens to the node. This module tracks the ground truth of which replicas are running.
 
 use std::{
     collections::BTreeMap,
@@ -58,7 +58,7 @@ pub(crate) mod visit;
 /// How long a program takes to stop when it is asked to.
 const ENDS_AFTER: Duration = Duration::from_millis(300);
 
-/// All replicas of a world.
+/// All process replicas of a run.
 #[derive(Clone, Debug, Default)]
 pub struct SimReplicas(Arc<Mutex<Truth>>);
 
@@ -66,37 +66,37 @@ pub struct SimReplicas(Arc<Mutex<Truth>>);
 struct Truth {
     running: BTreeMap<(Host, Name), SimReplica>,
     started: usize,
-    /// Each moment at which two replicas of a workload with a lease have run.
+    /// Describes each time that two replicas of a leased workload ran concurrently.
     doubles: Vec<String>,
-    /// How long programs take to stop, where that is not [`ENDS_AFTER`].
+    /// Overrides [`ENDS_AFTER`].
     ends_after: Option<Duration>,
     /// How many replicas were killed before they had stopped.
     killed: usize,
     /// The network of each host since its node last started.
     networks: BTreeMap<Host, SimNetwork>,
-    /// What replicas have written.
+    /// The replicas' output.
     output: BTreeMap<(Host, Name), Vec<String>>,
-    /// All that have ever had a keeper.
+    /// Every one-off process that has ever had a keeper.
     one_offs: Vec<one_off::SimOneOff>,
-    /// The visits that no check has seen yet.
+    /// The requests that no check has inspected yet.
     arrivals: Vec<Arrival>,
     data: SimData,
 }
 
-/// The truth about a replica that runs.
+/// The ground truth about a running replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenReplica {
     pub host: Host,
     pub epoch: Epoch,
     pub command: Vec<String>,
-    /// Whether it has no defect now.
+    /// Whether the replica is currently free of defects.
     pub is_well: bool,
-    /// The reload signals that it has got.
+    /// The reload signals that the replica has received.
     pub reloads: Vec<ProcessSignal>,
     pub secrets: Vec<ReplicaSecret>,
 }
 
-/// What runs the replicas of one host.
+/// The replica runner of one host.
 #[derive(Clone)]
 pub(crate) struct SimReplicaRunner {
     replicas: SimReplicas,
@@ -111,33 +111,33 @@ struct SimReplica(Arc<ReplicaProcess>);
 struct ReplicaProcess {
     epoch: Epoch,
     data: Arc<SimDataHost>,
-    /// What it was started with.
+    /// The command that the replica was started with.
     command: Vec<String>,
     secrets: Vec<ReplicaSecret>,
     clock: SimClock,
-    /// Its defect, and when that begins.
+    /// The replica's defect, and when it starts.
     defect: Mutex<Option<(Defect, MonotonicTime)>>,
     reloads: Mutex<Vec<ProcessSignal>>,
-    /// Never, if it needs no lease.
+    /// When the lease ends, or `NEVER` if the replica needs no lease.
     lease_ends: Mutex<MonotonicTime>,
     shortened: Mutex<Option<Shortened>>,
-    /// Tells it that its host has a new network.
+    /// Notifies the replica that its host has a new network port.
     has_network: Notify,
     orders: mpsc::UnboundedSender<Signal>,
     end: Mutex<Option<ReplicaEnd>>,
     has_ended: Notify,
 }
 
-/// What comes to a replica from outside.
+/// An external event for a replica.
 #[derive(Clone, Copy)]
 enum Signal {
-    /// The node tells the keeper something.
+    /// An order from the node to the keeper.
     Order(Order),
-    /// The program stops by itself.
+    /// The program exits on its own.
     Exit,
     /// The keeper gets SIGSTOP.
     StopKeeper,
-    /// The keeper is one of release 0.3.0 from now on.
+    /// The keeper behaves like release 0.3.0 from now on.
     AgeKeeper,
     /// The host loses its power.
     Crash,
@@ -168,8 +168,8 @@ impl SimReplicas {
         lock(&self.0)
     }
 
-    /// What runs the replicas for a node that starts. Its start has closed all sockets of the host, so the replicas
-    /// that still run listen again.
+    /// Returns the runner for a node that is starting. The start closed all of the host's sockets, so replicas that are
+    /// still running listen again.
     pub(crate) fn on(&self, host: Host, clock: SimClock, network: SimNetwork) -> SimReplicaRunner {
         let mut truth = self.truth();
         truth.networks.insert(host, network);
@@ -179,7 +179,7 @@ impl SimReplicas {
         SimReplicaRunner { replicas: self.clone(), host, clock, data: Arc::new(truth.data.on(host)) }
     }
 
-    /// All replicas of the workload that run.
+    /// Returns all running replicas of the workload.
     #[must_use]
     pub fn all(&self, workload: &Name) -> Vec<SeenReplica> {
         let truth = self.truth();
@@ -195,7 +195,7 @@ impl SimReplicas {
         seen.collect()
     }
 
-    /// Gives the replica that runs on a host a defect from now on, or heals it. The next replica there is not affected.
+    /// Sets or clears a defect in the replica that is running on a host. The host's next replica is not affected.
     pub fn afflict(&self, workload: &Name, host: Host, defect: Option<Defect>) {
         if let Some(replica) = self.truth().running.get(&(host, workload.clone())) {
             *lock(&replica.0.defect) = defect.map(|defect| (defect, replica.0.clock.now()));
@@ -205,7 +205,7 @@ impl SimReplicas {
         }
     }
 
-    /// The host on which a replica of the workload runs, with its epoch and what it was started with.
+    /// Returns the host, epoch and command of a running replica of the workload.
     #[must_use]
     pub fn running(&self, workload: &Name) -> Option<(Host, Epoch, Vec<String>)> {
         let truth = self.truth();
@@ -225,7 +225,7 @@ impl SimReplicas {
         self.truth().started
     }
 
-    /// Each moment at which two replicas of a workload with a lease have run.
+    /// Describes each time that two replicas of a leased workload ran concurrently.
     #[must_use]
     pub fn doubles(&self) -> Vec<String> {
         self.truth().doubles.clone()
@@ -235,17 +235,17 @@ impl SimReplicas {
         std::mem::take(&mut self.truth().arrivals)
     }
 
-    /// The program of a workload stops by itself, wherever it runs.
+    /// Makes a workload's program exit on its own, wherever it is running.
     pub fn exit(&self, workload: &Name) {
         self.signal(workload, Signal::Exit);
     }
 
-    /// The keepers of a workload stand still from now on, while their replicas run.
+    /// Freezes a workload's keepers, while their replicas keep running.
     pub fn stop_keepers(&self, workload: &Name) {
         self.signal(workload, Signal::StopKeeper);
     }
 
-    /// The present keepers of a workload shorten no deadline, like those of release 0.3.0.
+    /// Makes a workload's current keepers ignore orders to shorten a deadline, like those of release 0.3.0.
     #[doc(hidden)]
     pub fn age_keepers(&self, workload: &Name) {
         self.signal(workload, Signal::AgeKeeper);
@@ -259,7 +259,7 @@ impl SimReplicas {
         }
     }
 
-    /// From now on programs take so long to stop when they are asked to.
+    /// Sets how long programs take to stop when they are asked to.
     pub fn set_ends_after(&self, duration: Duration) {
         self.truth().ends_after = Some(duration);
     }
@@ -284,7 +284,7 @@ impl SimReplicas {
 }
 
 impl SimReplica {
-    /// The defect that it has now.
+    /// Returns the currently active defect.
     fn defect(&self) -> Option<Defect> {
         let defect = *lock(&self.0.defect);
         defect.filter(|(_, from)| *from <= self.0.clock.now()).map(|(defect, _)| defect)
@@ -300,7 +300,7 @@ impl SimReplica {
     }
 
     fn signal(&self, signal: Signal) {
-        // Who has stopped hears nothing more.
+        // A replica that has stopped receives nothing.
         let _ = self.0.orders.send(signal);
     }
 
@@ -382,7 +382,7 @@ impl ReplicaRunner for SimReplicaRunner {
         let ReplicaStart { workload, epoch, program, deadline, secrets, .. } = start;
         let simulated = SimProgram::of(&program.command);
         let defect_from = self.clock.now().saturating_add(simulated.after);
-        // A lease is shorter.
+        // A deadline from a lease is always shorter than this.
         let has_lease = deadline.until < self.clock.now().saturating_add(OUTLIVES_NODE / 2);
         let process = ReplicaProcess {
             epoch,

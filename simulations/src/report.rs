@@ -1,4 +1,4 @@
-//! The outcome of a run, for people.
+//! The human-readable outcome of a simulation run.
 
 use std::{fmt, time::Duration};
 
@@ -8,9 +8,9 @@ use crate::{checks::Finding, event_log::EventLogSummary, scenario::Scenario};
 #[derive(Clone, Debug)]
 pub struct Report {
     pub scenario: Scenario,
-    /// How long the world lasted.
+    /// The simulated duration of the run.
     pub lasted: Duration,
-    /// The processor time that it took.
+    /// The CPU time that the run took.
     pub took: Duration,
     pub event_log: EventLogSummary,
     /// Datagrams sent.
@@ -19,11 +19,11 @@ pub struct Report {
     pub flows: usize,
     /// Bytes that applications read.
     pub bytes: u64,
-    /// The longest that a flow's bytes were late.
+    /// The longest delay of any flow's bytes.
     pub longest_stall: Duration,
     /// Commands that the control plane acknowledged.
     pub commands: usize,
-    /// How long the world needed to recover after the last fault.
+    /// How long the cluster took to recover after the last fault.
     pub converged_after: Option<Duration>,
     /// What the checks found.
     pub findings: Vec<Finding>,
@@ -54,7 +54,7 @@ impl Report {
         self.findings.is_empty()
     }
 
-    /// Virtual seconds for each second of processor time.
+    /// Returns the number of virtual seconds per second of CPU time.
     #[must_use]
     pub fn speed(&self) -> f64 {
         self.lasted.as_secs_f64() / self.took.as_secs_f64().max(1e-9)
@@ -89,7 +89,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// The one line that runs a seed again.
+/// Returns the command that reproduces a run.
 #[must_use]
 pub fn replay(scenario: &Scenario) -> String {
     let mut command = format!("cargo run --bin simulations -- replay {}", scenario.seed);

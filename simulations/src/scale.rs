@@ -1,8 +1,8 @@
-//! A fleet of any size, and what it costs: at rest, for a new link, and when a relay dies or is removed.
+//! Measures the costs of a fleet of any size: when idle, when a link is added, and when a relay dies or is removed.
 //!
-//! - [`fleet`]: its nodes, links and flows
+//! - [`fleet`]: the nodes, links and flows
 //! - `meter`: counts datagrams
-//! - [`table`]: the figures and their goals
+//! - [`table`]: the measurements and their goals
 
 pub mod fleet;
 mod meter;
@@ -32,11 +32,11 @@ use self::{
 };
 use crate::world::{CONTROLS, PORT};
 
-/// After a start, circuits go on probing for a while. This covers the first renewal of the leases, the first seven pings of
-/// the rarest sessions, and the probes that either may set off.
+/// How long the fleet takes to become idle, because circuits keep probing for a while after startup. This covers the
+/// first lease renewal, the first seven pings of the least active sessions, and any probes that those trigger.
 const COMES_TO_REST: Duration = Duration::from_secs(100);
 
-/// How long the relay is dead: until every node has noticed.
+/// How long the relay stays down, which is long enough for every node to notice.
 const DEAD_FOR: Duration = Duration::from_secs(15);
 
 /// How long the connections to a removed relay may take to close.
@@ -44,13 +44,13 @@ const CLOSING: Duration = Duration::from_secs(3);
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The stack of a world's thread: debug builds of the handshakes' libraries need more than the usual one.
+/// The stack size of a run's thread. Debug builds of the handshake libraries need more than the default.
 const STACK_BYTES: usize = 16 << 20;
 
-/// Runs a fleet of this size in a thread of its own, and returns its figures.
+/// Runs a fleet of this size on a dedicated thread, and returns its measurements.
 ///
 /// # Errors
-/// What did not work at all.
+/// Fails if a step did not work at all.
 pub fn measure(size: Size) -> Result<Column, String> {
     let world = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -87,7 +87,7 @@ fn cpu_time() -> Duration {
     rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// The work for snapshots on all control nodes together. Which of them serves a node is decided by a race.
+/// Sums the snapshot work of all control nodes, because a race decides which of them serves a node.
 fn snapshot_work(fleet: &Fleet) -> [u64; 3] {
     let services = (0..CONTROLS).filter_map(|control| fleet.node(control).service());
     services.map(|service| service.snapshot_counts()).fold([0; 3], |sum, counts| {
@@ -101,7 +101,7 @@ fn work_since(fleet: &Fleet, before: [u64; 3]) -> [u64; 3] {
     std::array::from_fn(|at| now[at] - before[at])
 }
 
-/// Counts for as long as it takes to renew the leases once.
+/// Measures the idle fleet for one lease renewal interval.
 async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), String> {
     let (size, work, seconds) = (fleet.size, snapshot_work(fleet), POLICY_LEASE_RENEW_INTERVAL.as_secs());
     meter.take();
@@ -183,7 +183,7 @@ fn handshakes(fleet: &Fleet, relay: usize) -> u64 {
     service.and_then(|service| service.published()).map_or(0, |(service, _)| service.counters.welcomed)
 }
 
-/// Every flow sends a message at the moment at which the host of a relay dies silently.
+/// Silently kills a relay's host, and sends a message on every flow at the same instant.
 async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String> {
     let (size, relay, died) = (fleet.size, CONTROLS, Instant::now());
     let at_others = |fleet: &Fleet| -> u64 {
@@ -198,7 +198,7 @@ async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String
     column.add("  99 % of them", ms(waits.len() * 99 / 100), Goal::None);
     sleep_until(died + DEAD_FOR).await;
     fleet.world.start(relay).await?;
-    // `until` looks ten times a second.
+    // `until` polls ten times per second.
     let (mut counts, mut peak) = (VecDeque::from([0; 10]), 0);
     let is_back = || {
         let count = handshakes(fleet, relay);
@@ -208,7 +208,7 @@ async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String
     };
     let took = until("every node has a session with the relay again", 2 * SESSION_RETRY_MAX, is_back).await?;
     column.add("it returns: until all nodes have a session, ms", took.as_millis() as u64, Goal::None);
-    // The relay's own node has restarted, and has dialled each of the others.
+    // The relay's own node restarted, and reconnected to each of the other relays.
     let elsewhere = (at_others(fleet) - before).saturating_sub(size.relays as u64 - 1);
     column.add("handshakes at that relay", handshakes(fleet, relay), Goal::AtMost(size.nodes as u64));
     column.add("  in its busiest second", peak, Goal::AtMost(HANDSHAKES_MAX as u64));
@@ -216,7 +216,7 @@ async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String
     Ok(())
 }
 
-/// A relay dies and is removed. Whoever still dials it does so within the longest wait of a session.
+/// Kills and removes a relay. Any node that still dials it would do so within a session's longest retry interval.
 async fn remove_relay(fleet: &mut Fleet, meter: &Meter, column: &mut Column) -> Result<(), String> {
     let relay = CONTROLS + 1;
     let (node, host) = (fleet.id(relay)?, fleet.world.hosts[relay].host);

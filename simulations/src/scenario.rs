@@ -1,4 +1,4 @@
-//! A scenario: all inputs of a world, as a value. It is generated from a seed, or read from a file.
+//! A scenario holds all inputs of a simulation run. It is generated from a random seed or read from a file.
 
 use std::collections::BTreeSet;
 
@@ -17,60 +17,61 @@ use crate::{
     world::{CONTROLS, HOSTS, RELAYS},
 };
 
-/// How long faults happen, in virtual seconds.
+/// How long faults are injected, in virtual seconds.
 pub const SECONDS: u64 = 60;
 
 /// Flows that are open at any time.
 pub const FLOWS: usize = 20;
 
-/// The maximum of faults of one seed: enough that some overlap, few enough for a person to follow.
+/// The maximum number of basic faults per seed: enough that some overlap, but few enough for a person to follow.
 const FAULTS_MAX: usize = 10;
 
-/// The maximum of times in one seed that a relay tampers with lanes.
+/// The maximum number of times per seed that a relay tampers with lanes.
 const TAMPERINGS_MAX: usize = 3;
 
-/// The maximum of drains of one seed: fewer than relays, so that one that takes new flows is always left.
+/// The maximum number of drains per seed. It is below the number of relays, so some relay always accepts new flows.
 const DRAINS_MAX: usize = 2;
 
-/// The maximum of failing resolvers and full disks of one seed.
+/// The maximum number of resolver failures and full disks per seed.
 const HOST_FAULTS_MAX: usize = 2;
 
-/// Every so many seeds have rollouts, unless they begin at format level 1.
+/// One in this many seeds has rollouts, unless it starts at format level 1.
 pub const ROLLOUTS_EVERY: u64 = 5;
 
-/// Every so many seeds with rollouts end with a dead control plane.
+/// One in this many seeds has rollouts and ends with a control plane outage.
 const OUTAGES_EVERY: u64 = 4 * ROLLOUTS_EVERY;
 
-/// Every so many seeds have rollouts of containers, on engines with faults. They are other seeds than those.
+/// One in this many seeds has container rollouts on faulty engines. These seeds have no process rollouts.
 const CONTAINERS_EVERY: u64 = 2 * ROLLOUTS_EVERY;
 
-/// Every so many seeds update their nodes, unless they begin at format level 1. Three of four releases crash.
+/// One in this many seeds updates its nodes, unless it starts at format level 1. Three in four releases crash.
 const UPDATES_EVERY: u64 = 10;
 
-/// Every so many seeds have a workload with data, unless they begin at format level 1. In a third it has containers.
+/// One in this many seeds has a workload with data, unless it starts at format level 1. A third of them use containers.
 const DATA_EVERY: u64 = 10;
 
-/// The moves, discards and full disks of such a seed. Half of these seeds also lose the owner, and the others have an
-/// accident.
+/// The number of moves, discards and full disks in such a seed. Half of these seeds also lose the owner, and the rest
+/// have an accident.
 const DATA_EVENTS: usize = 4;
 
-/// The faults of engines in such a seed: about one for each host.
+/// The number of engine faults in a seed with containers, about one per host.
 const ENGINE_FAULTS: usize = 6;
 
-/// The updates of each workload in such a seed: some follow a failed one, and some interrupt another.
+/// The number of updates per workload in a seed with rollouts. Some follow a failed update, and some interrupt another.
 const DEPLOYS: usize = 3;
 
-/// Every so many seeds begin with a host whose clock is wrong.
+/// One in this many seeds starts with a host whose clock is wrong.
 const CLOCKS_EVERY: u64 = 6;
 
-/// Every so many seeds have an overload. The number is prime, so that it meets each other class of seeds.
+/// One in this many seeds has an overload. The number is prime, so that overloads combine with every other class of
+/// seed.
 const OVERLOADS_EVERY: u64 = 11;
 
-/// The moments of a seed at which nodes reload. About every third seed has them.
+/// How many times nodes reload in a seed with reloads. About a third of the seeds have reloads.
 const RELOADS: usize = 3;
 
-/// The faults around one moment at which one node reloads, or two at nearly the same time. A handover takes some ten
-/// milliseconds, so other faults would hardly ever meet one by chance.
+/// Generates a reload of one node, or of two at nearly the same time, and the faults around it. A handover takes only
+/// tens of milliseconds, so other faults would rarely hit one by chance.
 fn draw_reload(rng: &mut StdRng) -> Vec<ScheduledFault> {
     let at_ms = rng.random_range(3_000..SECONDS * 1_000 - 5_000);
     let route = ROUTES[rng.random_range(0..ROUTES.len())];
@@ -102,8 +103,8 @@ fn draw_reload(rng: &mut StdRng) -> Vec<ScheduledFault> {
     faults
 }
 
-/// Two of the three control nodes lose power while the last rollouts may still be under way, and one more fault follows.
-/// The replicas on their hosts are lost, and no leader can replace them.
+/// Two of the three control nodes lose power while the last rollouts may still be in progress, and one more fault
+/// follows. The replicas on their hosts are lost, and there is no leader to replace them.
 fn draw_outage(rng: &mut StdRng) -> Vec<ScheduledFault> {
     let (at_ms, left) = (rng.random_range(SECONDS * 1_000 - 5_000..SECONDS * 1_000), rng.random_range(0..CONTROLS));
     let for_ms = 2 * OUTAGE.as_millis() as u64;
@@ -112,36 +113,36 @@ fn draw_outage(rng: &mut StdRng) -> Vec<ScheduledFault> {
     (0..CONTROLS).filter(|host| *host != left).map(crash).chain([other]).collect()
 }
 
-/// The initial state of a world and all its faults.
+/// The initial state of a run and all of its faults.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// The seed of all random numbers.
+    /// The random seed.
     pub seed: u64,
-    /// How long faults happen, in virtual seconds.
+    /// How long faults are injected, in virtual seconds.
     pub seconds: u64,
     /// How many flows are open at any time.
     pub flows: usize,
     /// The faults in order of time.
     pub faults: Vec<ScheduledFault>,
-    /// A defect in the code, in a build with mutations.
+    /// An injected bug, in a build with mutations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutation: Option<Mutation>,
     /// The certificates that it orders, if any.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<Orders>,
-    /// The growing fleet that runs after this world, if any.
+    /// The growth simulation that follows the main run, if any.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
 }
 
 impl Scenario {
-    /// The scenario of a seed.
+    /// Generates the scenario for a random seed.
     #[must_use]
     pub fn draw(seed: u64, mutation: Option<Mutation>) -> Self {
-        // Another stream than the world's, so that leaving a fault out changes nothing else.
+        // Use a random stream separate from the run's, so that removing a fault changes nothing else.
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5363_656E_6172_696F);
         let count = rng.random_range(3..=FAULTS_MAX);
         let mut faults: Vec<ScheduledFault> = (0..count)
@@ -150,7 +151,7 @@ impl Scenario {
                 fault: Fault::draw(&mut rng),
             })
             .collect();
-        // A stream of its own too, so that the other faults of a seed stay what they are.
+        // Each class of faults has its own stream, so that it does not change a seed's other faults.
         let mut drains = StdRng::seed_from_u64(seed ^ 0x6472_6169_6E73);
         for _ in 0..drains.random_range(0..=DRAINS_MAX) {
             let at_ms = drains.random_range(1_000..SECONDS * 1_000 - 5_000);
@@ -170,7 +171,7 @@ impl Scenario {
         if upgrades.random_ratio(1, 5) {
             let first = upgrades.random_range(0..HOSTS);
             for host in (first..first + upgrades.random_range(1..=HOSTS)).map(|host| host % HOSTS) {
-                // In the first half, so that the level can rise while other faults are in force.
+                // Upgrade in the first half, so that the level can rise while other faults are active.
                 let (at_ms, for_ms) = (upgrades.random_range(1_000..SECONDS * 500), upgrades.random_range(50..2_000));
                 faults.push(ScheduledFault { at_ms, fault: Fault::Upgrade { host, for_ms } });
             }
@@ -258,7 +259,7 @@ impl Scenario {
         self.faults.iter().filter_map(updated).collect()
     }
 
-    /// Whether its workload with data has containers; nothing if it has no such workload.
+    /// Whether the workload with data uses containers, or `None` if there is no such workload.
     #[doc(hidden)]
     #[must_use]
     pub fn data_in_containers(&self) -> Option<bool> {
@@ -266,35 +267,35 @@ impl Scenario {
         has_data.then_some(self.seed / DATA_EVERY % 3 == 1)
     }
 
-    /// How much a flow of a host sends until it gets a lane. Flows are small here, so on every other host a little is enough;
-    /// the rest keep circuits busy.
+    /// How many bytes a host's flow must send before it gets a lane. Simulated flows are small, so half of the hosts
+    /// use a low threshold. The other hosts keep the circuits busy.
     #[must_use]
     pub const fn lane_after_bytes(&self, host: usize) -> u64 {
         if self.seed % 2 == host as u64 % 2 { 2_000 } else { LANE_AFTER_BYTES }
     }
 
-    /// The memory of each host: for no replica or up to four. In some worlds the replicas do not all fit.
+    /// Returns each host's memory, which fits between zero and four replicas. In some runs, not all replicas fit.
     pub(crate) fn memory_bytes(&self) -> [u64; HOSTS] {
         let mut sizes = StdRng::seed_from_u64(self.seed ^ 0x0073_697A_6573);
         [(); HOSTS].map(|()| sizes.random_range(1..10_u64) * crate::deploys::REPLICA_BYTES / 2)
     }
 
-    /// The relay that is known by the second address of its host, in every third world.
+    /// Returns the relay that is advertised at its host's second address. Every third seed has one.
     #[must_use]
     pub const fn floating_relay(&self) -> Option<usize> {
         if self.seed % 3 == 2 { Some((self.seed / 3) as usize % RELAYS) } else { None }
     }
 
-    /// As a file for [`Scenario::read`].
+    /// Serializes the scenario for [`Scenario::read`].
     #[must_use]
     pub fn text(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_else(|error| error.to_string())
     }
 
-    /// Reads a file that [`Scenario::text`] wrote.
+    /// Parses a scenario that [`Scenario::text`] wrote.
     ///
     /// # Errors
-    /// What is wrong with it, with line and column.
+    /// Fails if the scenario is invalid. A syntax error includes its line and column.
     pub fn read(text: &str) -> Result<Self, String> {
         let scenario: Self =
             serde_json::from_str(text).map_err(|error| format!("the scenario cannot be read: {error}"))?;

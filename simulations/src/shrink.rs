@@ -2,10 +2,10 @@
 
 use crate::{report::Report, run::run, scenario::Scenario};
 
-/// The maximum of runs: all faults of a scenario twice.
+/// The maximum number of runs, which allows for trying each fault of a scenario twice.
 const TRIES_MAX: usize = 40;
 
-/// Leaves out one fault after the other as long as the same check fails. `show` gets each smaller scenario.
+/// Removes faults one at a time, as long as the same check still fails. `show` is called with each smaller scenario.
 pub fn shrink(report: &Report, mut show: impl FnMut(&Scenario)) -> Scenario {
     let Some(check) = report.findings.first().map(|finding| finding.check) else { return report.scenario.clone() };
     let fails = |scenario: &Scenario| run(scenario, false).findings.iter().any(|finding| finding.check == check);

@@ -1,9 +1,9 @@
-//! A world of its own, which holds the verdict on workloads to its word. A fleet grows and settles, an operator asks
-//! what each workload would survive, and then one loss comes. A promise that fails is a fault, and so is a warning
-//! about a loss that does no harm.
+//! A separate simulation that tests the survival verdicts of workloads. A fleet grows and settles, an operator asks
+//! what each workload would survive, and then one failure happens. A broken promise is a fault, and so is a warning
+//! about a failure that turns out to be harmless.
 //!
-//! - `plan`: the fleet, the workloads and the loss of a seed
-//! - `fleet`: builds that fleet, and asks it as an operator would
+//! - `plan`: the fleet, workloads and failure for a random seed
+//! - `fleet`: builds the fleet, and queries it as an operator would
 //! - `comparison`: compares a forecast with what happened
 
 mod comparison;
@@ -32,14 +32,14 @@ use crate::{
     world::World,
 };
 
-/// After this time every replica is replaced that is replaced without a promotion. A new leader must first be elected,
-/// and must hear the nodes.
+/// After this time, every replica that can be replaced without a promotion has been replaced. It allows for electing a
+/// new leader and for the nodes to report to it.
 const RECOVERY: Duration = Duration::from_secs(REPLACE_AFTER_SECONDS as u64 + 3 * REPORT_STALE.as_secs());
 
-/// How often the replicas are looked at after the loss.
+/// How often the replicas are checked after the failure.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What came of one seed. It prints all that is needed to understand and replay a fault.
+/// The result of one random seed. Its display includes everything needed to understand and replay a fault.
 pub struct Report {
     pub seed: u64,
     mutation: Option<Mutation>,
@@ -91,7 +91,7 @@ pub fn first_failure(first: u64, count: u64, mutation: Option<Mutation>) -> Opti
     failed
 }
 
-/// Runs one seed in a thread of its own, since a planted defect and the runtime of Raft belong to their thread.
+/// Runs one seed on a dedicated thread, because injected bugs and Raft's runtime are thread-local.
 fn run(seed: u64, mutation: Option<Mutation>) -> Report {
     let builder = std::thread::Builder::new().name(format!("survival-{seed}")).stack_size(STACK_BYTES);
     let faults = match builder.spawn(move || run_in_thread(seed, mutation)).map(std::thread::JoinHandle::join) {
@@ -118,7 +118,7 @@ fn run_in_thread(seed: u64, mutation: Option<Mutation>) -> Vec<Fault> {
     faults
 }
 
-/// An error means that the world did not come as far as the loss.
+/// An error means that the run did not get as far as the failure.
 async fn live(seed: u64) -> Result<Vec<Fault>, String> {
     let plan = Plan::draw(seed);
     let mut world = World::new(seed, PathCondition::default(), None);
@@ -137,7 +137,7 @@ async fn live(seed: u64) -> Result<Vec<Fault>, String> {
         let status = statuses.iter().find(|status| status.name == workload.name);
         let status = status.ok_or_else(|| format!("the status lacks {}", workload.name))?;
         let replicas = fleet::replicas(&world, &workload.name);
-        // What the earlier event has stopped has nothing left to lose.
+        // A workload that the earlier event already stopped has nothing left to lose.
         if !replicas.is_empty() {
             cases.push(Case::new(&plan, workload, status, replicas)?);
         }
@@ -157,7 +157,7 @@ async fn live(seed: u64) -> Result<Vec<Fault>, String> {
     Ok(faults)
 }
 
-/// Notes where the replicas run, for as long as anything could still replace a lost one.
+/// Records where the replicas run, for as long as a lost replica could still be replaced.
 async fn watch(world: &World, cases: &mut [Case<'_>]) {
     let mut lasts = RECOVERY;
     if cases.iter().any(Case::may_be_promoted) {

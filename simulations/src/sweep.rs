@@ -1,4 +1,4 @@
-//! Runs many seeds, one world on each processor.
+//! Runs many random seeds in parallel, one per CPU.
 
 use std::{
     collections::BTreeMap,
@@ -10,18 +10,18 @@ use std::{
 
 use crate::{mutation::Mutation, report::Report, run::run, scenario::Scenario};
 
-/// Worlds that run at a time.
+/// The number of concurrent runs.
 fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Runs the scenarios of `count` seeds from `first` on, and shows each report in the order of seeds as soon as it is
-/// there. `show` returns whether to go on.
+/// Runs the scenarios of `count` seeds starting at `first`, and passes each report to `show` in seed order as soon as
+/// it is available. `show` returns whether to continue.
 pub fn sweep(first: u64, count: u64, mutation: Option<Mutation>, mut show: impl FnMut(&Report) -> bool) {
     sweep_with(first, count, |seed| run(&Scenario::draw(seed, mutation), false), |report| show(&report));
 }
 
-/// The same for any kind of world.
+/// Like [`sweep`], for any kind of simulation.
 pub(crate) fn sweep_with<R: Send>(
     first: u64,
     count: u64,

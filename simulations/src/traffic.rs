@@ -1,7 +1,8 @@
-//! Applications: flows whose content is determined by its position, opened, half-closed and reset at both ends.
+//! Simulated applications, which open, half-close and reset flows at both ends. Each byte is determined by its
+//! position, so the receiver can verify it.
 //!
-//! - [`flow`]: the plan and the state of one flow
-//! - `ends`: its two ends, which write, read and compare
+//! - [`flow`]: the plan and state of one flow
+//! - `ends`: the two ends, which write, read and verify
 
 pub mod flow;
 
@@ -24,7 +25,7 @@ use tokio::{sync::Notify, task::AbortHandle, time::Instant};
 use self::flow::{Ending, Flow, Plan};
 use crate::{event_log::EventLog, network::SimNetwork, world::host};
 
-/// A link of the world: its consumer and its target.
+/// A link in the simulation, with its consumer and target.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     /// The link's name.
@@ -39,7 +40,7 @@ pub struct Route {
     pub port: u16,
 }
 
-/// The links of every world: each kind of host is an end, and two join the same pair of nodes in opposite directions.
+/// The links of every run. Each kind of host is an end, and two links join the same nodes in opposite directions.
 pub const ROUTES: [Route; 5] = [
     Route { name: "sql", consumer: 4, target: 0, listen: 5_000, port: 6_000 },
     Route { name: "web", consumer: 4, target: 3, listen: 5_001, port: 6_001 },
@@ -51,10 +52,10 @@ pub const ROUTES: [Route; 5] = [
 /// How long an application waits before it connects again.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// Every so many seeds have readers that pause for minutes. Those worlds last twice as long.
+/// One in this many seeds has readers that pause for minutes. Those runs last twice as long.
 const LATE_READERS_EVERY: u64 = 4;
 
-/// Every so many seeds have a slow subscriber on one of their links. The number is odd, so that they meet both kinds of host.
+/// One in this many seeds has a slow subscriber on one link. The number is odd, so that it hits both kinds of host.
 const SLOW_READERS_EVERY: u64 = 3;
 
 struct Shared {
@@ -67,11 +68,11 @@ struct Shared {
     stopped: Notify,
 }
 
-/// The applications of a world.
+/// The applications of a run.
 pub struct Traffic {
     shared: Arc<Shared>,
     tasks: BTreeMap<usize, Vec<AbortHandle>>,
-    /// The hosts that have been up.
+    /// The hosts that have been up at least once.
     begun: BTreeSet<usize>,
     /// The link of a slow subscriber that has not begun yet.
     slow_route: Option<Route>,
@@ -82,7 +83,7 @@ fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Traffic {
-    /// Applications that keep `slots` flows open; they run on the hosts that [`Traffic::host_up`] names.
+    /// Creates applications that keep `slots` flows open. They run on the hosts passed to [`Traffic::host_up`].
     #[must_use]
     pub fn new(seed: u64, slots: usize, log: EventLog) -> Self {
         let shared = Shared {
@@ -97,7 +98,7 @@ impl Traffic {
         Self { shared: Arc::new(shared), tasks: BTreeMap::new(), begun: BTreeSet::new(), slow_route: None }
     }
 
-    /// Adds a slow subscriber if the seed has one. Nodes that know no credit would lose their circuit to it.
+    /// Adds a slow subscriber if the seed has one. It needs flow credit, because otherwise it would break the circuit.
     pub(crate) fn with_slow_reader(mut self, has_credit: bool) -> Self {
         let Shared { seed, slots, .. } = *self.shared;
         if has_credit && slots > 0 && seed.is_multiple_of(SLOW_READERS_EVERY) {
@@ -145,7 +146,7 @@ impl Traffic {
         self.break_flows(index);
     }
 
-    /// Marks the flows of a host as broken: its node stops, though applications go on.
+    /// Marks a host's flows as broken when its node stops while its applications keep running.
     pub fn break_flows(&self, index: usize) {
         for flow in lock(&self.shared.flows).values() {
             if flow.route.consumer == index || flow.route.target == index {
@@ -161,7 +162,7 @@ impl Traffic {
         }
     }
 
-    /// Allows the flows of a host to be reset. Both of their applications go on, and must see that.
+    /// Allows a host's flows to be reset. The applications at both ends keep running, and must see the reset.
     pub fn excuse_flows(&self, index: usize) {
         for flow in lock(&self.shared.flows).values() {
             if flow.route.consumer == index || flow.route.target == index {
@@ -176,7 +177,7 @@ impl Traffic {
         self.shared.stopped.notify_waiters();
     }
 
-    /// When the last reader that pauses reads on.
+    /// Returns when the last paused or slow reader resumes.
     pub(crate) fn pauses_end(&self) -> Option<Instant> {
         let end = |flow: &Arc<Flow>| match flow.plan.ending {
             Ending::ReadLate(_, pause) | Ending::ReadSlowly(_, pause) => Some(flow.began + pause),
@@ -223,7 +224,7 @@ impl Shared {
     }
 }
 
-/// Keeps one flow open, one after another.
+/// Keeps one flow open at all times, by opening a new flow whenever the previous one ends.
 async fn use_slot(shared: Arc<Shared>, network: SimNetwork, slot: usize, route: Route) {
     while !shared.is_stopping() {
         run_flow(&shared, &network, slot, route).await;
@@ -231,8 +232,8 @@ async fn use_slot(shared: Arc<Shared>, network: SimNetwork, slot: usize, route: 
     }
 }
 
-/// The consumer of one flow. The slots past those that are kept open have readers that pause, one for each link, and
-/// then a slow one.
+/// Runs the consumer of one flow. The regular slots are followed by one slot per link for a pausing reader, and then a
+/// slot for the slow reader.
 async fn run_flow(shared: &Arc<Shared>, network: &SimNetwork, slot: usize, route: Route) {
     let address = SocketAddr::new(host(route.consumer).ip(), route.listen);
     let Ok(stream) = network.tcp_connect(address).await else { return };

@@ -1,4 +1,5 @@
-//! The releases on a host, in memory. The world plays the supervisor, and carries out the replacements asked for here.
+//! An in-memory release store for one host. The simulation acts as the supervisor, and performs the worker replacements
+//! that are requested here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,9 +22,9 @@ pub const KEY: &str = "0123456789ABCDEF";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseDefect {
     FullDisk,
-    /// The new program does not become healthy.
+    /// The new binary does not become healthy.
     NotStarting,
-    /// The host sends other bytes than those of the archive.
+    /// The host sends corrupt bytes instead of the archive.
     WrongBytes,
 }
 
@@ -40,7 +41,7 @@ struct Releases {
     asked: Option<(String, Attempt)>,
     defect: Option<ReleaseDefect>,
     received_bytes: u64,
-    /// The unfinished archives that have got wrong bytes.
+    /// The partial archives that have received corrupt bytes.
     spoiled: BTreeSet<Digest>,
 }
 
@@ -64,7 +65,7 @@ impl SimReleases {
         lock(&self.0).received_bytes
     }
 
-    /// Whether an update has had the host fetch, prepare or install anything.
+    /// Whether an update has made the host fetch, prepare or install anything.
     #[must_use]
     pub fn is_touched(&self) -> bool {
         let releases = lock(&self.0);
@@ -75,17 +76,17 @@ impl SimReleases {
         lock(&self.0).held.insert(archive.id, Held { bytes: archive.bytes, is_whole: true });
     }
 
-    /// The attempt that the next handover is to carry out.
+    /// Returns the attempt that the next handover should perform.
     pub(crate) fn request(&self) -> Option<Attempt> {
         lock(&self.0).asked.as_ref().map(|(_, attempt)| *attempt)
     }
 
-    /// The version that it leads to.
+    /// Takes the pending request, and returns the version that it installs.
     pub(crate) fn take_request(&self) -> Option<String> {
         lock(&self.0).asked.take().map(|(version, _)| version)
     }
 
-    /// Records how the last attempt has ended, and the version to which the host can go back.
+    /// Records the outcome of the last attempt, and the version that the host can roll back to.
     pub(crate) fn settle(&self, outcome: Outcome, previous: Option<String>) {
         let installation = &mut lock(&self.0).installation;
         installation.previous = previous;

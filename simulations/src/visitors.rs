@@ -1,5 +1,5 @@
-//! HTTP requests to the workloads of a random world. The actor of the ingress, its routes and its tries are the real ones.
-//! Only the port and the bytes of HTTP are simulated.
+//! Simulated HTTP clients (visitors) for the workloads of a random run. The ingress actor, its routing and its retries
+//! are the production code. Only the listener and the HTTP wire format are simulated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,19 +42,19 @@ use crate::{
     world::{HOSTS, World},
 };
 
-/// So many hosts accept requests: enough that one often has the replica itself, or is cut off together with it.
+/// The number of ingress hosts. It is high enough that one often hosts the replica, or is partitioned along with it.
 const INGRESSES: usize = 3;
 
-/// The longest pause of a visitor. Most are shorter than the life of an idle connection, and some meet its end.
+/// A client's longest pause. Most pauses are shorter than a connection's idle timeout, and some race with it.
 const PAUSE_MS_MAX: u64 = 1_100;
 
-/// The longest that a program works on a request, so that faults meet requests that are under way.
+/// The longest time that a program spends on a request, so that faults hit requests that are in flight.
 const TAKES_MS_MAX: u64 = 300;
 
 /// Longer than it takes to find and kill a replica that hangs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// One visitor for each workload, at each host that accepts requests.
+/// One client for each workload on each ingress host.
 pub(crate) struct Visitors {
     hosts: Vec<usize>,
     shared: Arc<Shared>,
@@ -64,7 +64,7 @@ struct Shared {
     workloads: BTreeSet<Kind>,
     log: EventLog,
     rng: Mutex<StdRng>,
-    /// When each host's visitor of each workload last got a good answer.
+    /// When each host's client for each workload last got a successful response.
     served: Mutex<BTreeMap<(usize, Kind), Instant>>,
 }
 
@@ -83,7 +83,7 @@ fn host_name(workload: Kind) -> String {
 
 impl Visitors {
     pub(crate) fn new(seed: u64, workloads: BTreeSet<Kind>, log: EventLog) -> Self {
-        // A stream of its own, so that the faults of a seed stay what they are.
+        // Use a separate random stream, so that a seed's faults do not change.
         let (mut rng, mut hosts) =
             (StdRng::seed_from_u64(seed ^ 0x7669_7369_746F_7273), (0..HOSTS).collect::<Vec<_>>());
         hosts.shuffle(&mut rng);
@@ -97,7 +97,7 @@ impl Visitors {
         nodes.map(|node| (node, format!("http://{}", host_name(workload)))).collect()
     }
 
-    /// Starts the ingress of each node that runs without it.
+    /// Starts the ingress on each running node that does not have one yet.
     pub(crate) fn follow(&self, world: &World) -> Result<(), String> {
         for &index in &self.hosts {
             let host = &world.hosts[index];
@@ -119,7 +119,7 @@ impl Visitors {
         }
     }
 
-    /// Whether every visitor has got a good answer since then.
+    /// Checks that every client has received a successful response since `since`.
     pub(crate) fn are_served(&self, since: Instant) -> Result<(), String> {
         let served = lock(&self.shared.served);
         let mut all = self.hosts.iter().flat_map(|index| self.shared.workloads.iter().map(|kind| (*index, *kind)));
@@ -149,7 +149,7 @@ impl IngressHost for SimIngress {
         Box::pin(ready(()))
     }
 
-    /// Its port has no TLS.
+    /// The simulated port has no TLS.
     fn serve_certificates(&self) -> Served {
         Served::default()
     }
@@ -207,7 +207,7 @@ impl SimIngress {
         Some(HttpRoute::new(view, route::find(view, &host_name(workload), &visit.path())?))
     }
 
-    /// One try. It tells its failures apart as the real exchange over HTTP/1.1 does.
+    /// Makes one attempt. It classifies failures in the same way as the real HTTP/1.1 exchange.
     async fn send(
         &self,
         connection: Connection<ReplicaStream>,
@@ -220,7 +220,7 @@ impl SimIngress {
         let exchange = async {
             let written = stream.write(request.as_bytes()).await;
             let written = written.map_err(|error| Unanswered::Unsent(Box::new(visit), error.to_string()))?;
-            // If the rest is not taken, the next read says why.
+            // If the rest cannot be written, the next read reports why.
             let _ = stream.write_all(&request.as_bytes()[written..]).await;
             while !answer.ends_with(END) {
                 match stream.read_buf(&mut answer).await {

@@ -1,4 +1,4 @@
-//! A world: hosts with disks, clocks and networks, and the nodes on them, started, crashed and started again.
+//! `World`, the state of one simulation run: its hosts, disks, clocks and network. It starts and crashes their nodes.
 
 use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
@@ -50,35 +50,35 @@ mod update;
 /// The port of control nodes and relays.
 pub const PORT: u16 = 9443;
 
-/// The hosts of every world: three control nodes, which are relays too, a relay, and a node that is nothing else.
+/// The hosts of every run: three control nodes (which are also relays), one more relay, and one plain node.
 pub const HOSTS: usize = 5;
 
-/// The control nodes among the hosts.
+/// The number of control nodes.
 pub const CONTROLS: usize = 3;
 
-/// The hosts with relays, which come first.
+/// The number of relays. They are the first hosts.
 pub const RELAYS: usize = 4;
 
-/// The network's name of a host of the world.
+/// Returns the network identity of the host with this index.
 #[must_use]
 pub const fn host(index: usize) -> Host {
     Host(index as u16 + 1)
 }
 
-/// Which hosts are control nodes.
+/// Whether the host with this index is a control node.
 #[must_use]
 pub const fn is_control(index: usize) -> bool {
     index < CONTROLS
 }
 
-/// One host of the world and the node on it.
+/// A simulated host and its node.
 pub struct SimHost {
     pub host: Host,
     /// The node's name.
     pub name: Name,
-    /// The node's number, once it has joined.
+    /// The node's ID, once it has joined.
     pub id: Option<NodeId>,
-    /// Its roles, as its token gave them.
+    /// The role that the node's token granted.
     pub role: Role,
     pub disk: SimDisk,
     pub clock: SimClock,
@@ -86,13 +86,13 @@ pub struct SimHost {
     pub node: Option<NodeHandle>,
     /// The network of applications on this host, which start and end with the host.
     pub applications: SimNetwork,
-    /// What one worker of the node has left for the next.
+    /// The state that one worker of the node leaves for the next.
     pub handover: SimHandover,
     pub(crate) settings: NodeSettings,
     balancers: BTreeMap<Name, BalancerConfig>,
     runs_workloads: bool,
     has_engine: bool,
-    /// Its releases, if it installs any.
+    /// The host's release store, if it installs releases.
     pub releases: Option<SimReleases>,
     pub(crate) acme: Option<Arc<dyn AcmeClient>>,
     boots: u64,
@@ -100,34 +100,34 @@ pub struct SimHost {
 }
 
 impl SimHost {
-    /// Its relay service, as it was published.
+    /// Returns the published state of the node's relay service.
     pub(crate) fn relay(&self) -> Option<Arc<Relay>> {
         Some(self.node.as_ref()?.registry().find::<Relay, NodeResponse>("node/relay")?.published()?.0)
     }
 }
 
-/// A world of one seed.
+/// The state of one simulation run.
 pub struct World {
     pub seed: u64,
     /// The network.
     pub fabric: VirtualNetwork,
     /// The hosts in order.
     pub hosts: Vec<SimHost>,
-    /// The cluster's authority, as its operator keeps it.
+    /// The authority (the cluster's root CA), which the operator holds.
     pub authority: Option<Authority>,
-    /// The world's random numbers.
+    /// The run's random number generator.
     pub rng: StdRng,
     began: Instant,
     observer: Option<Arc<dyn Observer>>,
-    /// Gets the alert messages of problems, from whichever node.
+    /// Receives the alerts from all nodes.
     pub receiver: SimReceiver,
-    /// The replicas of workloads, whatever nodes believe.
+    /// The ground truth about process replicas.
     pub replicas: SimReplicas,
-    /// The same for containers.
+    /// The ground truth about containers.
     pub engines: SimEngines,
     #[doc(hidden)]
     pub data: SimData,
-    /// What relays see of lanes, and do to them.
+    /// Observes and tampers with the lanes at relays.
     pub lanes: LaneTap,
 }
 
@@ -138,7 +138,7 @@ pub struct HostPlan {
     pub role: Role,
 }
 
-/// An enrolment under way.
+/// An enrollment in progress.
 pub type Enrolment = Pin<Box<dyn Future<Output = Result<NodeId, SetupError>> + Send>>;
 
 fn name(text: &str) -> Name {
@@ -146,7 +146,7 @@ fn name(text: &str) -> Name {
 }
 
 impl World {
-    /// An empty world; the network runs in a task of its own. Call it inside a paused current-thread runtime.
+    /// Creates a run without hosts, and spawns the network's task. Call it inside a paused current-thread runtime.
     #[must_use]
     pub fn new(seed: u64, condition: PathCondition, observer: Option<Arc<dyn Observer>>) -> Self {
         postroad_raft::runtime::seed(seed);
@@ -169,13 +169,13 @@ impl World {
         }
     }
 
-    /// How long the world has lasted.
+    /// Returns the simulated time since the start of the run.
     #[must_use]
     pub fn age(&self) -> Duration {
         Instant::now().duration_since(self.began)
     }
 
-    /// Adds a host with an empty disk, each in failure domains of its own.
+    /// Adds a host with an empty disk and its own failure domain.
     pub fn add(&mut self, plan: HostPlan) -> usize {
         let number = self.hosts.len() as u16 + 1;
         let host = Host(number);
@@ -224,17 +224,17 @@ impl World {
         self.hosts.len() - 1
     }
 
-    /// Configures a database balancer on a host; in force from its next start on.
+    /// Configures a database balancer on a host. Takes effect at the next start.
     pub fn configure_balancer(&mut self, index: usize, text: &str, setup: BalancerConfig) {
         self.hosts[index].balancers.insert(name(text), setup);
     }
 
-    /// Has a host's links read a PROXY header on connections from these addresses; in force from its next start on.
+    /// Makes a host's links read a PROXY header on connections from these sources. Takes effect at the next start.
     pub fn trust_proxies(&mut self, index: usize, sources: TrustedSources) {
         self.hosts[index].settings.proxy_protocol_from = sources;
     }
 
-    /// The failure domain of a host, as its configuration gives it; in force from its next start on.
+    /// Returns a host's configured failure domain. Changes take effect at the next start.
     pub fn domain(&mut self, index: usize) -> &mut FailureDomain {
         &mut self.hosts[index].settings.domain
     }
@@ -280,7 +280,7 @@ impl World {
     /// Creates the cluster on a host and starts its node.
     ///
     /// # Errors
-    /// Why it could not be created.
+    /// Fails if the cluster cannot be created or the node does not start.
     pub async fn init_cluster(&mut self, index: usize) -> Result<(), String> {
         let (ports, settings) = self.boot(index);
         let databases = open(&ports, &settings)?;
@@ -297,17 +297,17 @@ impl World {
         Ok(())
     }
 
-    /// A control node that runs.
+    /// Returns a running control node.
     #[must_use]
     pub fn control(&self) -> Option<&NodeHandle> {
         let controls = self.hosts.iter().filter(|host| host.role == Role::Control);
         controls.filter_map(|host| host.node.as_ref()).find(|node| node.service().is_some())
     }
 
-    /// Proposes at any control node.
+    /// Proposes an action on any control node.
     ///
     /// # Errors
-    /// The refusal, or that there is no control node.
+    /// Fails if the action is rejected or no control node is running.
     pub async fn propose(&self, action: Action) -> Result<Outcome, Refusal> {
         let nobody = || Refusal::new(code::CONTROL_UNREACHABLE, "no control node runs", "");
         let node = self.control().ok_or_else(nobody)?;
@@ -317,7 +317,7 @@ impl World {
     /// Creates a one-time token.
     ///
     /// # Errors
-    /// The refusal, or that no control node runs.
+    /// Fails if the request is rejected or no control node is running.
     pub async fn token(&mut self, role: Role, lifetime: Duration) -> Result<JoinSecret, String> {
         let secret = JoinSecret::generate(&SimEntropy::new(self.rng.random()));
         let expires = self.control().ok_or("no control node runs")?.context().clock.wall().after(lifetime);
@@ -331,11 +331,11 @@ impl World {
         Ok(secret)
     }
 
-    /// Begins to enrol a host by a token over the seeds, the first of which is down. Several may be under way at once;
-    /// [`World::enrolled`] records the outcome.
+    /// Starts enrolling a host with a token. The first seed address is deliberately unreachable. Several enrollments
+    /// may run concurrently, and [`World::enrolled`] records the outcome.
     ///
     /// # Errors
-    /// If no cluster was created.
+    /// Fails if no cluster was created.
     pub fn enrolment(&mut self, index: usize, secret: JoinSecret) -> Result<Enrolment, String> {
         let (ports, settings) = self.boot(index);
         let mut seeds = vec![format!("10.0.200.200:{PORT}")];
@@ -359,10 +359,10 @@ impl World {
         self.hosts[index].id = Some(node);
     }
 
-    /// Joins a host by a new token and starts its node.
+    /// Joins a host with a new token and starts its node.
     ///
     /// # Errors
-    /// Why it could not join.
+    /// Fails if the host cannot join or its node does not start.
     pub async fn join(&mut self, index: usize) -> Result<(), String> {
         let secret = self.token(self.hosts[index].role, Duration::from_hours(1)).await?;
         let node = self.enrolment(index, secret)?.await.map_err(|error| error.to_string())?;
@@ -370,10 +370,10 @@ impl World {
         self.start(index).await
     }
 
-    /// Starts the node of a host from its disk.
+    /// Starts a host's node from its disk.
     ///
     /// # Errors
-    /// Why it does not start.
+    /// Fails if the node does not start.
     pub async fn start(&mut self, index: usize) -> Result<(), String> {
         let (ports, settings) = self.boot(index);
         self.run_node(index, ports, settings).await
@@ -387,10 +387,10 @@ impl World {
         Ok(())
     }
 
-    /// Has a control node that does not run go on alone, without those that are lost.
+    /// Recovers a stopped control node so that it continues alone, without the `lost` control nodes.
     ///
     /// # Errors
-    /// Why it may not.
+    /// Fails if the recovery is rejected.
     pub async fn go_on_alone(&mut self, index: usize, lost: &[&str]) -> Result<Recovered, String> {
         let (ports, settings) = self.boot(index);
         let databases = open(&ports, &settings)?;
@@ -398,7 +398,7 @@ impl World {
         recovery::go_on_alone(&ports, &settings, &databases, &lost).await.map_err(|error| error.to_string())
     }
 
-    /// Crashes a host: from this moment every port fails and unsynced writes are gone; then its actors are killed.
+    /// Crashes a host. Every port fails immediately and unsynced writes are lost, and then its actors are killed.
     pub fn crash(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         self.fabric.crash(host.host);
@@ -411,7 +411,7 @@ impl World {
         }
     }
 
-    /// Kills the process of a node: what it has written stays, and its sockets are gone.
+    /// Kills a node's process. Its writes survive, and its sockets are closed.
     pub fn kill(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         self.fabric.crash(host.host);
@@ -437,7 +437,7 @@ impl World {
         self.hosts[index].paused_until.is_some_and(|end| end > Instant::now())
     }
 
-    /// The host whose node leads the control plane, by its own state.
+    /// Returns the host whose node believes that it is the leader.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
         let leads = |host: &SimHost| {
@@ -453,17 +453,17 @@ impl World {
         self.hosts.iter().position(|host| host.id == Some(node))
     }
 
-    /// Stops a node in order.
+    /// Stops a node gracefully.
     pub async fn stop(&mut self, index: usize) {
         if let Some(node) = self.hosts[index].node.take() {
             node.stop().await;
         }
     }
 
-    /// Makes a control node a certified voter.
+    /// Certifies a control node and promotes it to a Raft voter.
     ///
     /// # Errors
-    /// Why it did not become one.
+    /// Fails if the node does not become a voter.
     pub async fn promote(&self, index: usize) -> Result<(), String> {
         let host = &self.hosts[index];
         let node = host.node.as_ref().ok_or("it does not run")?;

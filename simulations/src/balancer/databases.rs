@@ -1,4 +1,4 @@
-//! The simulated database cluster: the state of its nodes, their answers to probes, and their greetings.
+//! The simulated database cluster: the state of its nodes, their probe responses, and their greetings.
 
 use std::{
     collections::BTreeMap,
@@ -22,11 +22,11 @@ use crate::{
     network::{Host, VirtualNetwork},
 };
 
-/// Nodes of the database cluster.
+/// The number of database nodes.
 pub(super) const NODES: usize = 5;
-/// Where each of them listens.
+/// The port on which each database node listens.
 pub(super) const NODE_PORT: u16 = 5432;
-/// The largest delay of a probe's answer; its content is from before the delay.
+/// The maximum delay of a probe response. The response reflects the state from before the delay.
 const ANSWER_DELAY_MS: u64 = 400;
 
 /// The state of one node.
@@ -54,7 +54,7 @@ pub(super) struct Databases {
 pub(super) struct Cluster(Arc<Mutex<Databases>>);
 
 impl Cluster {
-    /// A primary `db-0` of epoch 1, and its followers.
+    /// Creates a cluster with the primary `db-0` in epoch 1, and its followers.
     pub(super) fn new(seed: u64) -> Self {
         let follower = Node { up: true, role: Role::Secondary, epoch: 1, position: 1_000, received: 0 };
         let mut nodes = [follower; NODES];
@@ -63,7 +63,7 @@ impl Cluster {
         Self(Arc::new(Mutex::new(Databases { nodes, epoch: 1, cut: BTreeMap::new(), rng })))
     }
 
-    /// Makes another node the primary, and notifies its followers; the old primary learns nothing.
+    /// Makes another node the primary and notifies the followers. The old primary is not told.
     pub(super) fn elect(&self, chosen: usize) {
         let mut cluster = self.lock();
         cluster.epoch += 1;
@@ -83,12 +83,12 @@ pub(super) fn name(node: usize) -> String {
     format!("db-{node}")
 }
 
-/// The hosts of the nodes come after those of a fleet.
+/// Database hosts are numbered after the hosts of a fleet.
 pub(super) fn host(node: usize) -> Host {
     Host(node as u16 + 101)
 }
 
-/// The first nodes as a balancer's list has them.
+/// Returns the first `count` nodes in the form of a balancer's node list.
 pub(super) fn listed(count: usize) -> BTreeMap<String, String> {
     (0..count).map(|node| (name(node), format!("{}:{NODE_PORT}", host(node).ip()))).collect()
 }
@@ -96,7 +96,7 @@ pub(super) fn listed(count: usize) -> BTreeMap<String, String> {
 impl Databases {
     fn answer(&self, node: usize) -> ProbeAnswer {
         let of = self.nodes[node];
-        // A primary lists those that follow its epoch; an isolated one has nobody.
+        // A primary lists the followers of its epoch, so an isolated primary lists none.
         let follows = |other: &usize| {
             let other = &self.nodes[*other];
             other.up && other.role == Role::Secondary && other.epoch == of.epoch
@@ -186,7 +186,7 @@ pub(super) fn serve(fabric: &VirtualNetwork, cluster: &Cluster, node: usize) {
             let Ok(stream) = listener.accept().await else { return };
             let cluster = cluster.clone();
             tokio::spawn(async move {
-                // Moved as a whole: a half that stays behind would be dropped, which resets the connection.
+                // Move the whole stream. Otherwise the uncaptured half would be dropped, which resets the connection.
                 let mut stream = stream;
                 let epoch = cluster.lock().nodes[node].epoch;
                 let greeting = epoch.to_be_bytes();

@@ -1,4 +1,4 @@
-//! Random events of the simulated nodes: elections, crashes, isolation, promotions by mistake, and recovery.
+//! Random events on the simulated database nodes: elections, crashes, isolation, accidental promotions and recovery.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{event_log::EventLog, network::VirtualNetwork};
 
-/// The random events of the nodes.
+/// Generates the random events.
 pub(super) struct DatabaseEvents {
     pub(super) fabric: VirtualNetwork,
     pub(super) cluster: Cluster,
@@ -22,7 +22,7 @@ pub(super) struct DatabaseEvents {
 }
 
 impl DatabaseEvents {
-    /// Has one event happen; returns how many milliseconds pass until the next.
+    /// Triggers one event, and returns the number of milliseconds until the next.
     pub(super) fn happen(&mut self) -> u64 {
         match self.rng.random_range(0..10) {
             0..=4 => self.fail_over(),
@@ -44,7 +44,7 @@ impl DatabaseEvents {
         }
     }
 
-    /// Elects another node. The old primary is demoted, dies, or learns nothing of it and continues.
+    /// Elects another node. The old primary is demoted, crashes, or is not told and keeps running.
     fn fail_over(&mut self) {
         let chosen = {
             let cluster = self.cluster.lock();
@@ -79,7 +79,7 @@ impl DatabaseEvents {
         self.log.note(format_args!("and another of the same epoch"));
     }
 
-    /// A demotion restarts the server, so its connections end.
+    /// A demotion restarts the server, which closes its connections.
     fn demote(&self, node: usize) {
         serve(&self.fabric, &self.cluster, node);
         let mut cluster = self.cluster.lock();
@@ -118,7 +118,7 @@ impl DatabaseEvents {
         }
     }
 
-    /// One primary, four followers, nothing cut.
+    /// Restores a healthy cluster with one primary, four followers and no dropped probes.
     pub(super) fn heal(&mut self) {
         self.cluster.lock().cut.clear();
         self.restore();

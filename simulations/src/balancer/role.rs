@@ -1,4 +1,4 @@
-//! A database cluster beside a fleet, whose nodes run balancers for it.
+//! A database cluster fixture for tests in which a fleet's nodes run the balancers.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,7 @@ pub struct DatabaseFixture {
 }
 
 impl DatabaseFixture {
-    /// A primary `db-0` and its followers on hosts of `fabric`.
+    /// Starts the primary `db-0` and its followers on hosts of `fabric`.
     #[must_use]
     pub fn new(seed: u64, fabric: &VirtualNetwork) -> Self {
         let cluster = Cluster::new(seed);
@@ -41,7 +41,7 @@ impl DatabaseFixture {
         Self { fabric: fabric.clone(), cluster, check }
     }
 
-    /// The first of its nodes, as a list has them.
+    /// Returns the first `count` nodes in the form of a balancer's node list.
     #[must_use]
     pub fn listed(count: usize) -> BTreeMap<String, String> {
         listed(count)
@@ -53,31 +53,31 @@ impl DatabaseFixture {
         name(node)
     }
 
-    /// The configuration with which a host balances it.
+    /// Returns the configuration for a balancer on `host`.
     #[must_use]
     pub fn setup(&self, host: Host) -> BalancerConfig {
         let probes = SimProbes { balancer: 0, cluster: self.cluster.clone(), check: self.check.clone() };
         super::setup(host, probes, Settings::default())
     }
 
-    /// `chosen` is elected, and the old primary learns nothing of it.
+    /// Elects `chosen` without telling the old primary.
     pub fn elect(&self, chosen: usize) {
         self.cluster.elect(chosen);
     }
 
-    /// How many bytes a node has got from its clients.
+    /// Returns how many bytes a node has received from its clients.
     #[must_use]
     pub fn received(&self, node: usize) -> usize {
         self.cluster.lock().nodes[node].received
     }
 
-    /// A node dies.
+    /// Crashes a node.
     pub fn stop(&self, node: usize) {
         self.fabric.crash(host(node));
         self.cluster.lock().nodes[node].up = false;
     }
 
-    /// The primary dies, and `chosen` is elected.
+    /// Crashes the primary and elects `chosen`.
     pub fn fail_over(&self, chosen: usize) {
         let primaries = self.cluster.lock().primaries();
         for node in primaries {
@@ -95,7 +95,8 @@ pub struct Client {
     pub epoch: u64,
 }
 
-/// Connects to the write port of a balancer on `host`, or to its read port; `None` if nobody listens, or if it refuses.
+/// Connects to the write port, or the read port, of a balancer on `host`. Returns `None` if nothing listens there or
+/// the balancer rejects the connection.
 pub async fn connect(network: &SimNetwork, host: Host, reads: bool) -> Option<Client> {
     let address = SocketAddr::new(host.ip(), if reads { RO_PORT } else { RW_PORT });
     let mut stream = network.tcp_connect(address).await.ok()?;
@@ -107,7 +108,7 @@ impl Client {
     /// Sends a few bytes.
     ///
     /// # Errors
-    /// When the connection was reset.
+    /// Fails if the connection was reset.
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         std::future::poll_fn(|context| self.stream.write.poll_write(context, &[IoSlice::new(bytes)])).await
     }

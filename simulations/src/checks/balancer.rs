@@ -1,4 +1,4 @@
-//! No connection is bound to an older epoch once a newer one was seen: neither an open one nor a new one.
+//! Checks that no connection, open or new, is routed to an older epoch once a newer epoch has been seen.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,14 +10,14 @@ use super::Findings;
 
 const CHECK: &str = "balancer";
 
-/// The epochs that one balancer's probes have found, each with the time of its first answer.
+/// The epochs that one balancer's probes have found, each with the time at which it was first seen.
 #[derive(Debug, Default)]
 struct Seen {
     epochs: Vec<(Instant, u64)>,
 }
 
 impl Seen {
-    /// The newest that was seen before now: the balancer may still be handling what arrives at this very moment.
+    /// The newest epoch seen strictly before now. The balancer may still be handling a response from this instant.
     fn newest(&self) -> u64 {
         let now = Instant::now();
         self.epochs.iter().rev().find(|(at, _)| *at < now).map_or(0, |(_, epoch)| *epoch)
@@ -32,7 +32,7 @@ pub struct BalancerCheck {
 }
 
 impl BalancerCheck {
-    /// A check of so many balancers.
+    /// Creates a check for this number of balancers.
     #[must_use]
     pub fn new(balancers: usize, findings: Findings) -> Self {
         Self { seen: Arc::new((0..balancers).map(|_| Mutex::default()).collect()), findings }
@@ -42,7 +42,7 @@ impl BalancerCheck {
         self.seen[balancer].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A probe of `balancer` has returned that epoch.
+    /// Records that a probe of `balancer` returned `epoch`.
     pub fn saw(&self, balancer: usize, epoch: u64) {
         let mut seen = self.of(balancer);
         if seen.epochs.last().is_none_or(|(_, newest)| *newest < epoch) {
@@ -74,7 +74,8 @@ impl BalancerCheck {
         }
     }
 
-    /// A writer that began to connect when `balancer` had seen the epoch `seen` reached a node of `epoch`.
+    /// Records that a writer reached a node in `epoch`. `seen` is the newest epoch that `balancer` had seen when the
+    /// writer started to connect.
     pub fn reached(&self, balancer: usize, seen: u64, epoch: u64) {
         if epoch < seen {
             self.found(format!("balancer {balancer} had seen epoch {seen} and routed a writer to epoch {epoch}"));

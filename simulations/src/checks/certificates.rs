@@ -1,7 +1,8 @@
-//! No certificate expires while the authority can be reached, and there are never two orders at a time.
+//! Checks that no certificate expires while the CA is reachable, and that orders never overlap.
 //!
-//! Certificates last about a minute in random worlds, which is less than the pause after one failed order. So one that
-//! has met trouble may expire, and is replaced within the time that the pauses add up to. Any other must not expire.
+//! In random runs, certificates last about a minute, which is shorter than the backoff after one failed order. A
+//! certificate that was affected by a fault may therefore expire, but must be replaced within the total backoff time.
+//! No other certificate may expire.
 
 use std::time::Duration;
 
@@ -10,24 +11,26 @@ use postroad_core::time::WallTime;
 
 use crate::orders::Site;
 
-/// What an order takes at most without trouble, with the wait for that of another name.
+/// The maximum duration of an order without faults, including the wait for another name's order.
 const ORDER_TAKES: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub struct CertificateCheck {
-    /// The first and the last moment of trouble. The first look is one, since no name has a certificate then.
+    /// The first and last time at which a fault was active. The first check counts too, because no name has a
+    /// certificate yet.
     trouble: Option<(WallTime, WallTime)>,
 }
 
 impl CertificateCheck {
-    /// What is wrong now, each with its check. `is_faulty` says whether the cluster has a fault.
+    /// Returns the current violations, each with the name of its check. `is_faulty` is whether a fault is active.
     pub fn look(&mut self, site: &Site, is_faulty: bool) -> Vec<(&'static str, String)> {
         let now = site.authority.now();
         let (first, last) = self.trouble.get_or_insert((now, now));
         if is_faulty || site.authority.is_failing() {
             *last = now;
         }
-        // The last failure is recorded within a lease. Pauses double, so its pause is the first plus all before it.
+        // The last failure is recorded within one lease. The backoff doubles, so it equals the first plus all earlier
+        // ones.
         let limit = last.after(ORDER_LEASE + COUNTED_RETRY_MIN + last.since(*first) + ORDER_TAKES);
         let mut findings: Vec<_> = site.authority.overlaps().into_iter().map(|what| ("orders", what)).collect();
         for ((name, host), held) in &site.held {
@@ -40,7 +43,7 @@ impl CertificateCheck {
         findings
     }
 
-    /// Whether each ingress node has got a certificate after the last trouble, and then its successor.
+    /// Whether each ingress node has received a certificate since the last fault, and then a renewal of it.
     #[must_use]
     pub fn is_settled(&self, site: &Site) -> bool {
         let Some((_, last)) = self.trouble else { return false };

@@ -1,4 +1,5 @@
-//! One leader in each term, nothing committed is lost or changed, equal state at equal index, votes are kept.
+//! Checks Raft's safety: each term has one leader, committed entries are never lost or changed, members have equal
+//! state at equal indexes, and votes are durable.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,7 @@ const CHECK: &str = "raft";
 
 #[derive(Default)]
 struct Seen {
-    /// Term and hash of every entry that anybody applied.
+    /// The term and hash of every entry that any member applied.
     entries: BTreeMap<u64, (u64, u64)>,
     /// The hash of the state after every index.
     states: BTreeMap<u64, u64>,
@@ -38,7 +39,7 @@ pub struct RaftCheck {
 }
 
 impl RaftCheck {
-    /// The check of a world, and a channel with every member that votes.
+    /// Creates the check, and a channel that receives a member's ID whenever it votes.
     #[must_use]
     pub fn new(findings: Findings, log: EventLog) -> (Arc<Self>, mpsc::UnboundedReceiver<NodeId>) {
         let (voted, votes) = mpsc::unbounded_channel();
@@ -53,7 +54,7 @@ impl RaftCheck {
         self.findings.add(CHECK, what);
     }
 
-    /// A client's token was acknowledged.
+    /// Records that the creation of a token was acknowledged to its client.
     pub fn acknowledged(&self, token: TokenId) {
         self.seen().acknowledged.insert(token);
     }
@@ -73,7 +74,7 @@ impl RaftCheck {
 }
 
 impl Check for Arc<RaftCheck> {
-    /// Each member has everything that was ever committed.
+    /// Verifies that each member has every entry that was ever committed.
     fn end(&mut self, input: &CheckInput<'_>) {
         let seen = self.seen();
         let newest = seen.entries.last_key_value().map(|(index, _)| *index);
@@ -138,7 +139,7 @@ impl Observer for RaftCheck {
         {
             self.wrong(format!("{node} votes for {candidate} in term {term} after {other} in term {before}"));
         }
-        // Nobody waits for an election fault if the receiver is gone.
+        // If the receiver is gone, no election fault is waiting for this vote.
         let _ = self.voted.send(node);
     }
 

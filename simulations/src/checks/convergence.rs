@@ -1,5 +1,5 @@
-//! Once all faults have ended, everything works again: one leader, equal logs, every session, registration, circuit and
-//! flow.
+//! Checks that the cluster recovers once all faults have ended: there is one leader, the logs are equal, and every
+//! session, registration, circuit and flow works.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::{
     world::{World, is_control},
 };
 
-/// The state of the world before the first fault.
+/// The state of the cluster before the first fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Baseline {
     /// The relays that each node had a session with.
@@ -20,7 +20,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// The world as it is now.
+    /// Captures the current state.
     #[must_use]
     pub fn of(world: &World) -> Self {
         let sessions =
@@ -31,11 +31,11 @@ impl Baseline {
     }
 }
 
-/// Whether the world is ready: every node has a session with every relay, and every link has a circuit and a
+/// Checks that the cluster is ready: every node has a session with every relay, and every link has a circuit and a
 /// registration.
 ///
 /// # Errors
-/// What is still missing.
+/// Describes what is still missing.
 pub fn is_ready(world: &World) -> Result<(), String> {
     let relays: BTreeSet<NodeId> =
         world.hosts.iter().filter(|host| relay_of(host).is_some()).filter_map(|host| host.id).collect();
@@ -112,10 +112,11 @@ fn circuits(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the world is again as it was before, and every flow has carried bytes both ways since `since`.
+/// Checks that the cluster matches its baseline again, and that every flow has carried bytes in both directions since
+/// `since`.
 ///
 /// # Errors
-/// What has not recovered.
+/// Describes what has not recovered.
 pub fn converged(world: &World, baseline: &Baseline, traffic: &Traffic, since: Instant) -> Result<(), String> {
     is_ready(world)?;
     let now = Baseline::of(world);
@@ -128,7 +129,7 @@ pub fn converged(world: &World, baseline: &Baseline, traffic: &Traffic, since: I
         let flow = newest.ok_or_else(|| format!("slot {slot} never opened a flow"))?;
         let last = flow.with(|state| state.last);
         if flow.with(|state| state.client.is_some()) {
-            // It has just ended as planned; the next one opens.
+            // This flow just finished as planned, and the next one is opening.
             continue;
         }
         if !last.iter().all(|at| at.is_some_and(|at| at >= since)) {

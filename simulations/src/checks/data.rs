@@ -1,21 +1,21 @@
-//! A workload's data is never lost unseen. What nodes have agreed on and report is compared with the files that hosts
-//! really have, and with those that they would have after a power cut.
+//! Checks that a workload's data is never lost silently. What the nodes have committed and reported is compared with
+//! the files that the hosts actually have, and with the files that they would have after a power cut.
 //!
-//! | property        | what must hold                                                                             |
-//! |-----------------|--------------------------------------------------------------------------------------------|
-//! | `data-owner`    | One replica runs at most, and only on the newest owner.                                    |
-//! | `data-start`    | It starts on the files that it has left, or on the copy that a recorded promotion names.   |
-//! | `data-restore`  | After an order to restore, it starts on the moment or on the files from before.            |
-//! | `data-moment`   | Each copy equals the files at one moment, which is no earlier than its host says.          |
-//! | `data-listed`   | Each copy that a host lists can be restored, and gives the files of its moment.            |
-//! | `data-backup`   | Each backup that is kept equals the files at one moment.                                   |
-//! | `data-standby`  | A copy that a standby has reported survives a power cut, and so does the term.             |
-//! | `data-term`     | No standby takes a copy of a term that it has refused.                                     |
-//! | `data-accident` | After one accident on the owner, a moment from before it can be restored.                  |
-//! | `data-set-back` | An owner that was set back overwrites no standby until the operator accepts its files.     |
-//! | `data-kept`     | Only a discard or a restore changes the files of an owner, or of one that was replaced.    |
-//! | `data-pause`    | Each freeze has a deadline within the pause that the workload allows.                      |
-//! | `data-room`     | The copier does not fill the owner's disk.                                                 |
+//! | Property        | What must hold                                                                              |
+//! |-----------------|---------------------------------------------------------------------------------------------|
+//! | `data-owner`    | At most one replica runs, and only on the newest owner.                                     |
+//! | `data-start`    | The replica starts on the files that it left, or on the copy named by a recorded promotion. |
+//! | `data-restore`  | After a restore is ordered, it starts on the restore point or on the previous files.        |
+//! | `data-moment`   | Each copy equals the files at one point in time, which is no earlier than its host reports. |
+//! | `data-listed`   | Each copy that a host lists can be restored, and yields the files of its restore point.     |
+//! | `data-backup`   | Each retained backup equals the files at one point in time.                                 |
+//! | `data-standby`  | A copy that a standby has reported survives a power cut, and so does the term.              |
+//! | `data-term`     | No standby accepts a copy from a term that it has rejected.                                 |
+//! | `data-accident` | After one accident on the owner, an earlier restore point can still be restored.            |
+//! | `data-set-back` | A rolled-back owner overwrites no standby until the operator accepts its files.             |
+//! | `data-kept`     | Only a discard or a restore changes the files of an owner or a replaced owner.              |
+//! | `data-pause`    | Each freeze has a deadline within the pause that the workload allows.                       |
+//! | `data-room`     | The copier does not fill the owner's disk.                                                  |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,16 +37,17 @@ use crate::{
     world::{World, host},
 };
 
-/// How much younger a host may call its copy: a message takes time, and the thaw follows the moment.
+/// How much a host may understate the age of its copy. Messages take time, and the thaw comes after the copy's point in
+/// time.
 const AGE_SLACK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub struct DataCheck {
-    /// Each owner that any node has known of, by the term in which it became one.
+    /// Every owner that any node has known about, by the term in which it became the owner.
     owners: BTreeMap<u64, (NodeId, Origin)>,
     /// The name of each node that was ever a member.
     names: BTreeMap<NodeId, Name>,
-    /// The owners up to this term have had their first start, and may lose nothing more.
+    /// The owners up to this term have had their first start, and must not lose any more data.
     started_in: Option<u64>,
     starts: usize,
     freezes: usize,
@@ -54,10 +55,10 @@ pub struct DataCheck {
     copies: BTreeMap<Generation, Image>,
     pub listed: ListedCheck,
     accident: Option<Accident>,
-    /// The hosts whose copies somebody has harmed, or had discarded.
+    /// The hosts whose copies were damaged or discarded.
     harmed: BTreeSet<usize>,
     discarded: BTreeSet<usize>,
-    /// Whether any wall clock was set, after which ages mean nothing.
+    /// Whether any wall clock was changed, which makes ages meaningless.
     pub has_wrong_clocks: bool,
     found: Vec<(&'static str, String)>,
 }
@@ -66,7 +67,7 @@ pub struct DataCheck {
 #[derive(Clone, Copy, Debug)]
 struct Accident {
     at: Instant,
-    /// The term in which that owner has begun.
+    /// The term in which that host became the owner.
     since: u64,
     standby: usize,
     is_set_back: bool,
@@ -77,21 +78,22 @@ struct Seen {
     changes: u64,
     /// What the copier's directory held when the host's copies were last restored.
     copier_files: Vec<u64>,
-    /// The highest that the host has reported as a standby.
+    /// The highest term and generation that the host has reported as a standby.
     reported: (u64, Option<Generation>),
-    /// The copy with which it would take over, and when the files were last like that.
+    /// The copy with which the host would take over, and when the live files last matched it.
     copy: Option<(Generation, Instant)>,
 }
 
 impl DataCheck {
-    /// The operator asks that a host's data be deleted.
+    /// Records that the operator asked to delete a host's data.
     pub fn allow_discard(&mut self, world: &World, index: usize) {
         world.data.allow_discard(host(index));
         self.discarded.insert(index);
         self.accident = None;
     }
 
-    /// The owner's files are harmed now. If the standby has a copy, a moment from before must stay.
+    /// Records that the owner's files are being damaged. If the standby has a copy, an earlier restore point must
+    /// survive.
     pub fn note_accident(&mut self, world: &World, is_set_back: bool) {
         let Some(ownership) = owners::ownership(world) else { return };
         let Some(standby) = ownership.standby.and_then(|node| world.index_of(node)) else { return };
@@ -100,7 +102,7 @@ impl DataCheck {
         }
     }
 
-    /// A host's files were changed behind its back, so it may have lost its record or refuse its copy.
+    /// Records that a host's files were changed externally, so it may have lost its record or may reject its copy.
     pub fn excuse(&mut self, index: usize) {
         self.harmed.insert(index);
     }
@@ -110,13 +112,13 @@ impl DataCheck {
         self.harmed.contains(&index)
     }
 
-    /// When the program's files were last like the copy that a host has.
+    /// Returns when the program's files last matched the host's copy.
     #[must_use]
     pub fn copy_of(&self, index: usize) -> Option<Instant> {
         self.hosts.get(&index)?.copy.map(|(_, moment)| moment)
     }
 
-    /// What was wrong since the last look, each with the name of its property.
+    /// Returns the violations since the last call, each with the name of its property.
     pub async fn look(&mut self, world: &World) -> Vec<(&'static str, String)> {
         let known = self.owners.keys().next_back().copied().unwrap_or_default();
         self.follow_owners(world);
@@ -156,7 +158,7 @@ impl DataCheck {
         std::mem::take(&mut self.found)
     }
 
-    /// A node may know more than the control nodes that run.
+    /// Collects the known owners. A node may know more than the control nodes that are currently up.
     fn follow_owners(&mut self, world: &World) {
         for member in world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.as_ref()) {
             for (node, record) in &member.state().nodes {
@@ -167,7 +169,7 @@ impl DataCheck {
         let views = snapshots.filter_map(|it| Some(it.content.workloads.data.get(&owners::name())?.ownership.clone()));
         for Ownership { owner, since, origin, .. } in views.chain(owners::ownership(world)) {
             let (first, _) = self.owners.entry(since).or_insert((owner, origin));
-            // The successor of a lost host has its name and its term, under a higher number.
+            // The replacement of a lost host has the same name and term, but a higher node ID.
             if self.names.get(first).is_some_and(|name| self.names.get(&owner) == Some(name)) {
                 *first = owner.max(*first);
             } else if *first != owner {
@@ -193,7 +195,8 @@ impl DataCheck {
     fn look_at_accident(&mut self) {
         let Some(Accident { at, since, standby, is_set_back }) = self.accident else { return };
         let later: Vec<Origin> = self.owners.range(since + 1..).map(|(_, (_, origin))| *origin).collect();
-        // A promotion goes on from such a moment. A move to a third host accepts files that no standby has judged.
+        // A promotion continues from an earlier restore point. A move to a third host accepts files that no standby
+        // checked.
         let is_promoted = later.iter().any(|origin| matches!(origin, Origin::Promoted(_)));
         let is_moved = later.iter().any(|origin| matches!(origin, Origin::Moved(_)));
         if is_promoted || (is_set_back && is_moved) {
@@ -240,7 +243,7 @@ impl DataCheck {
             seen.copy = before;
             return;
         }
-        // A promoted owner may send before its first start, and the copy that it has got is then the present.
+        // A promoted owner may send before its first start. The copy that it received is then the current state.
         let mut unstarted = self.owners.iter().filter(|(since, _)| Some(**since) > self.started_in);
         let is_present = unstarted
             .any(|(_, (_, origin))| matches!(origin, Origin::Promoted(of) if self.copies.get(of) == Some(&image)));
@@ -257,7 +260,7 @@ impl DataCheck {
         self.copies.insert(generation, image);
     }
 
-    /// `known` is the term of the newest owner at the last look, which was before the start.
+    /// Validates a start of the program. `known` is the newest owner's term at the last check, before the start.
     fn judge(&mut self, world: &World, start: &Start, known: u64) {
         let is_own = |owner: &NodeId| world.index_of(*owner).map(host) == Some(start.host);
         let since = self.owners.range(known..).find(|(_, (owner, _))| is_own(owner)).map(|(since, _)| *since);
@@ -281,7 +284,7 @@ impl DataCheck {
         }
     }
 
-    /// Fails if a host reports a copy that could not be restored at the last look. A report may be a little late.
+    /// Fails if a host reports a copy that could not be restored at the last check. Reports may lag slightly.
     fn check_reported_copies(&self, world: &World, ownership: &Ownership) -> Result<(), String> {
         let reports = owners::archivist_reports(world);
         for index in ownership.receivers().chain([ownership.owner]).filter_map(|node| world.index_of(node)) {
@@ -294,11 +297,11 @@ impl DataCheck {
         Ok(())
     }
 
-    /// Whether the workload runs on its owner, the standby has a copy that was taken after `since`, and both can
+    /// Checks that the workload runs on its owner, that the standby has a copy taken after `since`, and that both can
     /// restore what they report.
     ///
     /// # Errors
-    /// What is still missing.
+    /// Describes what is still missing.
     pub fn has_settled(&self, world: &World, since: Instant) -> Result<(), String> {
         let ownership = owners::ownership(world).ok_or("the data has no owner")?;
         let copy = ownership.standby.and_then(|standby| self.copy_of(world.index_of(standby)?));

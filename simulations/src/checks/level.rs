@@ -1,6 +1,7 @@
-//! The format level never falls, and no disk holds anything above the level that was agreed.
+//! Checks that the format level never decreases, and that no disk holds anything above the agreed level.
 //!
-//! The wire needs no check here: a node refuses a request above the level of its connection, so the world would not converge.
+//! Network messages need no check here. A node rejects a request above the level of its connection, so the run would
+//! fail to converge.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::world::World;
 pub struct LevelCheck {
     /// The highest level that any node has known.
     agreed: Level,
-    /// The level of each host's snapshot, with the number of the start in which it was seen.
+    /// The level of each host's snapshot, with the node's boot count at the time.
     known: BTreeMap<usize, (u32, Level)>,
 }
 
@@ -22,7 +23,7 @@ fn running(world: &World) -> impl Iterator<Item = (usize, &NodeHandle)> {
 }
 
 impl LevelCheck {
-    /// What is wrong in the world now.
+    /// Returns the current violations.
     pub(super) fn look(&mut self, world: &World) -> Vec<String> {
         let mut findings = Vec::new();
         self.agreed = running(world).map(|(_, node)| node.control().level()).fold(self.agreed, Ord::max);
@@ -36,7 +37,7 @@ impl LevelCheck {
             if self.known.insert(index, now).is_some_and(|before| before > now) {
                 findings.push(format!("the level of {name} fell to {}", now.1));
             }
-            // A store cannot be read while it waits for room on its disk.
+            // A store cannot be read while it is waiting for disk space.
             if self.agreed == Level::NEWEST || node.context().store.failure().is_some() {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Whatever a host lists can be restored, and gives the files of one moment for as long as it is listed.
+//! Checks that every copy that a host lists can be restored, and always yields the files of the same point in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,21 +12,21 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub struct ListedCheck {
-    /// What each copy has given when it was first restored.
+    /// The result of each copy's first restore.
     first: BTreeMap<(Host, WallTime), Restored>,
-    /// The copies that were listed at the last look at their hosts, and could be restored.
+    /// The copies that were listed and restorable when their hosts were last checked.
     sound: BTreeSet<(Host, WallTime)>,
 }
 
 #[derive(Debug)]
 struct Restored {
     files: Image,
-    /// When the program's files were last like that, if they ever were.
+    /// When the program's files last matched these, if ever.
     moment: Option<Instant>,
 }
 
 impl ListedCheck {
-    /// Restores every copy that a host lists, and returns what is wrong with them.
+    /// Restores every copy that a host lists, and returns the problems found.
     pub async fn look(&mut self, data: &SimData, host: Host) -> Vec<String> {
         self.sound.retain(|(other, _)| *other != host);
         let listed = match Box::pin(data.restore_listed(host)).await {
@@ -61,7 +61,7 @@ impl ListedCheck {
         moment.map(drop).map_err(|why| format!("shows no moment: {why}"))
     }
 
-    /// The files of a copy that the host has listed at the last look, and that could be restored.
+    /// Returns the files of a copy that was listed and restorable at the last check.
     #[must_use]
     pub fn files(&self, host: Host, taken: WallTime) -> Option<&Image> {
         let copy = self.sound.get(&(host, taken))?;

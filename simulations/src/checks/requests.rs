@@ -1,5 +1,5 @@
-//! No request reaches a strict replica without its lease, and none that is unsafe arrives twice. Both are judged by what
-//! the replicas have got, whatever the ingress believes.
+//! Checks that no request reaches a strict replica without its lease, and that no unsafe request arrives twice. Both
+//! are based on what the replicas received, not on the ingress's own view.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use crate::{network::Host, replicas::visit::Arrival, world::World};
 
 #[derive(Debug, Default)]
 pub(super) struct RequestCheck {
-    /// Where each request has arrived that may do so only once.
+    /// The host that received each request that must not be retried.
     unrepeatable: BTreeMap<u64, Host>,
 }
 
 impl RequestCheck {
-    /// What was wrong with the requests since the last look, each with the name of its property.
+    /// Returns the violations since the last call, each with the name of its property.
     pub(super) fn look(&mut self, world: &World) -> Vec<(&'static str, String)> {
         let mut found = Vec::new();
         let arrivals = world.replicas.take_arrivals().into_iter().chain(world.engines.take_arrivals());

@@ -1,6 +1,6 @@
-//! A rollout leaves as many healthy replicas as the policy asks for, ends, is rolled back only to a proven revision, and
-//! never lets two strict replicas run. No container is to start without its image. The agreed records are compared with
-//! the replicas that really run.
+//! Checks rollouts by comparing the committed records with the replicas that are actually running. A rollout must keep
+//! as many healthy replicas as the policy requires, finish, roll back only to a proven revision, and never run two
+//! strict replicas. No container may be started without its image.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,10 +16,10 @@ use crate::{
     world::World,
 };
 
-/// How far the leader's knowledge can lag behind the truth: a report counts for 15 s, and may itself be late.
+/// How far the leader's view can lag behind reality. A report is valid for 15 s, and may itself arrive late.
 const LAG: Duration = Duration::from_secs(30);
 
-/// After a longer time between two looks, replicas may have come and gone unseen.
+/// If two checks are further apart than this, replicas may have started and stopped unnoticed.
 const LOOK_GAP: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug, Default)]
@@ -27,18 +27,19 @@ pub struct RolloutCheck {
     workloads: BTreeMap<Kind, Seen>,
     /// When each host was last down.
     down: BTreeMap<usize, Instant>,
-    /// When a fault was last in force.
+    /// When a fault was last active.
     faulty: Option<Instant>,
 }
 
-/// What the looks at one workload have shown.
+/// The observations of one workload so far.
 #[derive(Debug)]
 struct Seen {
     at: Instant,
     record: WorkloadRecord,
     /// When a node last ran a revision without a defect.
     well: BTreeMap<(NodeId, u32), Instant>,
-    /// The replica without a defect on each node, and since when. Those of the first look have run for long enough.
+    /// The healthy replica on each node, and when it was first seen. Replicas from the first check count as
+    /// established.
     steady: BTreeMap<NodeId, (Epoch, Option<Instant>)>,
 }
 
@@ -46,7 +47,7 @@ fn is_recent(at: Option<&Instant>) -> bool {
     at.is_some_and(|at| at.elapsed() < LAG)
 }
 
-/// The replicas of a workload that run, with their nodes. A node with two slots has the older one first.
+/// Returns a workload's running replicas with their nodes. For a node with two slots, the older replica comes first.
 pub(super) fn running(world: &World, kind: Kind) -> Vec<(NodeId, SeenReplica)> {
     let node = |replica: &SeenReplica| world.hosts.iter().find(|host| host.host == replica.host)?.id;
     let all = world.replicas.all(&kind.name()).into_iter().chain(world.engines.all(&kind.name()));
@@ -54,8 +55,8 @@ pub(super) fn running(world: &World, kind: Kind) -> Vec<(NodeId, SeenReplica)> {
 }
 
 impl RolloutCheck {
-    /// Whether a replica that was healthy has just been told to go for another revision, while too few others are
-    /// healthy. A replica that a fault has taken away lately still counts, since the leader may not know yet.
+    /// Fails if a healthy replica was just told to stop for another revision while too few others are healthy. A
+    /// replica that was recently lost to a fault still counts, because the leader may not know about the loss yet.
     fn check_taken(&self, seen: &Seen, record: &WorkloadRecord, world: &World) -> Result<(), String> {
         let was_down = |node: NodeId| is_recent(world.index_of(node).and_then(|index| self.down.get(&index)));
         let staying = || record.placements.iter().filter(|(_, placement)| !placement.is_leaving);
@@ -99,7 +100,7 @@ impl RolloutCheck {
                 revisions.filter(|revision| SimProgram::command_of(&revision.template.program) == replica.command);
             seen.well.extend(own.map(|revision| ((*node, revision.number), now)));
         }
-        // While a control node that was ahead is down, the record may be an older one.
+        // The record may be outdated while the most advanced control node is down.
         if record.lease.revision >= seen.record.lease.revision {
             if now.duration_since(seen.at) < LOOK_GAP {
                 taken = self.check_taken(&seen, &record, world);
@@ -116,7 +117,7 @@ impl RolloutCheck {
     }
 }
 
-/// Whether only good programs are proven, and every rollback aims at one.
+/// Checks that only programs without defects are proven, and that every rollback targets a proven revision.
 fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
     let history = &record.history;
     let mut proven = history.revisions.iter().filter(|revision| revision.proven.is_some());
@@ -131,7 +132,7 @@ fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
 }
 
 impl RolloutCheck {
-    /// What is wrong in the world now, each with the name of its property.
+    /// Returns the current violations, each with the name of its property.
     pub(super) fn look(&mut self, world: &World, is_faulty: bool) -> Vec<(&'static str, String)> {
         let now = Instant::now();
         if world.replicas.started() == 0 && !world.engines.are_used() {
@@ -156,7 +157,7 @@ impl RolloutCheck {
         found
     }
 
-    /// Notes that a host was down, which may have been between two looks.
+    /// Records that a host was down, possibly between two checks.
     pub(super) fn note_start(&mut self, host: usize) {
         self.down.insert(host, Instant::now());
         self.faulty = Some(Instant::now());
@@ -167,15 +168,16 @@ fn records(world: &World) -> impl Iterator<Item = (Kind, WorkloadRecord)> {
     Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(world)?)))
 }
 
-/// The workloads whose rollout is under way.
+/// Returns the workloads whose rollout is in progress.
 pub(super) fn unfinished(world: &World) -> impl Iterator<Item = Kind> {
     records(world).filter(|(_, record)| record.history.is_updating()).map(|(kind, _)| kind)
 }
 
-/// Whether every rollout has ended, and each workload has its number of healthy replicas, all of its current revision.
+/// Checks that every rollout has finished, and that each workload has the right number of healthy replicas, all on its
+/// current revision.
 ///
 /// # Errors
-/// The first workload of which that is not true.
+/// Describes the first workload that fails the check.
 pub fn have_settled(world: &World) -> Result<(), String> {
     for (kind, record) in records(world) {
         let (replicas, rollout) = (running(world, kind), record.history.rollout());

@@ -1,5 +1,6 @@
-//! No first replica overfills its host while another host has room for it. After faults one may, since nothing moves back.
-//! That a lack of room blocks no replica is a part of every world's convergence.
+//! Checks that no initial replica overcommits its host's memory while another host has capacity for it. This may happen
+//! after faults, because replicas do not move back. The convergence check verifies that a lack of capacity never blocks
+//! a replica.
 
 use super::rollouts::running;
 use crate::{
@@ -7,7 +8,7 @@ use crate::{
     world::World,
 };
 
-/// Compares the replicas that really run with the memory of each host.
+/// Compares the running replicas with the memory of each host.
 pub(crate) fn is_used(world: &World, memory_bytes: &[u64]) -> Result<(), String> {
     let hosts =
         |kind| running(world, kind).into_iter().filter_map(move |(node, _)| Some((kind, world.index_of(node)?)));
@@ -15,7 +16,7 @@ pub(crate) fn is_used(world: &World, memory_bytes: &[u64]) -> Result<(), String>
     let taken = |host: usize| replicas.iter().filter(|(_, on)| *on == host).count() as u64 * REPLICA_BYTES;
     let has_room =
         |host: usize, kind| taken(host) + REPLICA_BYTES <= memory_bytes[host] && !replicas.contains(&(kind, host));
-    // An original runs where it was found, and a replica that fits nowhere else may overfill any host.
+    // An adopted container runs where it was found, and a replica that fits nowhere else may overcommit any host.
     let has_choice = |kind| kind != Kind::Adopted && (0..memory_bytes.len()).any(|host| has_room(host, kind));
     for (host, bytes) in memory_bytes.iter().enumerate() {
         let chosen = replicas.iter().filter(|(kind, on)| *on == host && has_choice(*kind));

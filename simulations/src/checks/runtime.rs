@@ -1,4 +1,4 @@
-//! No orphan, no failed actor, and never more restarts than a supervisor may make.
+//! Checks that no actor is orphaned or has failed, and that no supervisor exceeds its restart limit.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ impl Check for ActorCheck {
     }
 }
 
-/// Whether a node's actors are as they must be; else the first that is not.
+/// Checks a node's actors, and reports the first violation.
 fn check_actors(actors: &[ActorView]) -> Result<(), String> {
     let children: BTreeSet<(&str, &str)> = actors
         .iter()

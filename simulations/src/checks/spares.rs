@@ -1,5 +1,5 @@
-//! Without a leader, one spare steps in for each lost replica, and none for any other. The replicas that really run are
-//! compared with the sessions that the relays really have.
+//! Checks that, without a leader, exactly one spare is activated for each lost replica. Compares the running replicas
+//! with the sessions that the relays actually have.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,16 +15,16 @@ use crate::{
     world::{CONTROLS, SimHost, World},
 };
 
-/// By how much an absence may seem shorter here, since the looks of this check and of a spare have gaps.
+/// How much shorter an absence may appear here, because both this check and the spares poll at intervals.
 const UNSEEN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct SpareCheck {
-    /// Since when a majority of a workload's voters has missed each node.
+    /// Since when each node has had no session with a majority of a workload's voters.
     absent: BTreeMap<(Kind, NodeId), Instant>,
-    /// The replicas and spares that were ever missed for long enough.
+    /// The replicas and spares that were ever absent for long enough to be replaced.
     lost: BTreeSet<(Kind, NodeId)>,
-    /// Since when most control nodes are down.
+    /// Since when a majority of the control nodes has been down.
     outage: Option<Instant>,
 }
 
@@ -32,7 +32,7 @@ fn host_of(world: &World, node: NodeId) -> Option<&SimHost> {
     world.hosts.get(world.index_of(node)?).filter(|host| host.node.is_some())
 }
 
-/// The nodes that are spares by their own snapshots, with what they see.
+/// Returns the nodes that are spares according to their own snapshots, each with its view.
 fn spares(world: &World, kind: Kind) -> Vec<(NodeId, SparesView)> {
     let own = |host: &SimHost| {
         let spare =
@@ -42,7 +42,7 @@ fn spares(world: &World, kind: Kind) -> Vec<(NodeId, SparesView)> {
     world.hosts.iter().filter_map(own).collect()
 }
 
-/// Whether most voters run, and say this of their sessions.
+/// Whether a majority of the voters is up and has sessions that satisfy `say`.
 fn most(world: &World, view: &SparesView, say: impl Fn(&SimHost, &BTreeMap<NodeId, u64>) -> bool) -> bool {
     let voters = view.voters.iter().filter_map(|voter| host_of(world, *voter));
     voters.filter(|host| host.relay().is_some_and(|relay| say(host, &relay.sessions))).count() >= view.majority()

@@ -1,5 +1,4 @@
-//! What was acknowledged as written is on disk after a crash: a node's identity, its number of starts, and its
-//! snapshot.
+//! Checks that acknowledged writes survive a crash: a node's identity, its boot count and its snapshot.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ struct Known {
     node: NodeId,
     boots: u32,
     version: Option<Version>,
-    /// The version at the check before: a crash may come between accepting a snapshot and storing it.
+    /// The version at the previous check. A crash can happen between accepting a snapshot and storing it.
     stored: Option<Version>,
     wall: WallTime,
 }
@@ -42,7 +41,7 @@ impl Check for StoreCheck {
                 if version < before.version && node.relays().boots == before.boots {
                     findings.add(CHECK, format!("{} went back to snapshot {version:?}", host.name));
                 }
-                // The floor is stored once a minute, so a start with a clock that is behind may lose the last minute's rise.
+                // The time floor is stored once a minute, so a restart with a slow clock may lose up to a minute.
                 let starts_behind =
                     node.relays().boots != before.boots && before.wall.since(host.clock.wall()) > TIME_JUMP_MAX;
                 if wall < before.wall && !starts_behind {
@@ -50,7 +49,7 @@ impl Check for StoreCheck {
                     findings.add(CHECK, format!("the time of {} went back by {lost:?}", host.name));
                 }
             }
-            // A node whose disk is full goes on with snapshots that it stores later.
+            // A node with a full disk keeps accepting snapshots, and stores them later.
             let is_writable = context.store.failure().is_none();
             let before = before.filter(|before| before.boots == node.relays().boots);
             let stored = before.and_then(|before| if is_writable { before.version } else { before.stored });

@@ -1,4 +1,4 @@
-//! What a world does to the files and the disk of a host: edits, calls that fail, and a return to a snapshot.
+//! Faults that are injected into a host's files and disk: edits, failing calls, and rollbacks to a disk snapshot.
 
 use std::{io::ErrorKind, sync::Arc};
 
@@ -12,10 +12,10 @@ use super::{
 use crate::network::Host;
 
 impl SimData {
-    /// One of each class of errors that the copier tells apart.
+    /// One error from each class that the copier distinguishes.
     pub const ERRORS: [ErrorKind; 3] = [ErrorKind::StorageFull, ErrorKind::PermissionDenied, ErrorKind::Other];
 
-    /// The program makes these changes at once.
+    /// Makes the program apply these edits in a single step.
     pub fn edit(&self, host: Host, edits: &[Edit]) {
         let mut truth = self.truth();
         assert!(truth.machine(host).program.is_some(), "the program runs on the host");
@@ -27,14 +27,14 @@ impl SimData {
         truth.note_moment(host);
     }
 
-    /// The copier's `calls`-th call from now on fails. If that `lasts`, so do all later ones until the disk is mended.
+    /// Makes the copier's `calls`-th call from now fail. With `lasts`, all later calls fail until the disk is repaired.
     pub fn fail_at(&self, host: Host, calls: u64, kind: ErrorKind, lasts: bool) {
         let mut truth = self.truth();
         let machine = truth.machine(host);
         machine.failure = Some(Failure { call: machine.calls + calls, kind, lasts });
     }
 
-    /// Whether the call that is to fail has come.
+    /// Whether the failing call has been reached.
     #[must_use]
     pub fn has_failed(&self, host: Host) -> bool {
         let mut truth = self.truth();
@@ -46,7 +46,7 @@ impl SimData {
         self.truth().machine(host).failure = None;
     }
 
-    /// Cuts the power so many calls after the copier's next write to the data, and then notifies.
+    /// Cuts the power `calls` calls after the copier's next write to the data, and then notifies the returned handle.
     #[must_use]
     pub fn cut_power_after_write(&self, host: Host, calls: u64) -> Arc<Notify> {
         let cut = Arc::new(Notify::new());
@@ -54,14 +54,14 @@ impl SimData {
         cut
     }
 
-    /// Other files take all but so many of a host's inodes.
+    /// Uses up a host's inodes until only `count` are free.
     pub fn leave_inodes(&self, host: Host, count: usize) {
         let mut truth = self.truth();
         let disk = &mut truth.machine(host).disk;
         disk.inodes_max = Some(disk.inodes_in_use() + count);
     }
 
-    /// The provider takes a snapshot of a host's disk, with the data and the copier's directory.
+    /// Simulates a provider's snapshot of a host's disk, including the data and the copier's directory.
     pub fn take_snapshot(&self, host: Host) {
         let mut truth = self.truth();
         let mut snapshot = truth.machine(host).disk.clone();
@@ -73,8 +73,8 @@ impl SimData {
         truth.machine(host).snapshot = Some(snapshot);
     }
 
-    /// The disk of an owner that has lost its power returns to its snapshot. The program may start on that, because
-    /// nothing on the host can tell.
+    /// Rolls back the disk of a powered-off owner to its snapshot. The program is allowed to start on that data,
+    /// because nothing on the host can detect the rollback.
     pub fn set_back(&self, host: Host) {
         let mut truth = self.truth();
         let machine = truth.machine(host);

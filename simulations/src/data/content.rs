@@ -1,4 +1,4 @@
-//! The bytes of a simulated file. Pages are shared between its versions, so that keeping every moment is cheap.
+//! The contents of a simulated file. Versions share their pages, so keeping every past state is cheap.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -11,7 +11,7 @@ static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) size: u64,
-    /// A page of zeros is a hole, so equal bytes are equal values.
+    /// A page of zeros is stored as a hole, so files with equal bytes compare equal.
     pages: BTreeMap<u64, Arc<Vec<u8>>>,
 }
 
@@ -23,7 +23,8 @@ impl fmt::Debug for Content {
     }
 }
 
-/// For each page of a range: its number, where the range begins in it, how much came before, and how much it has.
+/// Splits a byte range into pages. Yields the page number, the offset within the page, the number of preceding bytes in
+/// the range, and the length.
 pub(super) fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, usize, usize)> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -36,7 +37,7 @@ pub(super) fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, u
 }
 
 impl Content {
-    /// The room that it takes.
+    /// Returns the disk space used.
     pub(super) fn used(&self) -> u64 {
         self.pages.len() as u64 * PAGE
     }
@@ -87,7 +88,8 @@ impl Content {
         self.size = size;
     }
 
-    /// What a power cut leaves: the size and each page are either those on the disk, or the newer ones.
+    /// Returns the contents after a power cut. The size and each page independently have either the synced or the new
+    /// value.
     pub(super) fn torn(&self, saved: &Self, rng: &mut StdRng) -> Self {
         let mut torn = Self { size: self.size.max(saved.size), pages: BTreeMap::new() };
         for number in 0..torn.size.div_ceil(PAGE) {

@@ -1,5 +1,5 @@
-//! The file system of one host, which promises no more than Linux does. Its times are coarse, it reuses the numbers of
-//! inodes at once, and a power cut keeps any subset of what was not synced.
+//! One host's simulated file system, which guarantees no more than Linux does. Timestamps are coarse, inode numbers are
+//! reused immediately, and a power cut keeps an arbitrary subset of the unsynced changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,15 +12,15 @@ use rand::{RngExt as _, rngs::StdRng};
 
 use super::content::{Content, PAGE, pieces};
 
-/// Tells an inode from all others that a disk has ever had.
+/// Identifies an inode. Unlike inode numbers, IDs are never reused.
 pub(super) type Id = u64;
 
-/// The directory that holds each root under its whole name.
+/// The top directory, which contains each root under its full name.
 const TOP: Id = 0;
 
 pub(super) const TOTAL_BYTES: u64 = 100 << 30;
 
-/// Why a path with `..` is refused. The fuzz targets, which include this file, fail on it.
+/// The error for a path that contains `..`. The fuzz targets include this file and fail on this error.
 pub(super) const LEAVES_ROOT: &str = "the path may leave its root";
 
 /// A directory and a name in it.
@@ -38,7 +38,7 @@ pub(super) struct Details {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Body {
-    /// A symbolic link has its target here.
+    /// For a symbolic link, this is its target.
     pub(super) content: Content,
     pub(super) details: Details,
     pub(super) entries: BTreeMap<Vec<u8>, Id>,
@@ -51,17 +51,17 @@ pub(super) struct Inode {
     born: i64,
     links: u32,
     pub(super) body: Body,
-    /// What is on the disk for certain.
+    /// The state that is guaranteed to be on disk.
     saved: Body,
-    /// The pages that take stores through `mmap` without a fault, and so without a new stamp.
+    /// The pages that can be written through `mmap` without a page fault, and therefore without updating the timestamp.
     pub(super) writable: BTreeSet<u64>,
-    /// The pages that `fallocate` has given their room, whether or not they were written since.
+    /// The pages that `fallocate` has reserved, whether or not they have been written since.
     allocated: BTreeSet<u64>,
     /// Each open file has a clone.
     pub(super) opened: Arc<()>,
 }
 
-/// A change of names, which reaches the disk whole or not at all.
+/// A directory operation, which reaches the disk atomically.
 #[derive(Clone, Debug)]
 struct Naming {
     id: Id,
@@ -74,13 +74,13 @@ pub(super) struct Disk {
     inodes: BTreeMap<Id, Inode>,
     last: Id,
     unsynced: Vec<Naming>,
-    /// The time of the next stamp.
+    /// The current time, for timestamps.
     pub(super) now: i64,
-    /// How much the files here may take.
+    /// The disk space available to these files.
     pub(super) room: u64,
-    /// How many inodes there may be before the copier can make no more.
+    /// The number of inodes at which the copier can no longer create files.
     pub(super) inodes_max: Option<usize>,
-    /// Grows with whatever may have changed a file or made it durable.
+    /// Increases with every operation that may have changed a file or made it durable.
     pub(super) changes: u64,
 }
 
@@ -107,7 +107,7 @@ impl Inode {
         self.allocated.contains(&page) || self.body.content.has_page(page)
     }
 
-    /// The room that it takes.
+    /// Returns the disk space used.
     fn used(&self) -> u64 {
         let content = &self.body.content;
         let unwritten = self.allocated.iter().filter(|page| **page * PAGE < content.size && !content.has_page(**page));
@@ -125,7 +125,7 @@ impl Inode {
         About { kind: self.kind, stamp, born: self.born, mode, user, group, links }
     }
 
-    /// `fdatasync`, which leaves the times for later.
+    /// Simulates `fdatasync`, which does not sync timestamps.
     pub(super) fn sync_data(&mut self) {
         self.saved.content = self.body.content.clone();
         self.writable.clear();
@@ -156,20 +156,20 @@ impl Disk {
         &self.inodes[&id]
     }
 
-    /// For a change that leaves the stamp as it is.
+    /// Borrows an inode for a change that does not update its timestamps.
     pub(super) fn edit(&mut self, id: Id) -> &mut Inode {
         self.changes += 1;
         self.inodes.get_mut(&id).expect("an inode stays while anything refers to it")
     }
 
-    /// For a change of the content.
+    /// Borrows an inode for a content change, and updates mtime and ctime.
     pub(super) fn modify(&mut self, id: Id) -> &mut Body {
         let now = self.now;
         self.change(id).modified = now;
         &mut self.edit(id).body
     }
 
-    /// For a change of anything else.
+    /// Borrows an inode for a metadata change, and updates ctime.
     pub(super) fn change(&mut self, id: Id) -> &mut Details {
         let now = self.now;
         let details = &mut self.edit(id).body.details;
@@ -186,7 +186,7 @@ impl Disk {
         self.inodes.values().filter(|inode| inode.is_in_use()).count()
     }
 
-    /// How many bytes of a write fit. Overwriting takes no room.
+    /// Returns how many bytes of a write fit on the disk. Overwriting needs no extra space.
     pub(super) fn fitting(&self, id: Id, offset: u64, length: usize) -> usize {
         let mut free = self.free();
         for (page, _, before, count) in pieces(offset, length) {
@@ -201,7 +201,7 @@ impl Disk {
         length
     }
 
-    /// `fallocate`, which keeps the room that it has taken when it fails.
+    /// Simulates `fallocate`, which keeps the space that it has already reserved if it fails.
     pub(super) fn allocate(&mut self, id: Id, offset: u64, length: u64) -> io::Result<()> {
         let mut free = self.free();
         self.modify(id);
@@ -253,7 +253,7 @@ impl Disk {
         self.inode(TOP).body.entries.keys().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
     }
 
-    /// Everything in a root with its path, each directory before what it holds.
+    /// Lists every entry in a root with its path. Directories come before their contents.
     pub(super) fn walk(&self, root: &str) -> Vec<(Vec<u8>, Id)> {
         let mut found: Vec<_> = self.find(root, b"").ok().map(|id| (Vec::new(), id)).into_iter().collect();
         let mut next = 0;
@@ -320,7 +320,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes all that a root holds.
+    /// Removes the contents of a root.
     pub(super) fn empty(&mut self, root: &str) {
         for (path, _) in self.walk(root).into_iter().skip(1).rev() {
             self.remove(root, &path).expect("a directory is empty by its turn");
@@ -344,7 +344,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A name that has not reached the disk can neither go nor move there.
+    /// Makes a directory operation durable. An entry that is not on disk yet cannot be durably removed or renamed.
     fn save(&mut self, Naming { id, from, to }: Naming) {
         if let Some((directory, name)) = from {
             if self.inode(directory).saved.entries.get(&name) != Some(&id) {
@@ -357,7 +357,7 @@ impl Disk {
         }
     }
 
-    /// Also syncs the earlier changes of the directories from which something was moved there.
+    /// Syncs these directories, and the earlier changes of any directory from which an entry was moved into them.
     pub(super) fn sync_names(&mut self, mut directories: BTreeSet<Id>) {
         let mut due = Vec::new();
         for place in (0..self.unsynced.len()).rev() {
@@ -369,7 +369,7 @@ impl Disk {
         due.into_iter().rev().for_each(|naming| self.save(naming));
     }
 
-    /// Syncs a root alone, since another one may be on another file system.
+    /// Syncs only one root, because other roots may be on different file systems.
     pub(super) fn sync(&mut self, root: &str) {
         let all: BTreeSet<Id> = self.walk(root).into_iter().map(|(_, id)| id).collect();
         for id in &all {
@@ -410,7 +410,7 @@ impl Disk {
                 if inode.body.details != inode.saved.details && rng.random_bool(0.5) {
                     inode.saved.details = inode.body.details;
                 }
-                // Its number was reused, and the removal that freed it is lost.
+                // The inode number was reused, but the removal that freed it was lost.
                 while !numbers.insert(inode.number) {
                     inode.number += 1_000;
                 }

@@ -1,4 +1,4 @@
-//! The copier's port to a simulated disk. The program goes on, and the power may fail, before each call.
+//! The copier's file port on a simulated disk. Before each call, the program may write and the power may fail.
 
 use std::{
     fmt,
@@ -67,7 +67,7 @@ impl SimFiles {
         self.host.call(|disk| call(disk, name))
     }
 
-    /// A call that changes something.
+    /// Performs a call that modifies the disk.
     fn write<T>(&self, root: Root, call: impl FnOnce(&mut Disk, &str) -> io::Result<T>) -> io::Result<T> {
         let done = self.call(root, call)?;
         if root != Root::Own && self.places == self.roots {
@@ -101,7 +101,7 @@ impl Files for SimFiles {
     fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>> {
         self.call(place.root, |disk, root| {
             let entries = &disk.inode(of_kind(disk, root, place.path, Kind::Directory)?).body.entries;
-            // Any order is allowed, so it is not the sorted one.
+            // The port allows any order, so deliberately avoid sorted order.
             Ok(entries.iter().rev().map(|(name, id)| (name.clone(), disk.inode(*id).about())).collect())
         })
     }
@@ -218,7 +218,7 @@ impl File for SimFile {
             let fits = disk.fitting(self.id, offset, bytes.len());
             let had_room = disk.free() > 0;
             disk.modify(self.id).content.write(offset, &bytes[..fits]);
-            // A record has one page, which no host can do without.
+            // Single-page files are exempt, because every host must be able to write its record.
             has_filled = had_room && disk.free() == 0 && disk.inode(self.id).body.content.size > PAGE;
             if fits < bytes.len() { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
         });

@@ -1,4 +1,4 @@
-//! What the files were at each moment at which a program has had them.
+//! Records every state that the program's files have been in, so that copies can be checked against it.
 
 use std::{collections::BTreeMap, io};
 
@@ -13,7 +13,7 @@ use super::{
 /// The index of a root, and a path in it.
 type Path = (usize, Vec<u8>);
 
-/// All that a copy has to keep of the data.
+/// Everything about the data that a copy must preserve.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image(BTreeMap<Path, Entry>);
 
@@ -22,17 +22,18 @@ struct Entry {
     kind: Kind,
     content: Content,
     details: Details,
-    /// The first other name of the same regular file. A copy makes each name of a symbolic link or FIFO anew.
+    /// The first other hard link to the same regular file. A copy recreates each name of a symbolic link or FIFO
+    /// separately.
     same_as: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
 struct Moment {
     image: Image,
-    /// What files become when the asynchronous write lands that each has under way. A program that is killed cannot
-    /// know which have landed, so a copy may have any of them.
+    /// The contents that each file will have once its in-flight asynchronous write lands. A killed program cannot know
+    /// which writes have landed, so a copy may include any of them.
     landing: BTreeMap<Path, Content>,
-    /// When the next moment began.
+    /// When the next state began.
     ended: Option<Instant>,
 }
 
@@ -59,7 +60,7 @@ impl Image {
         Self(image)
     }
 
-    /// Makes these files in roots that are missing.
+    /// Creates these files in roots that do not exist yet.
     pub(super) fn write(&self, disk: &mut Disk, roots: &[String]) -> io::Result<()> {
         for ((root, path), entry) in self.0.iter().filter(|(_, entry)| entry.same_as.is_none()) {
             let id = disk.create(&roots[*root], path, entry.kind, b"")?;
@@ -70,7 +71,7 @@ impl Image {
                 disk.link(&roots[*root], first, path)?;
             }
         }
-        // Each new name has changed the time of its directory.
+        // Restore the metadata last, because creating entries changed the directories' timestamps.
         for ((root, path), entry) in &self.0 {
             let id = disk.find(&roots[*root], path)?;
             disk.edit(id).body.details.clone_from(&entry.details);
@@ -78,7 +79,7 @@ impl Image {
         Ok(())
     }
 
-    /// Whether it has nothing but empty roots.
+    /// Whether the image contains only empty roots.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|((_, path), entry)| path.is_empty() && entry.content.size == 0)
@@ -89,7 +90,7 @@ impl Image {
         changed.chain(other.0.keys().filter(|path| !self.0.contains_key(*path)))
     }
 
-    /// The first few paths at which it differs from what was expected.
+    /// Describes the first few paths that differ from `expected`.
     #[must_use]
     pub fn difference(&self, expected: &Self) -> String {
         let line = |path: &Path| {
@@ -122,7 +123,7 @@ impl History {
         self.0.push(Moment { image, landing, ended: None });
     }
 
-    /// When the files were last like this, or else how it differs from the nearest moment.
+    /// Returns when the files last matched `image`, or else how it differs from the closest state.
     pub(super) fn find(&self, image: &Image) -> Result<Instant, String> {
         if let Some(moment) = self.0.iter().rev().find(|moment| moment.shows(image)) {
             return Ok(moment.ended.unwrap_or_else(Instant::now));

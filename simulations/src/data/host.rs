@@ -1,4 +1,4 @@
-//! The data of a host as one run of its node reaches it, and the freezes of its keepers.
+//! The data port for one run of a node's process, and the freezes that the host's keepers perform.
 
 use std::{future::ready, io, sync::Arc, time::Duration};
 
@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 use super::{SimData, disk::Disk, files::SimFiles, truth::Freeze};
 use crate::{clock::SimClock, network::Host};
 
-/// What the name of the copier's own directory begins with.
+/// The prefix of the copier's own directory.
 const OWN: &str = "own ";
 
-/// How long a keeper takes to hear an order.
+/// How long an order takes to reach a keeper.
 const ORDER_TAKES: Duration = Duration::from_millis(2);
 
-/// Every call fails once the run of the node has ended.
+/// The data port of one node process. Every call fails once that process has exited.
 #[derive(Clone, Debug)]
 pub struct SimDataHost {
     pub(super) data: SimData,
@@ -42,7 +42,7 @@ pub(super) fn root_names(wanted: &WantedData) -> Vec<String> {
     wanted.roots.iter().map(root_name).collect()
 }
 
-/// The names that roots have on the disk when they are in a directory. The data's own roots are in none.
+/// Returns the roots' names on disk when they are inside `directory`. For the live data, `directory` is empty.
 pub(super) fn places(directory: &str, roots: &[String]) -> Vec<String> {
     roots.iter().map(|root| format!("{directory}{root}")).collect()
 }
@@ -57,13 +57,13 @@ pub(super) fn scratch(workload: &Name, part: &str) -> String {
 }
 
 impl SimDataHost {
-    /// The files of the workload that the world follows.
+    /// Returns the files of the workload that the simulation tracks.
     #[must_use]
     pub fn files(&self) -> Arc<dyn Files> {
         self.files_in("")
     }
 
-    /// The same roots in a directory.
+    /// Returns the same roots inside `directory`.
     pub(super) fn files_in(&self, directory: &str) -> Arc<dyn Files> {
         let workload = self.data.truth().workload.clone().expect("the world has data");
         let roots = self.data.truth().roots.clone();
@@ -123,7 +123,7 @@ impl SimDataHost {
         }
     }
 
-    /// Notes what the copier must not have done, if the program runs there.
+    /// Records a forbidden action of the copier as a finding, if the program is running on this host.
     pub(super) fn note_harm(&self, check: &'static str, what: &str) {
         let mut truth = self.data.truth();
         if truth.machine(self.host).program.is_some() {
@@ -228,7 +228,7 @@ impl SimData {
             let mut truth = data.truth();
             truth.advance(host);
             let freeze = truth.machine(host).freeze.take().ok_or("the replica has thawed early")?;
-            // What has waited goes on at once.
+            // Operations that were blocked by the freeze run immediately.
             for _ in 0..4 {
                 truth.step(host);
             }

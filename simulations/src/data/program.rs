@@ -1,5 +1,6 @@
-//! What a simulated program does to its files. Some are always busy. Three in each directory rest between their writes,
-//! so that the copier comes to trust their stamps, and are written in the ways that stamps miss.
+//! The file operations of a simulated program. Some files change constantly. Three files in each directory are idle
+//! between writes, so that the copier comes to trust their timestamps, and are then written in ways that timestamps
+//! miss.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -15,13 +16,13 @@ use super::{
 /// Where the copier's second block of a file begins.
 const BLOCK: u64 = 64 << 10;
 
-/// The names that come and go, as any kind of file.
+/// Names that are repeatedly created and removed, as any file type.
 const NAMES: [&[u8]; 8] = [b"a", b"b", b"\xff\n c", b"d", b"d/a", b"d/e", b"e", b"e/a"];
 
-/// The longest that the design allows an asynchronous write to take.
+/// The maximum duration of an asynchronous write that the design allows for.
 const ASYNCHRONOUS_MS: u64 = 2_000;
 
-/// A root with this ending is a single file.
+/// A root with this suffix is a single file.
 const FILE_ENDING: &str = ".db";
 
 #[derive(Debug)]
@@ -30,7 +31,7 @@ pub(super) struct Program {
     writes: Vec<Write>,
 }
 
-/// A write that has changed its file's stamp, and not yet the bytes.
+/// A write that has updated its file's timestamp but not its contents yet.
 #[derive(Debug)]
 struct Write {
     root: usize,
@@ -39,15 +40,15 @@ struct Write {
     offset: u64,
     bytes: [u8; 8],
     due: Instant,
-    /// Whether a freeze does not wait for it.
+    /// Whether the write is asynchronous. A freeze does not wait for such writes.
     is_asynchronous: bool,
 }
 
-/// A change that a test has the program make in its first root.
+/// A change that a test tells the program to make in its first root.
 #[derive(Clone, Copy, Debug)]
 pub enum Edit {
     Directory(&'static str),
-    /// Writes bytes that do not compress, and makes the file if it is missing.
+    /// Writes incompressible bytes, and creates the file if it is missing.
     Write {
         path: &'static str,
         offset: u64,
@@ -92,7 +93,7 @@ impl Edit {
     }
 }
 
-/// Makes the files that a program begins with.
+/// Creates the program's initial files.
 pub(super) fn install(disk: &mut Disk, roots: &[String], rng: &mut StdRng) -> io::Result<()> {
     for (index, root) in roots.iter().enumerate() {
         if root.ends_with(FILE_ENDING) {
@@ -120,7 +121,7 @@ impl Program {
         Self { roots: roots.to_vec(), writes: Vec::new() }
     }
 
-    /// One system call or store. Many fail, as a name is missing or of another kind.
+    /// Performs one system call or memory write. Many fail because a name is missing or has a different type.
     pub(super) fn step(&self, disk: &mut Disk, rng: &mut StdRng) -> io::Result<()> {
         let root = &self.roots[rng.random_range(0..self.roots.len())];
         let [name, other] = [(); 2].map(|()| NAMES[rng.random_range(0..NAMES.len())]);
@@ -130,7 +131,7 @@ impl Program {
             disk.modify(file).content.write(rng.random_range(0..64), &bytes);
             return Ok(());
         }
-        // It does not begin anew in a directory that was emptied.
+        // The program does not recreate its files in a directory that was emptied.
         disk.find(root, b"log")?;
         match rng.random_range(0..20) {
             0..4 => {
@@ -142,7 +143,8 @@ impl Program {
             4 | 5 => {
                 let pages = disk.find(root, b"pages")?;
                 let content = &mut disk.modify(pages).content;
-                // Seldom the whole first block, which costs the simulated network most.
+                // Rarely touch the full first block, because it is the most expensive to send over the simulated
+                // network.
                 let block = if content.size > BLOCK && rng.random_ratio(7, 8) { BLOCK } else { 0 };
                 content.write(block + rng.random_range(0..24), &bytes);
             }
@@ -187,7 +189,7 @@ impl Program {
         Ok(())
     }
 
-    /// Now and then begins a write that takes time. Returns whether it has.
+    /// Occasionally starts a slow write. Returns whether it did.
     pub(super) fn begin_write(&mut self, disk: &mut Disk, rng: &mut StdRng) -> bool {
         let (root, is_asynchronous) = (rng.random_range(0..self.roots.len()), rng.random_bool(0.5));
         let Ok(file) = disk.find(&self.roots[root], if is_asynchronous { b"direct" } else { b"long" }) else {
@@ -210,7 +212,7 @@ impl Program {
         true
     }
 
-    /// Lands one write of those that `is_due` picks by their time and by whether they are asynchronous.
+    /// Completes one write that `is_due` selects, based on its due time and whether it is asynchronous.
     pub(super) fn land(&mut self, disk: &mut Disk, is_due: impl Fn(Instant, bool) -> bool) -> bool {
         let Some(place) = self.writes.iter().position(|it| is_due(it.due, it.is_asynchronous)) else { return false };
         let write = self.writes.remove(place);
@@ -218,7 +220,7 @@ impl Program {
         true
     }
 
-    /// What the asynchronous writes under way will make of their files.
+    /// Returns the contents that the files will have after their in-flight asynchronous writes.
     pub(super) fn landing(&self, disk: &Disk) -> BTreeMap<(usize, Vec<u8>), Content> {
         let landed = |write: &Write| {
             let mut content = disk.inode(write.file).body.content.clone();

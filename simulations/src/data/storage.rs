@@ -1,4 +1,4 @@
-//! The storage of backups, which all hosts of a world share.
+//! The simulated backup storage, which all hosts share.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +17,22 @@ use crate::network::Host;
 #[derive(Clone, Debug)]
 pub struct SimBackup {
     pub taken: WallTime,
-    /// The host that has uploaded it.
+    /// The host that uploaded the backup.
     pub host: Host,
-    /// A backup of the cluster has none.
+    /// The files. Empty for a backup of the cluster state.
     pub files: Image,
-    /// Whether the files have changed during the upload.
+    /// Whether the files changed during the upload.
     pub is_spoiled: bool,
 }
 
-/// A repository's snapshots by their ids, which grow.
+/// A repository's snapshots by ID. IDs increase over time.
 pub(super) type Snapshots = BTreeMap<String, SimBackup>;
 
 #[derive(Debug, Default)]
 pub(super) struct Storage {
-    /// What every call fails with. A storage that is full can still be opened and read.
+    /// The error that every call fails with. Full storage can still be opened and read.
     pub(super) fault: Option<BackupCause>,
-    /// By their workloads. The cluster's own has none.
+    /// The repositories by workload. The key of the cluster's own repository is `None`.
     repositories: BTreeMap<Option<Name>, Stored>,
     last_id: u64,
 }

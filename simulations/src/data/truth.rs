@@ -1,4 +1,4 @@
-//! What really happens to the data on each host, whatever nodes believe.
+//! The ground truth about the data on each host, independent of what the nodes believe.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,37 +20,38 @@ use super::{
 };
 use crate::{clock::SimClock, network::Host};
 
-/// The kernel's clock for stamps advances only once in a tick of its timer.
+/// The kernel's clock for file timestamps advances only once per timer tick.
 const TICK_MS: u64 = 10;
 
-/// A real host's monotonic clock begins anew at a boot, which shifts it against the stamps. A simulated one runs on, so
-/// the stamps move by this much instead.
+/// On a real host, the monotonic clock restarts at boot, which shifts it relative to file timestamps. A simulated clock
+/// keeps running, so the timestamps are shifted by this amount instead.
 const BOOT_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub(super) struct Truth {
     pub(super) rng: StdRng,
-    /// The stream for edits, snapshots and trial restores, which leave the program's other writes as they are.
+    /// A separate random stream for edits, snapshots and trial restores, so that they do not affect the program's
+    /// writes.
     pub(super) side_rng: StdRng,
     pub(super) machines: BTreeMap<Host, Machine>,
     /// The one workload that writes files.
     pub(super) workload: Option<Name>,
     pub(super) roots: Vec<String>,
     pub(super) history: History,
-    /// Where the program has last run, and the files as it has left them and after each power cut since.
+    /// Where the program last ran, and the state of the files when it stopped and after each later power cut.
     pub(super) last: Option<(Host, Vec<Image>)>,
-    /// The files that only a discard may change: those of each host whose writes have not moved on.
+    /// The files that only a discard may change, for each host whose writes have not been passed on to another host.
     pub(super) kept: BTreeMap<Host, Image>,
     pub(super) discardable: BTreeSet<Host>,
-    /// The host on which the operator has ordered a restore, and the files of its moment.
+    /// The host on which the operator ordered a restore, and the files of the restore point.
     pub(super) restoring: Option<(Host, Image)>,
     pub(super) storage: Storage,
     pub(super) starts: Vec<Start>,
-    /// The longest time that each freeze was to last.
+    /// The time limit of each freeze.
     pub(super) freezes: Vec<Duration>,
-    /// How many freezes have lasted until their deadline.
+    /// How many freezes lasted until their deadline.
     pub(super) expired: usize,
-    /// The probability that a freeze ends by itself.
+    /// The probability that a freeze ends spontaneously.
     pub(super) early_thaws: f64,
     pub(super) findings: Vec<(&'static str, String)>,
 }
@@ -59,7 +60,7 @@ pub(super) struct Truth {
 pub(super) struct Machine {
     pub(super) disk: Disk,
     pub(super) clock: SimClock,
-    /// Grows whenever the node's process ends.
+    /// Increases whenever the node's process exits.
     pub(super) run: u64,
     pub(super) boots: u64,
     pub(super) program: Option<Program>,
@@ -68,10 +69,10 @@ pub(super) struct Machine {
     pub(super) calls: u64,
     /// The call before which the power fails.
     pub(super) cut_at: Option<(u64, Arc<Notify>)>,
-    /// The same, counted from the copier's next write to the data.
+    /// Like `cut_at`, but counted from the copier's next write to the data.
     pub(super) cut_after_write: Option<(u64, Arc<Notify>)>,
     pub(super) failure: Option<Failure>,
-    /// What the disk can be set back to.
+    /// The snapshot that the disk can be rolled back to.
     pub(super) snapshot: Option<Disk>,
 }
 
@@ -88,7 +89,7 @@ pub(super) struct Failure {
 pub(super) struct Freeze {
     pub(super) since: Instant,
     pub(super) until: Instant,
-    /// After so many calls of the copier it ends early.
+    /// The number of copier calls after which the freeze ends early.
     pub(super) calls_left: Option<u32>,
 }
 
@@ -98,7 +99,8 @@ pub struct Start {
     pub host: Host,
     pub at: Instant,
     pub files: Image,
-    /// How they differ from those that its last run has left, unless they are those or the moment of a restore.
+    /// How the files differ from those that the previous run left. `None` if they match those or an ordered restore
+    /// point.
     pub loss: Option<String>,
 }
 
@@ -120,7 +122,7 @@ impl Machine {
         }
     }
 
-    /// Fails if the present call of the copier is to.
+    /// Returns the injected error if the copier's current call is supposed to fail.
     pub(super) fn check_failure(&self) -> io::Result<()> {
         match self.failure {
             Some(Failure { call, kind, lasts }) if self.calls == call || (lasts && self.calls > call) => {
@@ -134,7 +136,7 @@ impl Machine {
 impl Truth {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            // A stream of its own, so that worlds without data stay what they are.
+            // Use a separate random stream, so that runs without data are not affected.
             rng: StdRng::seed_from_u64(seed ^ 0x6461_7461),
             side_rng: StdRng::seed_from_u64(seed ^ 0x7369_6465),
             machines: BTreeMap::new(),
@@ -187,7 +189,7 @@ impl Truth {
         }
     }
 
-    /// Does what needs only time.
+    /// Completes due writes and expires an overdue freeze.
     pub(super) fn advance(&mut self, host: Host) {
         let now = Instant::now();
         self.land(host, |due, _| due <= now);
@@ -196,7 +198,7 @@ impl Truth {
         }
     }
 
-    /// The program does one thing, if it can.
+    /// Lets the program perform one operation, if it is running and not frozen.
     pub(super) fn step(&mut self, host: Host) {
         if let (Machine { program: Some(program), disk, freeze: None, .. }, rng) = self.parts(host)
             && program.step(disk, rng).is_ok()
@@ -205,7 +207,7 @@ impl Truth {
         }
     }
 
-    /// What the program and the kernel do by themselves, a few times a second.
+    /// Runs the background activity of the program and the kernel. Called a few times per second.
     pub(super) fn tick(&mut self, host: Host) {
         self.advance(host);
         self.step(host);
@@ -238,7 +240,7 @@ impl Truth {
             }
         }
         self.advance(host);
-        // The copier's calls take no time here, so a write that may land in a freeze gets its chance among them.
+        // The copier's calls take no simulated time, so give in-flight writes a chance to land between them.
         if self.machine(host).freeze.is_some() && self.rng.random_ratio(1, 40) {
             self.land(host, |_, is_asynchronous| is_asynchronous);
         }
@@ -276,7 +278,7 @@ impl Truth {
         self.note_moment(host);
     }
 
-    /// The program has ended, and so have its writes.
+    /// Stops the program and completes its pending writes.
     pub(super) fn stop(&mut self, host: Host) {
         self.machine(host).freeze = None;
         self.step(host);
@@ -303,7 +305,8 @@ impl Truth {
         machine.disk.cut_power(rng);
         let image = self.image(host);
         self.kept.entry(host).and_modify(|kept| kept.clone_from(&image));
-        // Only the host that has made the writes may lose them. One that has got them in a copy has promised more.
+        // Only the host that made the writes may lose them. A host that received them in a copy has promised
+        // durability.
         if let Some((_, left)) = self.last.as_mut().filter(|(last, left)| *last == host && left.contains(&before)) {
             left.push(image);
             self.note_moment(host);

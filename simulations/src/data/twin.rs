@@ -1,5 +1,5 @@
-//! Finds out what a host would have after a power cut. The copier itself works on a twin of the disk, so that a look
-//! leaves the world as it is.
+//! Determines what a host would have after a power cut. The real copier runs on a clone of the disk, so that checking
+//! does not affect the simulation.
 
 use std::sync::{Arc, Mutex};
 
@@ -21,7 +21,7 @@ use crate::network::Host;
 /// The host with an empty disk that fetches a standby's copies.
 const READER: Host = Host(u16::MAX);
 
-/// Threads that take no time.
+/// Runs blocking work inline, without taking simulated time.
 #[derive(Debug)]
 struct Inline;
 
@@ -46,7 +46,7 @@ async fn restore_into(port: &SimDataHost, directory: &str, source: Source<'_>) -
 }
 
 impl SimData {
-    /// A world with only this host, whose power has just failed, and whose disk is sound and has room.
+    /// Clones only this host, right after a power failure, with a healthy disk that has free space.
     fn twin(&self, host: Host, seed: u64) -> Self {
         let mut twin = Truth::new(seed);
         let mut truth = self.truth();
@@ -64,11 +64,11 @@ impl SimData {
         twin
     }
 
-    /// What a host would have if its power failed now: its record, and for a standby with a copy, the files with which it
-    /// would take over.
+    /// Returns what a host would have if its power failed now: its record and, for a standby with a copy, the files
+    /// with which it would take over.
     ///
     /// # Errors
-    /// Why the record cannot be read, or why the standby would not take over.
+    /// Fails if the record cannot be read or the standby would not take over.
     pub async fn after_power_cut(&self, host: Host) -> Result<Option<(Record, Option<Image>)>, Error> {
         let seed: u64 = self.truth().rng.random();
         let twin = self.twin(host, seed);
@@ -82,10 +82,10 @@ impl SimData {
         Ok(Some((record, Some(twin.image(host)))))
     }
 
-    /// The copies that a host would list if its power failed now. Each is restored.
+    /// Restores each copy that a host would list if its power failed now.
     ///
     /// # Errors
-    /// Why the list cannot be read.
+    /// Fails if the list cannot be read.
     pub async fn restore_listed(&self, host: Host) -> Result<Vec<Listed>, Error> {
         let seed: u64 = self.truth().side_rng.random();
         let twin = self.twin(host, seed);
@@ -105,7 +105,7 @@ impl SimData {
                 let (mut near, mut far) = duplex(1 << 20);
                 let source = Source::Standby { stream: &mut near, workload: record.workload, term: record.term, taken };
                 let fetching = restore_into(&reader, &directory, source);
-                // The reader hears of a failure of the standby.
+                // If the standby fails, the reader gets the error.
                 let (image, _) = tokio::join!(biased; fetching, site.receive(&files, &mut far, ""));
                 image
             } else {

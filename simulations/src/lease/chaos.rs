@@ -1,4 +1,4 @@
-//! What goes wrong, and what operators change meanwhile.
+//! Injects faults and concurrent operator changes into the lease simulation.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,45 +23,46 @@ use super::{
 const RELAYS: usize = 5;
 const NODES: usize = 3;
 
-/// How long things go wrong, and how long nothing does afterwards.
+/// The duration of the fault period, and of the quiet period that follows.
 const TROUBLE: u64 = 2_400_000 * MS;
 const CALM: u64 = 90_000 * MS;
 
-/// By then somebody must hold the lease: promises of a cut-off holder, a restarted voter and a failed try add up.
+/// A node must hold the lease this long into the quiet period. It covers the promises to a partitioned holder, a
+/// restarted voter and one failed attempt.
 const HELD_WITHIN: u64 = 60_000 * MS;
 
-/// The error of a clock, in millionths: as much as the protocol allows.
+/// The clock error in parts per million, which is the maximum that the protocol allows.
 const CLOCK_ERROR: i64 = 1_000;
 
 /// The share of messages that arrive many seconds late even in quiet times.
 const OVERTAKEN: f64 = 0.002;
 
-/// The longest promise, and a second.
+/// The longest promise, plus one second.
 const PROMISES_END: u64 = 16_000 * MS;
 
-/// The troubles of a world, and what its operators want.
+/// The active faults and the state that the operators want.
 #[derive(Debug)]
 pub(super) struct Chaos {
-    /// Machines from and to which nothing passes.
+    /// The pairs of source and destination machines between which all messages are dropped.
     cuts: BTreeSet<(usize, usize)>,
     loss: f64,
     /// The share of messages that arrive many seconds late, after those that were sent later.
     pub(super) overtaken: f64,
-    /// A machine whose messages are late by as much, in one direction.
+    /// A machine whose incoming messages are delayed, and the delay.
     slow: Option<(usize, u64)>,
     has_pauses: bool,
     policy: LeasePolicy,
-    /// The voters of a change that has not settled. Once a majority has it on disk, also when the next may follow.
+    /// The voters of a pending change. Once a majority has stored the change, also the time when the next may start.
     last_voters: Option<(BTreeSet<VoterId>, Option<u64>)>,
     /// Whether the cluster believes that no replica runs, and none will.
     pub(super) is_stopped: bool,
-    /// Whether somebody stops the workload again just after its start.
+    /// Whether the workload is stopped again right after it starts.
     stops_again: bool,
-    /// How far back people have set a clock, for one defect.
+    /// How far the wall clock was set back, for `Defect::WallClock`.
     pub(super) wall_error: u64,
-    /// The last epoch that a node gave back, for another.
+    /// The last epoch that a node gave back, for `Defect::EpochTwice`.
     pub(super) given_back: Option<(NodeId, Epoch)>,
-    /// The replica that runs since it is calm.
+    /// The replica that has been running during the quiet period.
     calm: Option<Epoch>,
 }
 
@@ -126,7 +127,7 @@ impl Chaos {
         (chaos, machines, voters, nodes)
     }
 
-    /// How late a message arrives that goes to this machine.
+    /// Returns the extra delay for messages to this machine.
     pub(super) fn lateness(&self, to: usize) -> u64 {
         self.slow.filter(|(machine, _)| *machine == to).map_or(0, |(_, late)| late)
     }
@@ -135,7 +136,7 @@ impl Chaos {
         self.cuts.contains(&(from, to)) || rng.random_bool(self.loss)
     }
 
-    /// Builds a defect of the holder in, by what it finds in its memory.
+    /// Injects a defect into the holder by modifying its state.
     pub(super) fn spoil(
         &self,
         defect: Option<Defect>,
@@ -169,7 +170,7 @@ impl Chaos {
 }
 
 impl World {
-    /// Lets the next thing go wrong, and returns when another one follows.
+    /// Injects the next fault, and returns the delay until the one after it.
     pub(super) fn next_chaos(&mut self) -> Option<u64> {
         if self.now >= TROUBLE {
             return self.calm();
@@ -225,7 +226,7 @@ impl World {
         Some(self.below_ms(if self.chaos.stops_again { 1_500 } else { 4_000 }))
     }
 
-    /// What is down comes back, and what the cluster waits for is looked at.
+    /// Randomly recovers failed processes and machines, and advances pending cluster changes.
     fn change_back(&mut self) {
         for node in 0..NODES {
             if self.nodes[node].agent.is_none() && self.rng.random_bool(0.5) {
@@ -260,7 +261,7 @@ impl World {
         }
     }
 
-    /// A machine loses its power, and its clock starts over.
+    /// Power-cycles a machine, which resets its clock.
     fn reboot(&mut self) {
         let machine = self.rng.random_range(0..self.machines.len());
         if self.machines[machine].paused_since.is_some() {
@@ -293,7 +294,7 @@ impl World {
         }
     }
 
-    /// The replica stops by itself, or its keeper is killed and the kernel stops the replica with it.
+    /// The replica exits on its own, or its keeper is killed and the kernel kills the replica with it.
     fn stop_replica(&mut self) {
         let running = (0..NODES).find_map(|node| {
             let replica = self.nodes[node].replica.as_ref().filter(|replica| replica.runs())?;
@@ -310,7 +311,7 @@ impl World {
         self.machines[machine].clock.adjust(self.now, error, 0);
     }
 
-    /// A voter loses its disk: with a new one it is another voter, which the policy does not know yet.
+    /// A voter loses its disk. With a new disk it gets a new ID, which is not in the policy yet.
     fn lose_disk(&mut self) {
         let known: BTreeSet<VoterId> = self.voters.iter().map(|voter| voter.id).collect();
         if !self.chaos.policy.voters.is_subset(&known) {
@@ -322,7 +323,7 @@ impl World {
         self.voters[voter].crash();
     }
 
-    /// The cluster agrees on a new revision, and tells whoever it reaches.
+    /// Commits a new policy revision, and sends it to some of the machines.
     fn change_policy(&mut self, change: impl FnOnce(&mut LeasePolicy, &mut StdRng)) {
         self.chaos.policy.revision += 1;
         change(&mut self.chaos.policy, &mut self.rng);
@@ -351,7 +352,7 @@ impl World {
         }
     }
 
-    /// Takes a node from the candidates, which sees no policy from then on, or brings it back.
+    /// Removes a node from the candidates, after which it receives no policy, or adds it back.
     fn change_candidates(&mut self) {
         let all: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let leaving = all[self.rng.random_range(0..NODES)];
@@ -361,7 +362,7 @@ impl World {
         });
     }
 
-    /// How many of these voters satisfy something.
+    /// Counts the running voters in `of` that satisfy `is`.
     fn count_voters(&self, of: &BTreeSet<VoterId>, is: impl Fn(&VoterProcess, &Voter) -> bool) -> usize {
         let of = self.voters.iter().filter(|voter| of.contains(&voter.id));
         of.filter(|voter| voter.running.as_ref().is_some_and(|running| is(voter, running))).count()
@@ -394,8 +395,8 @@ impl World {
         });
     }
 
-    /// The next change waits until a majority of the new voters has the last one on disk, and then until every promise
-    /// that they gave without it has ended.
+    /// The next voter change waits until a majority of the new voters has stored the previous change, and then until
+    /// every promise that they made before it has expired.
     fn follow_voters(&mut self) {
         let Some((voters, until)) = self.chaos.last_voters.clone() else { return };
         let version = self.chaos.policy.voters_version;
@@ -416,7 +417,8 @@ impl World {
         }
     }
 
-    /// The leader admits all candidates again when the named one runs, is silent or takes too long, so at any time.
+    /// Allows all candidates again. The leader does this when the chosen node is running, unreachable or too slow, so
+    /// it can happen at any time.
     fn lift_only_node(&mut self) {
         if matches!(self.chaos.policy.wanted, Wanted::OnlyOn(_)) && self.rng.random_bool(0.3) {
             self.change_policy(|policy, _| policy.wanted = Wanted::Running);
@@ -442,7 +444,7 @@ impl World {
         });
     }
 
-    /// A workload is stopped when a majority knows that on disk and has no promise running.
+    /// A workload counts as stopped once a majority has stored that state and has no active promise.
     pub(super) fn follow_stop(&mut self) {
         if self.chaos.policy.wanted != Wanted::Stopped || self.chaos.is_stopped {
             return;
@@ -458,14 +460,14 @@ impl World {
         self.chaos.is_stopped = nothing_runs && majority(&self.chaos.policy.voters);
     }
 
-    /// Nothing goes wrong any more: soon somebody holds the lease, and keeps it.
+    /// Runs the quiet period, in which a node must soon acquire the lease and then keep it.
     fn calm(&mut self) -> Option<u64> {
         if self.now < TROUBLE + HELD_WITHIN / 2 {
             (self.chaos.cuts, self.chaos.slow, self.chaos.loss) = Default::default();
             self.chaos.overtaken = OVERTAKEN;
             (0..self.machines.len()).for_each(|machine| self.wake(machine));
             self.change_back();
-            // A stop may last longer than the calm.
+            // A stop could otherwise outlast the quiet period.
             for node in 0..NODES {
                 let is_stopping = |it: &&ReplicaProcess| it.keeper.as_ref().is_some_and(|it| it.phase > Running);
                 if let Some(epoch) = self.nodes[node].replica.as_ref().filter(is_stopping).map(|it| it.epoch) {

@@ -1,4 +1,5 @@
-//! A replica from its start to its end: its keeper, and the kernel's timer that kills a keeper that stands still.
+//! The life cycle of a simulated replica: its keeper (a watchdog process), and the kernel timer that kills a frozen
+//! keeper.
 
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ impl World {
         }
     }
 
-    /// The keeper of a replica gets SIGSTOP, or SIGCONT if it stands still already.
+    /// Sends SIGSTOP to a replica's keeper, or SIGCONT if it is already stopped.
     pub(super) fn stop_or_continue_keeper(&mut self, node: usize) {
         let machine = self.nodes[node].machine;
         let Some(replica) = self.nodes[node].replica.as_mut().filter(|replica| replica.runs()) else { return };
@@ -103,7 +104,7 @@ impl World {
         self.plan_on(machine, 0, Work::KillTimer { node, epoch });
     }
 
-    /// The kernel looks at the timer of a keeper that stands still. Those of others are always set anew in time.
+    /// Checks the kill timer of a stopped keeper. Running keepers always rearm their timers in time.
     pub(super) fn kill_timer(&mut self, node: usize, epoch: Epoch) {
         let machine = self.nodes[node].machine;
         let stopped = self.nodes[node].replica.as_ref().filter(|it| it.epoch == epoch && it.backlog.is_some());
@@ -122,7 +123,7 @@ impl World {
         if self.plan.defect == Some(Defect::WallClock) { self.chaos.wall_error } else { 0 }
     }
 
-    /// Nothing of a replica is left, whoever stopped it.
+    /// Removes a replica whose processes have all exited, for any reason.
     pub(super) fn exit(&mut self, node: usize, epoch: Epoch) {
         let Some(replica) = self.nodes[node].replica.take_if(|replica| replica.epoch == epoch) else { return };
         let was_asked = replica.keeper.is_some_and(|keeper| keeper.phase > keeper::Phase::Running);

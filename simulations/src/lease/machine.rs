@@ -1,4 +1,4 @@
-//! Machines: a clock that drifts, voters, agents and replicas with their keepers.
+//! The machines of the lease simulation: drifting clocks, voters, agents, and replicas with their keepers.
 
 use postroad_cluster::{
     id::NodeId,
@@ -13,13 +13,13 @@ use postroad_core::time::MonotonicTime;
 
 use super::world::Work;
 
-/// A clock that runs a little faster or slower than the world's, in nanoseconds.
+/// A clock that runs slightly faster or slower than simulated time. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DriftingClock {
-    /// A time of the world, and what the clock showed then.
+    /// A reference point in simulated time. `shown` is what the clock read at that point.
     world: u64,
     shown: u64,
-    /// Its error in millionths.
+    /// The rate error, in parts per million.
     error: i64,
 }
 
@@ -33,13 +33,13 @@ impl DriftingClock {
         MonotonicTime(self.shown + (passed * (1_000_000 + self.error as i128) / 1_000_000) as u64)
     }
 
-    /// Changes its speed, and sets it back by what it did not count.
+    /// Changes the clock's rate, and sets it back by `lost`, the time that it failed to count.
     pub(super) const fn adjust(&mut self, world: u64, error: i64, lost: u64) {
         self.shown = self.now(world).0.saturating_sub(lost);
         (self.world, self.error) = (world, error);
     }
 
-    /// When it will show this.
+    /// Returns the simulated time at which the clock will read `shown`.
     pub(super) const fn when(&self, shown: MonotonicTime) -> u64 {
         let left = shown.0.saturating_sub(self.shown) as u128;
         self.world + (left * 1_000_000 / (1_000_000 + self.error) as u128) as u64 + 1
@@ -49,15 +49,15 @@ impl DriftingClock {
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) clock: DriftingClock,
-    /// Since when it stands still, if it does.
+    /// Since when the machine has been paused, if it is.
     pub(super) paused_since: Option<u64>,
-    /// When it last went on.
+    /// When the machine last resumed.
     pub(super) woke: u64,
-    /// What has to wait until then.
+    /// The work that is waiting for the machine to resume.
     pub(super) backlog: Vec<Work>,
 }
 
-/// A relay, which votes while its snapshot names it.
+/// A relay, which votes while its snapshot lists it as a voter.
 #[derive(Debug)]
 pub(super) struct VoterProcess {
     pub(super) machine: usize,
@@ -65,10 +65,10 @@ pub(super) struct VoterProcess {
     pub(super) is_up: bool,
     /// The policy in its snapshot.
     pub(super) policy: LeasePolicy,
-    /// None while it is down, or no voter.
+    /// `None` while the relay is down or is not a voter.
     pub(super) running: Option<Voter>,
     pub(super) disk: Option<VoteRecord>,
-    /// When its last write will have arrived.
+    /// When the relay's last write will reach the disk.
     pub(super) disk_busy_until: u64,
 }
 
@@ -83,9 +83,9 @@ impl VoterProcess {
 pub(super) struct NodeProcess {
     pub(super) machine: usize,
     pub(super) id: NodeId,
-    /// None while it is down.
+    /// `None` while the agent is down.
     pub(super) agent: Option<Claimant>,
-    /// How often the agent was started: what belongs to an earlier one is lost.
+    /// How many times the agent has started. Events for an earlier instance are dropped.
     pub(super) run: u64,
     /// What the agent has on disk.
     pub(super) asked: Epoch,
@@ -93,20 +93,20 @@ pub(super) struct NodeProcess {
     pub(super) replica: Option<ReplicaProcess>,
 }
 
-/// A replica, from when its keeper was called until that has proved that nothing is left.
+/// A replica, from the launch of its keeper until the keeper has proved that no process is left.
 #[derive(Debug)]
 pub(super) struct ReplicaProcess {
     pub(super) epoch: Epoch,
-    /// None until the keeper has begun.
+    /// `None` until the keeper has started.
     pub(super) keeper: Option<Keeper>,
     /// The number of the keeper's last timer.
     pub(super) timer: u64,
-    /// Whether it stops when it is asked to.
+    /// Whether the replica stops when it is asked to.
     pub(super) is_polite: bool,
     pub(super) is_dying: bool,
     /// When the kernel kills the keeper, by the machine's clock.
     pub(super) kill_timer: MonotonicTime,
-    /// What waits for the keeper while it is stopped by a signal.
+    /// The work that is queued while the keeper is stopped by a signal.
     pub(super) backlog: Option<Vec<Work>>,
 }
 
@@ -116,7 +116,7 @@ impl ReplicaProcess {
         Self { epoch, keeper: None, timer: 0, is_polite, is_dying: false, kill_timer, backlog: None }
     }
 
-    /// Whether anything of the workload runs.
+    /// Whether any process of the workload is running.
     pub(super) const fn runs(&self) -> bool {
         self.keeper.is_some()
     }

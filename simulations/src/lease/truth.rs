@@ -1,4 +1,4 @@
-//! What must never be seen, by what the machines really run.
+//! The safety checks of the lease simulation, based on what is actually running on the machines.
 
 use std::time::Duration;
 
@@ -9,8 +9,7 @@ use postroad_cluster::workload::lease::{
 
 use super::world::{MS, World};
 
-/// A machine that was paused may run an old replica for so long when it wakes, until its keeper has looked at the clock
-/// and killed it.
+/// How long a resumed machine may run an old replica, until its keeper checks the clock and kills the replica.
 const AFTER_PAUSE: u64 = 500 * MS;
 
 impl World {
@@ -27,7 +26,7 @@ impl World {
         self.last_epoch = self.last_epoch.max(epoch);
     }
 
-    /// Whether the replica of a node really executes.
+    /// Whether a node's replica is actually executing, that is, running on a machine that is not paused.
     fn executes(&self, node: usize) -> bool {
         let node = &self.nodes[node];
         node.replica.as_ref().is_some_and(super::machine::ReplicaProcess::runs)
@@ -63,8 +62,9 @@ impl World {
         })
     }
 
-    /// Only its own holder may shorten a promise, and no other node gets one while it lasts: so no two nodes have a majority. A
-    /// defect has to show by what it does, so there this is not looked at.
+    /// Checks that only the holder can shorten a promise, and that no other node gets a promise while it lasts. This
+    /// ensures that two nodes never both have a majority. Skipped if a defect is injected, because a defect must be
+    /// detected by its effects.
     pub(super) fn check_promise(&mut self, at: usize, before: &Voter, event: &voter::Event) {
         let promised = (before.record.holder, before.record.epoch);
         let by_holder = matches!(event, voter::Event::Ended { ended } if (Some(ended.node), ended.epoch) == promised);

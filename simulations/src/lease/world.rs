@@ -1,4 +1,4 @@
-//! Messages, writes and timers, one after the other.
+//! The event loop of the lease simulation, which processes messages, writes and timers in order.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,40 +25,40 @@ use super::{
 
 pub(super) const MS: u64 = 1_000_000;
 
-/// Where no answer is wanted.
+/// The sender of an event that needs no reply.
 pub(super) const NOBODY: (usize, u64) = (usize::MAX, 0);
 
-/// What happens on a machine.
+/// An event on a machine.
 #[derive(Clone, Debug)]
 pub(super) enum Work {
-    /// A message reaches a voter; an answer goes back to this run of a node.
+    /// A message reaches a voter. The reply goes back to `from`, a node and its agent instance.
     Voter { to: VoterId, from: (usize, u64), event: voter::Event },
     /// A snapshot reaches a relay.
     Snapshot { to: VoterId, policy: Box<LeasePolicy> },
-    /// A voter's write arrives on disk. `start` is that of the voter that wrote it.
+    /// A voter's write reaches the disk. `start` identifies the voter instance that wrote it.
     VoterStored { to: VoterId, start: u64, number: u64, record: Box<VoteRecord> },
-    /// Something reaches an agent, unless that has been started again meanwhile.
+    /// An event reaches an agent, unless the agent has restarted in the meantime.
     Agent { node: usize, run: u64, event: claimant::Event },
     /// An agent's write arrives on disk.
     AgentStored { node: usize, run: u64, epoch: Epoch },
     /// A keeper starts its replica.
     Launch { node: usize, epoch: Epoch, deadline: Deadline },
-    /// Something reaches a keeper; of its timers only the last one counts.
+    /// An event reaches a keeper. Only the keeper's most recent timer counts.
     Keeper { node: usize, epoch: Epoch, timer: Option<u64>, event: keeper::Event },
-    /// The kernel looks at the timer that kills a keeper.
+    /// The kernel checks the timer that kills a keeper.
     KillTimer { node: usize, epoch: Epoch },
     /// The last process of a replica is gone.
     Exit { node: usize, epoch: Epoch },
 }
 
-/// What happens in the world.
+/// A scheduled step of the simulation.
 #[derive(Clone, Debug)]
 enum Step {
     Work(usize, Work),
     Chaos,
 }
 
-/// A lease and everybody around it.
+/// The state of one run of the lease simulation.
 pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) rng: StdRng,
@@ -70,7 +70,7 @@ pub(super) struct World {
     pub(super) voters: Vec<VoterProcess>,
     pub(super) nodes: Vec<NodeProcess>,
     pub(super) chaos: Chaos,
-    /// Whose answer is for whom.
+    /// The sender of each request that is waiting for a reply.
     requests: BTreeMap<ReplyId, (usize, u64)>,
     /// The epoch of the last start.
     pub(super) last_epoch: Epoch,
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// Runs until the end, or until a promise is broken.
+    /// Runs until the end, or until a guarantee is violated.
     pub(super) fn live(mut self) -> Outcome {
         for node in 0..self.nodes.len() {
             self.start_agent(node);
@@ -147,13 +147,13 @@ impl World {
         self.rng.random_range(0..ms * MS)
     }
 
-    /// How long a disk or a scheduler takes: mostly a moment.
+    /// Returns a random disk or scheduler delay, which is usually short.
     fn delay(&mut self, usual_ms: u64) -> u64 {
         let most = if self.rng.random_bool(0.02) { 20 * usual_ms } else { usual_ms };
         self.below_ms(most)
     }
 
-    /// Sends something from one machine to another, where it may never arrive, late, or twice.
+    /// Sends a message between machines. It may be lost, delayed or duplicated.
     fn send(&mut self, from: usize, to: usize, work: &Work) {
         let replicas = if self.rng.random_bool(0.01) { 2 } else { 1 };
         for _ in 0..replicas {
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// Starts, informs or stops the voter of a relay, as its snapshot says.
+    /// Starts, updates or stops a relay's voter to match its snapshot.
     fn reconcile(&mut self, at: usize) {
         let (start, now) = (self.rng.random(), self.clock(self.voters[at].machine));
         let relay = &mut self.voters[at];
@@ -280,7 +280,7 @@ impl World {
         self.voter(id, NOBODY, voter::Event::PolicyChanged { policy: Box::new(policy) });
     }
 
-    /// Starts an agent, which looks first whether a replica runs here.
+    /// Starts an agent, which first checks whether a replica is already running on its machine.
     pub(super) fn start_agent(&mut self, at: usize) {
         let random = self.rng.random();
         let node = &mut self.nodes[at];
@@ -302,7 +302,7 @@ impl World {
         self.plan_on(machine, 0, Work::Agent { node: at, run, event });
     }
 
-    /// Tells an agent something from its own machine.
+    /// Delivers a local event to an agent.
     pub(super) fn tell_agent(&mut self, node: usize, event: claimant::Event) {
         let (machine, run) = (self.nodes[node].machine, self.nodes[node].run);
         let after = self.delay(3);

@@ -1,10 +1,10 @@
-//! What fails in each scenario, and what has to follow.
+//! The faults in each mesh scenario, and the expected results.
 
 use std::time::Duration;
 
 use super::{Plan, Scenario};
 
-/// When faults begin: by then every prober has an opinion of all its servers.
+/// When faults start. By then, every prober has results for all of its servers.
 const BEGIN: u64 = 300_000;
 
 /// How long a crashed server is down.
@@ -13,10 +13,10 @@ const DOWN: u64 = 1_200_000;
 /// How long after a fault a server may still be hidden.
 const RETURN_WITHIN: u64 = 300_000;
 
-/// Half a period of [`Scenario::OnAndOff`], which is the worst for probes every 30 s that are not jittered.
+/// Half the period of [`Scenario::OnAndOff`]. This is the worst case for probes every 30 s without jitter.
 const FLIP: u64 = 20_000;
 
-/// How long the prober of [`Scenario::Overload`] is overloaded, and then is not.
+/// The length of each overloaded and each normal phase in [`Scenario::Overload`].
 const BOUT: u64 = 120_000;
 
 /// The faults of a run. Times are in milliseconds since its beginning, and nodes and servers have the same numbers.
@@ -24,14 +24,14 @@ pub(super) struct Faults {
     plan: Plan,
 }
 
-/// What has to become of a server.
+/// The expected state of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
-    /// It gets connections.
+    /// The server receives connections.
     Shown,
-    /// It gets none.
+    /// The server receives no connections.
     Hidden,
-    /// Either is right.
+    /// Both states are acceptable.
     Any,
 }
 
@@ -54,7 +54,7 @@ impl Faults {
         (self.plan.scenario == Scenario::NewLeader).then_some(BEGIN + DOWN / 2)
     }
 
-    /// Zones of the mesh.
+    /// The number of zones.
     pub(super) const fn zones(&self) -> usize {
         if matches!(self.plan.scenario, Scenario::SiteDies) { 2 } else { 4 }
     }
@@ -64,7 +64,7 @@ impl Faults {
         server * self.zones() / self.plan.servers
     }
 
-    /// Whether the scenario is about this server. The leader, number 0, is never one of them.
+    /// Whether the scenario's fault affects this server. The leader, number 0, is never affected.
     fn is_victim(&self, server: usize) -> bool {
         let all = self.plan.servers;
         match self.plan.scenario {
@@ -127,12 +127,13 @@ impl Faults {
         self.plan.scenario == Scenario::Overload && self.is_victim(node) && at >= BEGIN && (at / BOUT).is_multiple_of(2)
     }
 
-    /// How late the timers of a node are at most. An overloaded one may also have punctual timers and a full network.
+    /// The maximum lateness of a node's timers. An overloaded node may also have punctual timers but a saturated
+    /// network.
     pub(super) fn lateness(&self, node: usize, at: u64) -> u64 {
         if self.is_overloaded(node, at) && (at / BOUT).is_multiple_of(4) { 4_000 } else { 0 }
     }
 
-    /// Since when a server has to get a verdict, and when it is healthy again.
+    /// Returns the start and end of the outage for which a server must get a verdict.
     pub(super) fn outage(&self, server: usize) -> Option<(u64, u64)> {
         let end = match self.plan.scenario {
             Scenario::Crashes | Scenario::SiteDies => BEGIN + DOWN,

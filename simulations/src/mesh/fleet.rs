@@ -1,4 +1,4 @@
-//! The state that the cluster agrees on: changed by the real commands, and seen as nodes see it.
+//! The mesh's replicated cluster state, which is changed by the real commands and read through the real node views.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,7 +19,7 @@ use postroad_cluster::{
 };
 use postroad_core::{level::Level, time::WallTime};
 
-/// Servers of one route.
+/// The number of servers per route.
 const PER_ROUTE: usize = 5;
 
 pub(super) struct Fleet {
@@ -27,12 +27,12 @@ pub(super) struct Fleet {
     index: u64,
 }
 
-/// What clients notice of a change.
+/// The effect of a change on clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RouteChange {
-    /// Some route has lost a server.
+    /// Whether any route lost a server.
     pub(super) removes: bool,
-    /// Some route has got one.
+    /// Whether any route gained a server.
     pub(super) adds: bool,
 }
 
@@ -50,13 +50,13 @@ pub(super) fn server_number(name: &Name) -> usize {
     number.expect("servers are named by their numbers") - 1
 }
 
-/// The number of a node: the first one has created the cluster.
+/// Returns the ID of a server's node. The first node created the cluster.
 pub(super) const fn node(server: usize) -> NodeId {
     NodeId(server as u64 + 1)
 }
 
 impl Fleet {
-    /// A cluster with a node on each server; `zone` says in which zone it is.
+    /// Creates a cluster with a node on each server. `zone` returns each server's zone.
     pub(super) fn new(wall: WallTime, servers: usize, period: Duration, zone: impl Fn(usize) -> usize) -> Self {
         let mut fleet = Self { state: ClusterState::default(), index: 0 };
         let issuer =
@@ -77,7 +77,7 @@ impl Fleet {
             let spec = ServerSpec {
                 node: Some(node(server)),
                 address: Some(format!("server-{}.example.net:443", server + 1)),
-                // Those of one route are in several zones.
+                // Spread each route's servers over several zones.
                 routes: [name(&format!("route-{}", server % routes))].into(),
                 ..ServerSpec::default()
             };
@@ -94,7 +94,7 @@ impl Fleet {
         }
     }
 
-    /// Applies an action of mesh health, and returns what clients notice of it.
+    /// Applies a health action, and returns its effect on clients.
     pub(super) fn change(&mut self, at: WallTime, action: HealthAction) -> RouteChange {
         let before = self.served();
         self.apply(at, Action::Capability(CapabilityAction::Health(action)));
@@ -107,7 +107,7 @@ impl Fleet {
         Health::view(&self.state.health, node(server), &self.state)
     }
 
-    /// Every route with each server that clients get there.
+    /// Returns every pair of a route and a server that is currently served to clients.
     fn served(&self) -> BTreeSet<(Name, Name)> {
         let of_route = |(route, servers): (Name, Vec<RouteServer>)| {
             servers.into_iter().map(move |server| (route.clone(), server.name))

@@ -1,22 +1,23 @@
-//! The outcomes for people, and the bounds that they have to keep.
+//! Formats the results of mesh runs as a table, and defines the bounds that they must meet.
 
 use std::time::Duration;
 
 use super::{Outcome, Scenario};
 
-/// What a probe over TCP costs: three packets to connect and four to close, each of some 60 bytes.
+/// The cost of a TCP probe: three packets to connect and four to close, each about 60 bytes.
 const TCP_PROBE_BYTES: f64 = 420.0;
 
-/// The same with TLS, as measured over the loopback: nine of ten probes resume the last session, and show no certificates.
+/// The cost of a TLS probe, measured on loopback. Nine in ten probes resume the last session and send no certificates.
 const TLS_PROBE_BYTES: f64 = 1_700.0;
 
-/// What reports, and probes over TCP every 30 s, may cost a server, in bytes a second.
+/// The traffic budget per server in bytes per second, for reports and for TCP probes every 30 s.
 const BYTES_MAX: f64 = 1_000.0;
 
-/// Entries of the log in an hour: each is written to disk by every control node, and changes the snapshot of every node.
+/// The budget for log entries per hour. Every control node writes each entry to disk, and it changes every node's
+/// snapshot.
 const ENTRIES_PER_HOUR_MAX: f64 = 120.0;
 
-/// The heads of the columns.
+/// The column headings.
 const HEAD: &str = "scenario     servers  period  found   after s  back after s  false  removals  additions  entries/h";
 
 /// All outcomes as a table, with the bounds that were missed, and what each size of mesh costs.
@@ -63,7 +64,7 @@ fn row(outcome: &Outcome) -> String {
     )
 }
 
-/// What mesh health costs a server.
+/// Describes the health traffic per server.
 fn traffic(outcome: &Outcome) -> String {
     let Outcome { plan, report_bytes, probes, .. } = outcome;
     format!(
@@ -82,17 +83,17 @@ impl Outcome {
         self.plan.period * 11 / 4 + Duration::from_millis(7_500)
     }
 
-    /// How many changes may take servers out of routes; those that crash at once leave at once.
+    /// How many changes may remove servers from routes. Servers that crash together must be removed together.
     const fn removals_max(&self) -> usize {
         match self.plan.scenario {
             Scenario::Crashes | Scenario::SiteDies | Scenario::NewLeader | Scenario::Silence => 1,
-            // They are reached now and then, and hidden for longer each time.
+            // These servers are occasionally reachable, and are hidden for longer each time.
             Scenario::HeavyLoss => usize::MAX,
             Scenario::OnAndOff | Scenario::Overload | Scenario::Loss5 | Scenario::Loss10 | Scenario::Loss20 => 0,
         }
     }
 
-    /// Bytes a second of a server: its reports, its own probes over TCP, and those that it gets.
+    /// Returns a server's traffic in bytes per second: its reports, and the TCP probes that it sends and receives.
     #[must_use]
     pub fn bytes(&self) -> f64 {
         self.report_bytes + 2.0 * self.probes * TCP_PROBE_BYTES
@@ -102,7 +103,7 @@ impl Outcome {
         self.entries as f64 / self.lasted.as_secs_f64() * 3_600.0
     }
 
-    /// The bounds that were missed, as sentences; none if all is well.
+    /// Describes each bound that was missed. Empty if the run passed.
     #[must_use]
     pub fn missed_bounds(&self) -> Vec<String> {
         let mut missed: Vec<String> = self.false_verdicts.iter().take(3).map(ToString::to_string).collect();
@@ -113,7 +114,7 @@ impl Outcome {
         };
         expect(self.found.len() == self.victims, format!("{} of {} were found", self.found.len(), self.victims));
         let (longest, limit) = (self.found.last().copied().unwrap_or_default(), self.found_within());
-        // With heavy loss some probes get through, and a claim is a run without any.
+        // With heavy loss, some probes still get through, and a claim needs an unbroken series of failures.
         let in_time = longest <= limit || self.plan.scenario == Scenario::HeavyLoss;
         expect(in_time, format!("a verdict took {longest:.1?}, {limit:.1?} are allowed"));
         let (removals, max) = (self.removals, self.removals_max());

@@ -1,4 +1,4 @@
-//! Probes, reports and votes, one event after the other.
+//! The event loop of the mesh simulation, which processes probes, reports and votes in order.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,27 +25,27 @@ use super::{
     fleet::{Fleet, node, server_name, server_number},
 };
 
-/// When the world begins: clocks are far from zero.
+/// The start time of a run, chosen so that the clocks are far from zero.
 const BEGAN: u64 = 1_000_000_000_000;
 
-/// How long an entry of the log takes until it is applied.
+/// How long it takes to commit and apply a log entry.
 const COMMIT_MS: u64 = 50;
 
-/// One report of so many is measured.
+/// The size of one in this many reports is measured.
 const MEASURED_ONE_OF: u64 = 64;
 
-/// What happens at some time.
+/// A scheduled event.
 enum Step {
     Prober(usize, prober::Event),
     Report(usize),
-    /// Of the judge of this term; an earlier one is gone.
+    /// An event for the judge of this term. Events for earlier terms are dropped.
     Judge(u64, judge::Event),
     Commit(HealthAction),
     NewLeader,
     Restart(usize),
 }
 
-/// A mesh under way.
+/// The state of one mesh run.
 pub(super) struct Mesh {
     plan: Plan,
     faults: Faults,
@@ -53,12 +53,12 @@ pub(super) struct Mesh {
     probers: Vec<Prober>,
     judge: Judge,
     terms: u64,
-    /// What comes, by its time and in the order in which it was planned.
+    /// The pending events, ordered by time and then by when they were scheduled.
     schedule: BTreeMap<(u64, u64), Step>,
     planned: u64,
     now: u64,
     rng: StdRng,
-    /// When each server got its verdict, first and now.
+    /// For each server, when it first got a verdict and whether it has one now.
     hidden: Vec<(Option<u64>, bool)>,
     reports: u64,
     measured: (u64, u64),
@@ -192,7 +192,7 @@ impl Mesh {
         }
     }
 
-    /// Milliseconds to another server and back.
+    /// Returns the round-trip time between two servers, in milliseconds.
     fn round_trip(&mut self, from: usize, to: usize) -> u64 {
         let zones = self.faults.zone(from).abs_diff(self.faults.zone(to)) as u64;
         2 + 30 * zones + self.rng.random_range(0..5)
@@ -234,7 +234,7 @@ impl Mesh {
         self.outcome.removals += usize::from(change.removes);
         self.outcome.additions += usize::from(change.adds);
         self.compare();
-        // Verdicts change routes alone, which no prober looks at: so nobody needs a new view.
+        // Verdicts change only routes, which probers do not read, so no prober needs a new view.
         self.agree();
         self.judge(judge::Event::ProposalDone);
     }
@@ -244,7 +244,7 @@ impl Mesh {
         self.judge(judge::Event::StateChanged { agreed: Box::new(agreed) });
     }
 
-    /// Compares the verdicts with what has to be.
+    /// Compares the verdicts with the expected states.
     fn compare(&mut self) {
         for server in 0..self.plan.servers {
             let record = &self.fleet.state.health.servers[&server_name(server)];
@@ -283,7 +283,7 @@ impl Mesh {
     }
 }
 
-/// What a node's health adds to its report.
+/// Returns how many bytes the health data adds to a node's report.
 fn bytes(health: &HealthReport) -> u64 {
     let without = codec::encode(&FleetReport::default()).len();
     let with = codec::encode(&FleetReport { health: health.clone(), ..FleetReport::default() }).len();

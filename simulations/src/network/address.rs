@@ -1,25 +1,25 @@
-//! Hosts and their addresses.
+//! Maps simulated hosts to their IP addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 
-/// A host of the world: one node runs on it, one incarnation at a time. Its address is 10.0.x.y.
+/// A simulated host, with the address 10.0.x.y. It runs one node, one incarnation at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Host(pub u16);
 
 impl Host {
-    /// Its address.
+    /// Returns the host's primary address.
     #[must_use]
     pub const fn ip(self) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 0, (self.0 >> 8) as u8, self.0 as u8))
     }
 
-    /// Its second address, 10.1.x.y, like a floating one: packets leave from it only where their sender asks for that.
+    /// Returns the host's second address, 10.1.x.y. Like a floating IP, it is used as a source only on request.
     #[must_use]
     pub const fn second_ip(self) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 1, (self.0 >> 8) as u8, self.0 as u8))
     }
 
-    /// The host of an address, if it is one of the world.
+    /// Returns the simulated host that has this address, if any.
     #[must_use]
     pub fn of(ip: IpAddr) -> Option<Self> {
         match ip {

@@ -1,4 +1,4 @@
-//! The condition of a path between two hosts.
+//! The delay, loss, bandwidth and other properties of a path between two hosts.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 pub struct PathCondition {
     /// The minimum delay.
     pub delay: Duration,
-    /// The maximum that is added at random; more than the gap between packets reorders them.
+    /// The maximum random extra delay. If it exceeds the gap between packets, they are reordered.
     pub jitter: Duration,
     /// The share of packets that is lost.
     pub loss: f64,
@@ -15,24 +15,24 @@ pub struct PathCondition {
     pub duplicate: f64,
     /// Whether everything is dropped.
     pub cut: bool,
-    /// Whether a firewall drops UDP alone.
+    /// Whether a firewall drops only UDP.
     pub udp_blocked: bool,
     /// Whether ICMP errors get through. Without them a crash is as silent as a power failure.
     pub icmp: bool,
-    /// Bytes a second; 0 is no limit.
+    /// The bandwidth in bytes per second, or 0 for no limit.
     pub bytes_per_second: u64,
     /// Whether all such paths from the host share that rate and one queue, as behind a modem.
     pub is_uplink: bool,
-    /// Packets that would wait longer for a slow path are lost.
+    /// The maximum queuing delay on a slow path. Packets that would wait longer are dropped.
     pub queue_delay_max: Duration,
     /// The largest UDP payload in bytes; larger ones are dropped silently.
     pub payload_bytes_max: usize,
 }
 
-/// What frames of 1,500 bytes carry.
+/// The UDP payload of a 1,500-byte packet.
 const ETHERNET_PAYLOAD_BYTES: usize = 1_472;
 
-/// The buffer of an ordinary router.
+/// The queuing delay of a typical router's buffer.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
 
 impl Default for PathCondition {

@@ -20,7 +20,7 @@ pub struct SimNetwork {
     pub(crate) fabric: VirtualNetwork,
     pub(crate) host: Host,
     pub(crate) incarnation: u64,
-    /// Which of the node's workers has this port; none for applications, which outlive workers.
+    /// The worker that owns this port. `None` for applications, which outlive workers.
     pub(crate) worker: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ impl SimNetwork {
 }
 
 impl Inner {
-    /// The address that a bind to `asked` on `host` gives.
+    /// Returns the actual address for a bind to `asked` on `host`.
     fn place(&mut self, host: Host, asked: SocketAddr) -> io::Result<SocketAddr> {
         if asked.is_ipv6() {
             return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, format!("{asked} is no address of this host")));

@@ -1,13 +1,13 @@
-//! The MTUs of a random world's paths.
+//! Random per-path MTUs for a simulation run.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::address::Host;
 
-/// Keeps these draws apart from all others of a seed, so that they change no scenario.
+/// Selects a separate random stream, so that drawing MTUs does not change a random seed's scenario.
 const STREAM: u64 = 0x006d_7475_0000_0000;
 
-/// More hosts than a random world has. Further ones would repeat the MTUs of the first.
+/// More hosts than a random run has. Any further hosts reuse the MTUs of the first hosts.
 const HOSTS: usize = 16;
 
 /// The headers of IPv6 and UDP. Simulated hosts have only IPv4, but their packets must fit with either.
@@ -21,7 +21,7 @@ impl PathMtus {
         let mut rng = StdRng::seed_from_u64(seed ^ STREAM);
         let mut mtus = [[0; HOSTS]; HOSTS];
         for mtu in mtus.as_flattened_mut() {
-            // An even draw would hardly ever meet the smallest one.
+            // A uniform distribution would almost never produce the minimum.
             *mtu = if rng.random_bool(0.25) { 1_280 } else { rng.random_range(1_280..=1_500) };
         }
         Self(mtus)

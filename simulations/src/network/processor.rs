@@ -1,6 +1,7 @@
-//! Processors that are too small for their nodes. What a node receives and the timers that wake it cost time there, and wait.
+//! Simulates CPUs that are too slow for their nodes. Received packets and timer wake-ups cost CPU time, and have to
+//! queue for it.
 //!
-//! Only the node is late. Keepers, applications and QUIC's own timers are not, and sending costs nothing.
+//! Only the node is delayed. Keepers, applications and QUIC's own timers are not affected, and sending is free.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,36 +16,37 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{FREE_PORTS_ABOVE, Host, InFlight, Inner, Parcel, VirtualNetwork, tcp::WeakPipe};
 
-/// How often processors hand out their time: the resolution of the world's timers.
+/// How often CPU time is handed out. This is the resolution of the simulation's timers.
 const TICK: Duration = Duration::from_millis(1);
 
-/// How long a node stays on its processor once it has waited for it.
+/// The time slice that a node gets after it has waited for the CPU.
 const SLICE: Duration = Duration::from_millis(10);
 
-/// A wake-up with a timer or one packet.
+/// The cost of a wake-up for a timer or one packet.
 const WAKE_UP_COST: Duration = Duration::from_micros(40);
 
-/// Each further packet of a buffer.
+/// The cost of each additional packet in a batch.
 const SEGMENT_COST: Duration = Duration::from_micros(4);
 
-/// An Initial packet of QUIC. A handshake has three, and takes about 1.5 ms at each end.
+/// The cost of a QUIC Initial packet. A handshake has three, and takes about 1.5 ms at each end.
 const INITIAL_COST: Duration = Duration::from_millis(1);
 
-/// The datagrams that a socket holds for a node that does not get to them.
+/// How many datagrams a socket buffers for a node that cannot keep up.
 const BACKLOG_MAX: usize = 4_096;
 
-/// A processor. Hosts that have equal ones share it: each that has work gets the same part, so the busiest starve first.
+/// A CPU, which is shared by all hosts with an equal value. Each busy host gets an equal share, so the busiest hosts
+/// starve first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Processor {
-    /// Tells processors of one size apart.
+    /// Distinguishes CPUs with the same capacity.
     pub number: usize,
-    /// Its size, in thousandths of a core.
+    /// The capacity, in thousandths of a core.
     pub millicores: u32,
-    /// The shortest and the longest time for which other programs keep it before each of a node's turns.
+    /// The minimum and maximum time for which other programs hold the CPU before each of a node's time slices.
     pub wait_ms: (u64, u64),
 }
 
-/// What a node gets once it has spent the time for it.
+/// An event that a node receives once it has spent the CPU time for it.
 pub(super) enum Work {
     Datagrams(Parcel),
     /// The bytes of a TCP connection that had arrived by then.
@@ -68,16 +70,16 @@ impl Work {
 
 /// A node on a processor.
 struct Process {
-    /// Nothing once the limit is lifted. The next tick then finishes its work.
+    /// `None` once the limit is lifted. The next tick then finishes all queued work.
     processor: Option<Processor>,
-    /// Each with the time that it still needs.
+    /// The queued work, each item with its remaining CPU time.
     queue: VecDeque<(Duration, Work)>,
-    /// When its present or next turn begins.
+    /// When the current or next time slice starts.
     turn: Instant,
 }
 
 impl Process {
-    /// Works for at most so long, and returns how long it has.
+    /// Works for at most `time`, and returns the time used.
     fn work(&mut self, time: Duration, done: &mut Vec<Work>) -> Duration {
         let mut left = time;
         while let Some((needed, _)) = self.queue.front_mut() {
@@ -92,10 +94,10 @@ impl Process {
     }
 }
 
-/// The nodes of a network that have a limit.
+/// The nodes that have a CPU limit.
 pub(super) struct Processes {
     all: BTreeMap<Host, Process>,
-    /// Another stream than the network's, so that a limit changes no draw of a loss or a delay.
+    /// A random stream separate from the network's, so that a CPU limit does not change any random loss or delay.
     rng: StdRng,
     is_ticking: bool,
 }
@@ -112,7 +114,7 @@ impl Inner {
         let Some(Process { queue, .. }) = self.processes.all.get_mut(&host) else { return Some(work) };
         match (queue.front_mut(), work) {
             (Some((_, Work::Timers(waiting))), Work::Timers(more)) => waiting.extend(more),
-            // A process that runs sees its timers, however full its socket is.
+            // A running process sees its timers, no matter how full its socket is.
             (_, work @ Work::Timers(_)) => queue.push_front((work.cost(), work)),
             (_, work) => {
                 if queue.len() < BACKLOG_MAX || matches!(work, Work::Bytes(..)) {
@@ -126,7 +128,7 @@ impl Inner {
         None
     }
 
-    /// Hands out the time of one tick, and returns what is done.
+    /// Distributes one tick of CPU time, and returns the completed work.
     pub(super) fn tick(&mut self, now: Instant) -> Vec<Work> {
         let (Processes { all, rng, is_ticking }, mut done) = (&mut self.processes, Vec::new());
         let mut running = BTreeMap::<Processor, Vec<&mut Process>>::new();
@@ -145,7 +147,7 @@ impl Inner {
         }
         for (processor, mut processes) in running {
             let mut left = TICK * processor.millicores / 1_000;
-            // What one does not need goes to the others.
+            // Time that one process does not need goes to the others.
             while let Some(part) = left.checked_div(processes.len() as u32).filter(|part| !part.is_zero()) {
                 processes.retain_mut(|process| {
                     left = left.saturating_sub(process.work(part, &mut done));
@@ -163,7 +165,7 @@ impl Inner {
 }
 
 impl VirtualNetwork {
-    /// Has a host's node run on this processor from now on, or without a limit.
+    /// Sets the CPU that a host's node runs on. `None` removes the limit.
     pub fn set_processor(&self, host: Host, processor: Option<Processor>) {
         let all = &mut self.lock().processes.all;
         let queue = all.remove(&host).map(|process| process.queue).unwrap_or_default();
@@ -172,7 +174,7 @@ impl VirtualNetwork {
         }
     }
 
-    /// A host's clock as its node has it: timers wait for the processor.
+    /// Wraps a host's clock for its node, so that timers have to wait for the CPU.
     pub(crate) fn node_clock(&self, host: Host, clock: impl Clock) -> Arc<dyn Clock> {
         Arc::new(NodeClock { clock, fabric: self.clone(), host })
     }
@@ -196,7 +198,8 @@ impl<C: Clock> Clock for NodeClock<C> {
 
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer {
         let timer = self.clock.sleep_until(deadline);
-        // Whoever sets a timer runs. A loop that sets it anew at each packet would otherwise never see it fire.
+        // The caller is already running. Otherwise, a loop that resets its timer for each packet would never see it
+        // fire.
         if deadline <= self.now() {
             return timer;
         }

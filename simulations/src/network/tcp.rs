@@ -1,5 +1,5 @@
-//! TCP connections of the simulated network: two bounded pipes with ends of file and resets. Between hosts, bytes take as long as
-//! packets do, and wait while the path is cut.
+//! Simulated TCP connections, each made of two bounded pipes that support EOF and resets. Between hosts, bytes have the
+//! same delay as packets, and are held while the path is cut.
 
 use std::{
     collections::VecDeque,
@@ -22,37 +22,38 @@ use super::{Host, SimNetwork, VirtualNetwork, bound};
 /// Bytes in flight in one direction: the usual socket buffers of both ends.
 const PIPE_BYTES: usize = 256 << 10;
 
-/// Connections that wait to be accepted.
+/// The maximum number of connections that can wait to be accepted.
 const BACKLOG: usize = 128;
 
-/// How often a host repeats what was lost on a path that is cut.
+/// The retransmission interval while a path is cut.
 pub(crate) const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// How long a host remembers a connection that it has closed (`tcp_fin_timeout`). It resets the next keepalive after that.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
 
-/// Sits between a connection to an address and the host that reads it there.
+/// Intercepts the accepting host's reads from a connection to an address.
 pub(crate) type Tap = Box<dyn Fn(&VirtualNetwork, SocketAddr, Box<dyn TcpRead>) -> Box<dyn TcpRead> + Send>;
 
 #[derive(Default)]
 struct State {
-    /// What is under way, and when it arrives; an empty part is the end of the file.
+    /// The data in flight, with arrival times. An empty part means EOF.
     travelling: VecDeque<(Instant, Vec<u8>)>,
     bytes: VecDeque<u8>,
     ended: bool,
     reset: bool,
     /// Whether the writer has closed its half.
     is_shut: bool,
-    /// Set once the reader has closed in order: from this time on its host answers with a reset. A write brings that forward.
+    /// Set once the reader has closed gracefully. From this time on, its host replies with a reset. A write makes that
+    /// happen immediately.
     refused_from: Option<Instant>,
-    /// Whether the buffers have room, for a pipe within one host.
+    /// For a pipe within one host, whether the buffers have space.
     local_room: Option<bool>,
     reader: Option<Waker>,
     writer: Option<Waker>,
     watcher: Option<Waker>,
 }
 
-/// The way from one host to another.
+/// The path from one host to another.
 #[derive(Clone)]
 struct Route {
     fabric: VirtualNetwork,
@@ -67,7 +68,7 @@ pub(crate) struct Pipe {
     route: Option<Route>,
 }
 
-/// A pipe that a host's crash resets, and in which bytes arrive, if it still exists.
+/// A weak reference to a pipe, used to deliver bytes and to reset the pipe when a host crashes.
 #[derive(Clone)]
 pub(crate) struct WeakPipe(Weak<Mutex<State>>);
 
@@ -82,7 +83,7 @@ impl WeakPipe {
         }
     }
 
-    /// Lets the reader have what was sent for long enough.
+    /// Delivers the data whose arrival time has passed.
     pub(crate) fn arrive(&self, now: Instant) {
         let Some(pipe) = self.upgrade() else { return };
         pipe.change(|state| {
@@ -93,7 +94,7 @@ impl WeakPipe {
         });
     }
 
-    /// Has a pipe within one host take no bytes, or take them again.
+    /// Sets whether a pipe within one host is full and accepts no bytes.
     pub(super) fn set_full(&self, is_full: bool) {
         if let Some(pipe) = self.upgrade().filter(|pipe| pipe.lock().local_room == Some(is_full)) {
             pipe.change(|state| state.local_room = Some(!is_full));
@@ -110,7 +111,7 @@ impl Pipe {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a part to another host; an empty one is the end of the file.
+    /// Sends data to another host. An empty part means EOF.
     fn send(&self, route: &Route, part: Vec<u8>) {
         let due = route.fabric.arrival(route.from, route.to, part.len());
         let due = {
@@ -151,7 +152,7 @@ fn reset_error() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, "the connection was reset")
 }
 
-/// Both ends share this, so that a reset or a drop reaches both directions.
+/// One end of a connection. Both halves share it, so that a reset or a drop affects both directions.
 struct End {
     incoming: Pipe,
     outgoing: Pipe,
@@ -332,7 +333,7 @@ impl AcceptQueue {
     }
 }
 
-/// Who has a listening socket.
+/// The owner of a listening socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Holder {
     #[default]
@@ -390,7 +391,8 @@ impl TcpListener for SimTcpListener {
     }
 }
 
-/// Connects: within a host at once, else after a round trip, for which the path must not be cut.
+/// Opens a connection. Within a host, this is immediate. Otherwise it waits until the path is not cut, and then takes
+/// one round trip.
 pub(crate) async fn connect(network: SimNetwork, address: SocketAddr) -> io::Result<TcpStream> {
     let (fabric, from) = (&network.fabric, network.host);
     let other = Host::of(address.ip()).filter(|to| *to != from);

@@ -14,15 +14,15 @@ use quinn::udp::{RecvMeta, Transmit};
 
 use super::{Host, Parcel, SimNetwork, bound};
 
-/// Buffers that wait at one port; a real socket's 4 MiB hold about as many full sends.
+/// How many batches can be queued at one port. A real socket's 4 MiB hold about this many full batches.
 const WAITING_MAX: usize = 512;
 
-/// What waits at a bound address.
+/// The receive queue of a bound address.
 #[derive(Default)]
 pub(crate) struct Port {
     waiting: VecDeque<Parcel>,
     reader: Option<Waker>,
-    /// The packets that ICMP errors quote, if somebody waits for them.
+    /// The packets that ICMP errors have quoted. They are collected only if a task is watching for them.
     refused: Vec<Vec<u8>>,
     error_reader: Option<Waker>,
     /// Whether it closes with the node's worker.

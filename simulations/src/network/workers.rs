@@ -1,16 +1,16 @@
-//! What becomes of a host's sockets when its node changes its worker.
+//! Simulates what happens to a host's sockets when its node replaces its worker.
 
 use super::{Host, Inner, SimNetwork, VirtualNetwork, tcp::Holder};
 
 impl Inner {
-    /// The number of the host's present worker.
+    /// Returns the number of the host's current worker.
     pub(super) fn worker(&self, host: Host) -> u64 {
         self.workers_ended.get(&host).copied().unwrap_or_default()
     }
 }
 
 impl SimNetwork {
-    /// The same host as the node's present worker sees it.
+    /// Returns the same host's network port for the node's current worker.
     #[must_use]
     pub fn of_worker(&self) -> Self {
         Self { worker: Some(self.fabric.lock().worker(self.host)), ..self.clone() }
@@ -27,7 +27,8 @@ impl VirtualNetwork {
         }
     }
 
-    /// Ends a host's worker: its listeners are kept, its UDP sockets close, and it opens no more. Applications go on.
+    /// Stops a host's worker. Its listeners are kept, its UDP sockets close, and it cannot open new sockets.
+    /// Applications keep running.
     pub fn end_worker(&self, host: Host) {
         self.keep_listeners(host);
         let mut inner = self.lock();
@@ -40,7 +41,7 @@ impl VirtualNetwork {
         wakers.into_iter().for_each(std::task::Waker::wake);
     }
 
-    /// Has the connections within a host take no bytes, as if nobody had read them for long, or take them again.
+    /// Sets whether the connections within a host stop accepting bytes, as if their buffers were full.
     pub fn fill_buffers(&self, host: Host, are_full: bool) {
         let pipes = self.lock().pipes.get(&host).cloned().unwrap_or_default();
         for pipe in pipes {

@@ -1,7 +1,7 @@
-//! An authority that issues certificates, and fails in the ways of a real one. It looks for the answer to a challenge
-//! on one of the name's ingress nodes, chosen at random.
+//! A simulated ACME CA that issues certificates and fails in the same ways as a real CA. It validates a challenge on
+//! one of the name's ingress nodes, chosen at random.
 //!
-//! Keys and tokens come from its own seeded generator, so they change no other random number of the world.
+//! Keys and tokens come from a separate seeded generator, so they do not affect the run's other random numbers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,31 +33,31 @@ use crate::{
     world::World,
 };
 
-/// How long a request or an answer travels.
+/// The one-way latency of a request or response.
 const LATENCY: Duration = Duration::from_millis(40);
 
-/// How long a client waits for an answer, as the real one does.
+/// The client's request timeout, which is the same as in the real client.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Long enough that a world which looks once a second sees each validation.
+/// Long enough that a check that runs once per second sees every validation.
 const VALIDATION_TAKES: Duration = Duration::from_millis(1_200);
 
-/// What goes wrong at the authority for a while.
+/// A temporary fault at the CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AuthorityFault {
     Outage,
-    /// It refuses new orders, and says for how long.
+    /// The CA rejects new orders, and says when to retry.
     RateLimit,
-    /// It refuses every other request for its nonce.
+    /// The CA rejects about half of all requests with `badNonce`.
     BadNonces,
-    /// It does what it is asked, and every third answer is lost.
+    /// The CA processes every request, but about a third of the responses are lost.
     LostAnswers,
-    /// No validation ends.
+    /// Validations do not finish.
     SlowValidation,
-    /// It deactivates every account that logs in.
+    /// The CA deactivates every account that logs in.
     Deactivation,
 }
 
@@ -66,23 +66,23 @@ impl AuthorityFault {
         [Self::Outage, Self::RateLimit, Self::BadNonces, Self::LostAnswers, Self::SlowValidation, Self::Deactivation];
 }
 
-/// A node at which a name's DNS record points, while it runs.
+/// A node that a name's DNS record points to. `None` while the node is down.
 pub(super) type Ingress = Option<(SimNetwork, Weak<Certificates>)>;
 
 struct State {
     began: Instant,
     rng: StdRng,
     lifetime: Duration,
-    /// Each with its end.
+    /// The injected faults, with their end times.
     faults: BTreeMap<AuthorityFault, Instant>,
     dns: BTreeMap<String, Vec<Ingress>>,
     /// Whether each account is active, by its thumbprint.
     accounts: BTreeMap<String, bool>,
     /// The names that each account has proven.
     proofs: BTreeSet<(String, String)>,
-    /// The number and the name of the order that has begun last.
+    /// The number and name of the most recently started order.
     newest: (u64, String),
-    /// When a client has last asked for a validation that had not ended.
+    /// When a client last polled a validation that was still pending.
     validating: Option<Instant>,
     overlaps: BTreeSet<String>,
     issued: Vec<(String, WallTime)>,
@@ -94,7 +94,7 @@ impl State {
         WORLD_BEGINS.after(self.began.elapsed())
     }
 
-    /// How long this fault still lasts, if it is in force.
+    /// Returns the remaining duration of this fault, if it is active.
     fn left(&self, fault: AuthorityFault) -> Option<Duration> {
         Some(self.faults.get(&fault)?.duration_since(Instant::now())).filter(|left| !left.is_zero())
     }
@@ -130,7 +130,7 @@ fn refused(kind: &str, status: u16) -> Setback {
     Setback::Refused { kind: kind.to_owned(), status: Some(status), detail: "simulated".to_owned() }
 }
 
-/// The authority of one world. Clones are the same.
+/// The CA of one run. Clones share their state.
 #[derive(Clone)]
 pub struct SimAuthority(Arc<Mutex<State>>);
 
@@ -158,7 +158,7 @@ impl SimAuthority {
         })))
     }
 
-    /// The port of the host with this clock, so that a frozen host sends nothing.
+    /// Returns the ACME port for a host. It uses the host's clock, so that a frozen host sends nothing.
     pub(super) fn client(&self, clock: SimClock) -> Arc<dyn AcmeClient> {
         Arc::new(Client { authority: self.clone(), clock })
     }
@@ -167,7 +167,7 @@ impl SimAuthority {
         lock(&self.0).dns.insert(host.to_owned(), addresses);
     }
 
-    /// The right time.
+    /// Returns the true time.
     #[must_use]
     pub fn now(&self) -> WallTime {
         lock(&self.0).now()
@@ -188,33 +188,33 @@ impl SimAuthority {
         lock(&self.0).validating.is_some_and(|asked| asked.elapsed() < 2 * POLL_INTERVAL)
     }
 
-    /// The orders that went on after a later one had begun.
+    /// Describes the orders that continued after a later order had started.
     #[must_use]
     pub fn overlaps(&self) -> BTreeSet<String> {
         lock(&self.0).overlaps.clone()
     }
 
-    /// When it has issued the certificates of a name.
+    /// Returns the times at which certificates were issued for a name.
     #[must_use]
     pub fn issued(&self, host: &str) -> Vec<WallTime> {
         lock(&self.0).issued.iter().filter(|(name, _)| name == host).map(|(_, at)| *at).collect()
     }
 
-    /// How many accounts are active, and how many there are.
+    /// Returns the number of active accounts and the total number of accounts.
     #[must_use]
     pub fn accounts(&self) -> (usize, usize) {
         let accounts = &lock(&self.0).accounts;
         (accounts.values().filter(|is_active| **is_active).count(), accounts.len())
     }
 
-    /// Every private key that a client has made.
+    /// Returns every private key that a client has generated.
     #[must_use]
     pub fn keys(&self) -> Vec<String> {
         lock(&self.0).keys.clone()
     }
 }
 
-/// The validity of a certificate of this authority, if it is for this name.
+/// Returns the validity period of a certificate from this CA, if it was issued for `host`.
 pub(super) fn read(certificate: &SecretValue, host: &str) -> Option<Validity> {
     let words: Vec<&str> = str::from_utf8(certificate.expose()).ok()?.split(' ').collect();
     let [_key, name, starts, expires] = words[..] else { return None };
@@ -246,15 +246,15 @@ struct SimOrder {
     known: Known,
 }
 
-/// What the authority and its client know of one order.
+/// The state of one order, shared by the CA and its client.
 #[derive(Default)]
 struct Known {
     number: u64,
     host: String,
     thumbprint: String,
-    /// Nothing if an earlier proof counts.
+    /// `None` if an earlier authorization is reused.
     challenge: Option<Challenge>,
-    /// What came of the look at an ingress node, and from when the client is told.
+    /// The result of the validation, and the time from which the client can see it.
     proof: Option<(Result<(), Setback>, Instant)>,
     certificate: Option<(String, WallTime)>,
     retry_after: Duration,
@@ -278,7 +278,7 @@ impl SimOrder {
         answer
     }
 
-    /// The answer, unless it is lost.
+    /// Processes a request at the CA. Returns `None` if the response is lost.
     fn arrive(&mut self, request: Request) -> Option<Result<(), Setback>> {
         let (mut state, known) = (lock(&self.client.authority.0), &mut self.known);
         if known.number < state.newest.0 {

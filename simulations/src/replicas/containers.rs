@@ -1,5 +1,5 @@
-//! Containers in a simulated world. The real driver runs on a simulated engine and fence. Containers and keepers live on
-//! their host whatever becomes of the node there, and the world knows which of them run.
+//! Simulated containers. The real container driver runs on a simulated engine and fence. Containers and keepers stay
+//! alive on their host whatever happens to the node, and this module tracks which of them are running.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,19 +54,19 @@ const NO_RESTART: &str = "no";
 /// The services of a simulated project. The first has the workload's port.
 const SERVICES: [&str; 2] = ["web", "worker"];
 
-/// A further service that a project may have, which exits with 0 after a while.
+/// An optional service of a project, which exits with status 0 after a while.
 const SEED: &str = "seed";
 const SEED_TAKES: Duration = Duration::from_secs(2);
 
-/// What is wrong with an engine.
+/// A fault of a container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EngineFault {
-    /// It answers nothing, and carries out every queued request afterwards.
+    /// The engine does not respond, and executes all queued requests when it recovers.
     Hang,
-    /// It carries out changes, and their answers are lost.
+    /// The engine executes changes, but its responses are lost.
     LostAnswers,
-    /// It carries out a start when the client has given up, and a lease may have ended.
+    /// The engine executes a start after the client has timed out, by which time a lease may have expired.
     LateStarts,
     SlowPulls,
 }
@@ -88,19 +88,19 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Truth {
     machines: BTreeMap<Host, Machine>,
-    /// The last number that a container, a process or a connection has got.
+    /// The last ID that was assigned to a container, process or connection.
     number: u32,
     is_registry_down: bool,
     /// The digests that the registry does not have.
     withdrawn: BTreeSet<String>,
     doubles: Vec<String>,
-    /// Each time that a node has tried to create a container without its image.
+    /// Describes each attempt by a node to create a container without its image.
     unprepared: Vec<String>,
-    /// How many starts a closed gate has refused.
+    /// How many starts were rejected by a closed gate.
     gated: usize,
-    /// How often a service [`SEED`] was started.
+    /// How many times a [`SEED`] service was started.
     seedings: usize,
-    /// The visits that no check has seen yet.
+    /// The requests that no check has inspected yet.
     arrivals: Vec<Arrival>,
     data: SimData,
 }
@@ -112,13 +112,13 @@ struct Machine {
     is_down: bool,
     /// Whether the containers that start now escape their keepers, and cannot be removed either.
     has_escapes: bool,
-    /// By digest, and whether each was built here.
+    /// The images by digest, and whether each was built on this host.
     images: BTreeMap<String, bool>,
     containers: BTreeMap<String, SimContainer>,
     keepers: BTreeMap<ReplicaId, SimKeeper>,
     /// The originals that a keeper has held, and whether each is sealed.
     originals: BTreeMap<Name, bool>,
-    /// Counts what an engine would send as events.
+    /// Counts the events that a real engine would emit.
     events: u64,
     /// How often the host has lost its power.
     crashes: u64,
@@ -130,7 +130,7 @@ struct Machine {
 struct SimContainer {
     seen: Container,
     workload: Name,
-    /// The replica that has created it, or in whose cgroup it has last started. An original has none.
+    /// The replica that created the container, or in whose cgroup it last started. `None` for an original.
     epoch: Option<Epoch>,
     command: Vec<String>,
     image: String,
@@ -139,14 +139,14 @@ struct SimContainer {
     is_leased: bool,
     /// Whether it runs outside its replica's cgroup.
     has_escaped: bool,
-    /// Why its latest run has ended.
+    /// Why the container last exited.
     cause: ExitCause,
     service: SimService,
-    /// For a proxy: the process to which it passes its connections.
+    /// For a proxy, the process to which it forwards connections.
     resolved: Option<u32>,
 }
 
-/// The engine and the fence of a host, as one run of its node reaches them.
+/// A host's engine and fence, as seen by one run of its node.
 #[derive(Clone)]
 struct Access {
     engines: SimEngines,
@@ -161,7 +161,7 @@ impl std::fmt::Debug for Access {
     }
 }
 
-/// The image of this name. The registry has it, unless it was withdrawn.
+/// Returns the pinned image for a reference. The registry has the image unless it was withdrawn.
 fn image(reference: &str) -> PinnedImage {
     let hash = reference.bytes().fold(0_u128, |hash, byte| hash.wrapping_mul(257).wrapping_add(byte.into()));
     let digest = format!("sha256:{hash:064x}");
@@ -170,8 +170,8 @@ fn image(reference: &str) -> PinnedImage {
 }
 
 impl SimProgram {
-    /// The program in containers of a kind. Its version names the image. A project has no command of its own, so the
-    /// program travels in a variable.
+    /// Returns a spec that runs this program in containers of the given kind. The version is the image name. A project
+    /// has no command of its own, so the program is passed in an environment variable.
     #[must_use]
     pub fn contained(&self, kind: ContainerKind) -> ProgramSpec {
         let services = if kind == ContainerKind::Compose { &SERVICES[..] } else { &[ONLY_SERVICE] };
@@ -200,7 +200,7 @@ impl SimContainer {
         self.workload == replica.workload && self.epoch == Some(replica.epoch)
     }
 
-    /// The replica that the engine lists it under.
+    /// Returns the replica under which the engine lists this container.
     fn listed_as(&self) -> Option<ReplicaId> {
         let workload = self.workload.clone();
         if self.seen.lasting_gate.is_empty() {
@@ -214,7 +214,7 @@ impl SimContainer {
         self.listed_as().as_ref() == Some(replica)
     }
 
-    /// The defect that it has now.
+    /// Returns the currently active defect.
     fn defect(&self, host: Host) -> Option<Defect> {
         let program = SimProgram::of(&self.command);
         program.defect_on(host).filter(|_| self.started.elapsed() >= program.after)
@@ -237,7 +237,8 @@ impl Truth {
         all.filter(|(_, container)| container.runs())
     }
 
-    /// The replica of which a container is a part. An original is part of one while the keeper of a project holds it.
+    /// Returns the epoch of the replica that a container belongs to. An original belongs to a replica while a project's
+    /// keeper holds it.
     fn epoch_of(&self, host: Host, container: &SimContainer) -> Option<Epoch> {
         let mut keepers = self.machines.get(&host).into_iter().flat_map(|machine| &machine.keepers);
         container.epoch.or_else(|| keepers.find(|(_, it)| it.has_service(&container.seen.id)).map(|(id, _)| id.epoch))
@@ -327,7 +328,8 @@ impl SimEngines {
         }
     }
 
-    /// Starts a container's process, and notes any other replica that runs although one of the two has a lease.
+    /// Starts a container's process. Records a violation if another replica is running and either of the two has a
+    /// lease.
     fn begin(&self, truth: &mut Truth, host: Host, id: &str) {
         let pid = truth.next_number();
         let machine = truth.machine(host);
@@ -361,7 +363,7 @@ impl SimEngines {
         }
     }
 
-    /// Ends the run of a container that has this process, if it lasts so long.
+    /// Ends a container's process after a delay, if the same process is still running then.
     fn end_later(&self, host: Host, id: &str, pid: u32, after: Duration, status: i32) {
         let engines = self.clone();
         let id = id.to_owned();
@@ -375,14 +377,14 @@ impl SimEngines {
         });
     }
 
-    /// Ends a container's process behind the engine's back, so its restart policy applies.
+    /// Ends a container's process without going through the engine, so its restart policy applies.
     fn end(&self, truth: &mut Truth, host: Host, id: &str, status: i32) {
         if truth.halt(host, id, status) && truth.machine(host).containers[id].seen.restart_policy != NO_RESTART {
             self.begin(truth, host, id);
         }
     }
 
-    /// The driver for a node that starts. After a reboot the engine has started what has a restart policy.
+    /// Returns the driver for a node that is starting. As after a reboot, containers with a restart policy are started.
     pub(crate) fn on(&self, host: Host, clock: SimClock, network: SimNetwork) -> ContainerRunner {
         self.change(|truth| {
             let machine = truth.machine(host);
@@ -434,7 +436,7 @@ impl SimEngines {
         self.change(|truth| truth.machine(host).has_escapes = has_escapes);
     }
 
-    /// The replicas of a workload of which any container runs. An original that runs alone has epoch 0.
+    /// Returns a workload's replicas that have a running container. An original that runs alone has epoch 0.
     #[must_use]
     pub fn all(&self, workload: &Name) -> Vec<SeenReplica> {
         let truth = self.truth();
@@ -448,7 +450,7 @@ impl SimEngines {
         seen.collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
-    /// The containers of a workload that exist on a host, in whatever state, the oldest first.
+    /// Returns a workload's containers on a host in any state, oldest first.
     #[must_use]
     pub fn containers(&self, workload: &Name, host: Host) -> Vec<Container> {
         let mut truth = self.truth();
@@ -462,19 +464,19 @@ impl SimEngines {
         self.truth().number > 0
     }
 
-    /// Each moment at which two replicas of a workload with a lease have run.
+    /// Describes each time that two replicas of a leased workload ran concurrently.
     #[must_use]
     pub fn doubles(&self) -> Vec<String> {
         self.truth().doubles.clone()
     }
 
-    /// Each time that a node has tried to create a container without its image.
+    /// Describes each attempt by a node to create a container without its image.
     #[must_use]
     pub fn unprepared_starts(&self) -> Vec<String> {
         self.truth().unprepared.clone()
     }
 
-    /// How many starts a closed gate has refused.
+    /// Returns how many starts were rejected by a closed gate.
     #[must_use]
     pub fn gated_starts(&self) -> usize {
         self.truth().gated

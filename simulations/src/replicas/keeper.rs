@@ -1,4 +1,4 @@
-//! The keeper of a simulated process, with the decisions of the real one.
+//! The keeper of a simulated process, which runs the real keeper's logic.
 
 use postroad_actors::ports::replica::StopKill;
 use postroad_cluster::{
@@ -68,7 +68,7 @@ impl SimReplicaRunner {
                     Effect::WakeAt { at } => due = at,
                     Effect::Confirm(shortened) => {
                         *lock(&replica.0.shortened) = Some(shortened);
-                        // From now on its visits are checked like those of any replica with a lease.
+                        // From now on, its requests are checked as for any leased replica.
                         let mut lease_ends = lock(&replica.0.lease_ends);
                         if *lease_ends == MonotonicTime::NEVER {
                             *lease_ends = keeper.deadline.ends_from();

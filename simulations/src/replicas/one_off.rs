@@ -1,7 +1,7 @@
-//! One-off processes in a simulated world. Each has a keeper with the decisions of the real one.
+//! Simulated one-off processes. Each has a keeper that runs the real keeper's logic.
 //!
-//! The words of a simulated command are a path, how many seconds it takes, and its exit status. It answers a stop signal
-//! with status 0, as a careless program does.
+//! A simulated command consists of a path, its duration in seconds, and its exit status. Like a careless program, it
+//! exits with status 0 when it gets a stop signal.
 
 use std::{
     future::ready,
@@ -39,13 +39,13 @@ use crate::{clock::SimClock, network::Host};
 
 const KILLED: i32 = 137;
 
-/// The truth about a one-off whose command has started.
+/// The ground truth about a one-off whose command has started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenOneOff {
     pub host: Host,
-    /// That of the revision whose settings it has.
+    /// The version of the revision whose settings it uses.
     pub version: String,
-    /// Nothing while it runs.
+    /// The exit status, or `None` while it is running.
     pub status: Option<i32>,
 }
 
@@ -106,7 +106,7 @@ pub(super) fn open(runner: &SimReplicaRunner, start: OneOffStart) -> Result<OneO
 }
 
 impl SimReplicas {
-    /// All one-off processes of a workload that have ever run, the oldest first.
+    /// Returns all of a workload's one-off processes that have ever run, oldest first.
     #[doc(hidden)]
     #[must_use]
     pub fn one_offs(&self, workload: &Name) -> Vec<SeenOneOff> {
@@ -163,7 +163,7 @@ impl SimOneOff {
         is_left.then(|| FoundReplica { workload, epoch, handle: Arc::new(self.clone()) })
     }
 
-    /// Its host, if it is of this workload and its command runs.
+    /// Returns the one-off's host, if it belongs to this workload and its command is running.
     pub(super) fn running_on(&self, workload: &Name) -> Option<Host> {
         let state = lock(&self.0.state);
         (self.0.workload == *workload && state.is_started && state.status.is_none()).then_some(self.0.host)
@@ -199,7 +199,7 @@ impl SimOneOff {
 
 impl ReplicaHandle for SimOneOff {
     fn order(&self, order: Order) {
-        // A keeper that has exited hears nothing more.
+        // A keeper that has exited receives nothing.
         let _ = self.0.orders.send(order);
     }
 
@@ -224,7 +224,8 @@ impl ReplicaHandle for SimOneOff {
     }
 }
 
-/// The node ends a one-off by its keeper, and simulated commands have no terminal.
+/// A command control that only supports waiting. The node stops a one-off through its keeper, and simulated commands
+/// have no terminal.
 pub(super) struct Awaited<F>(pub(super) F);
 
 impl<F: Fn() -> CommandFuture<i32> + Send + Sync> CommandControl for Awaited<F> {

@@ -1,4 +1,4 @@
-//! The port at which a simulated process answers.
+//! The TCP listener of a simulated process.
 
 use std::{convert::Infallible, future::pending, net::SocketAddr};
 
@@ -9,11 +9,11 @@ use tokio::task::JoinSet;
 use super::{SimProgram, SimReplica, SimReplicaRunner, lock, program, visit::Arrival};
 
 impl SimReplicaRunner {
-    /// The program's port, which closes with all its connections when this is dropped.
+    /// Serves the program's port. Dropping the future closes the port and all of its connections.
     pub(super) async fn serve(self, workload: Name, replica: SimReplica, program: SimProgram) -> Infallible {
         let Some(port) = program.port else { return pending().await };
         let body = format!("{} {}", program.version, self.host.0);
-        // They outlast a reload of the node.
+        // Connections survive a reload of the node.
         let mut connections = JoinSet::new();
         loop {
             let network = self.replicas.truth().networks[&self.host].clone();

@@ -26,12 +26,13 @@ pub enum Defect {
     Hang,
 }
 
-/// A program, which its command line describes in full. So each revision of a workload keeps its own behavior.
+/// A simulated program. Its command line describes it completely, so each revision of a workload keeps its own
+/// behavior.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SimProgram {
-    /// What it calls itself in its answers and its output.
+    /// The version that the program includes in its responses and output.
     pub version: String,
-    /// Where it answers HTTP requests.
+    /// The port on which it serves HTTP requests.
     pub port: Option<u16>,
     pub defect: Option<Defect>,
     /// How long after a replica's start the defect begins.
@@ -63,7 +64,7 @@ impl SimProgram {
         vec![PATH.to_owned(), self.version.clone(), behavior.to_string()]
     }
 
-    /// The program of a command line. Any command that [`Self::command`] has not made is good, and opens no port.
+    /// Parses a command line. A command that was not made by [`Self::command`] has no defect and opens no port.
     #[must_use]
     pub fn of(command: &[String]) -> Self {
         let version = command.get(1).cloned().unwrap_or_default();
@@ -72,15 +73,16 @@ impl SimProgram {
         Self { version, port, defect, after, only_on: only_on.map(Host) }
     }
 
-    /// The defect that it has on a host, at once or later.
+    /// Returns the defect that the program has on a host, now or later.
     #[must_use]
     pub fn defect_on(&self, host: Host) -> Option<Defect> {
         self.defect.filter(|_| self.only_on.is_none_or(|only| only == host))
     }
 }
 
-/// Answers a connection, as the program is at each moment. A visitor may send further requests, and anybody else gets
-/// one answer to their first bytes. `note` learns of each visit, and when the node has let it pass.
+/// Serves a connection according to the program's current health. A simulated client may send several requests, and any
+/// other peer gets one response to its first bytes. `note` is called with each request and the time at which the node
+/// admitted it.
 pub(super) async fn answer(
     mut tcp: TcpStream,
     body: String,
@@ -128,7 +130,7 @@ pub(super) async fn answer(
     while read(&mut tcp, &mut Vec::new()).await {}
 }
 
-/// Whether bytes have come, and not the end of the connection.
+/// Reads more bytes. Returns `false` at the end of the connection.
 async fn read(tcp: &mut TcpStream, into: &mut Vec<u8>) -> bool {
     let mut bytes = [0; 1_024];
     while poll_fn(|waker| tcp.read.poll_readable(waker)).await.is_ok() {

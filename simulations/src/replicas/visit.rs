@@ -1,4 +1,4 @@
-//! The bytes of a visitor's request and its answer, and what a replica notes when one arrives.
+//! The wire format of a simulated client's request (a visit) and its response, and what a replica records on arrival.
 
 use postroad_cluster::{id::Name, workload::lease::keeper::Order};
 use postroad_core::time::MonotonicTime;
@@ -6,24 +6,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::network::Host;
 
-/// Ends the head of a request or an answer. Neither has a body.
+/// Ends the head of a request or response. Neither has a body.
 pub(crate) const END: &[u8] = b"\r\n\r\n";
 
-/// What tells a visit from a health check.
+/// The prefixes that distinguish a visit from a health check.
 const BEGINNINGS: [&[u8]; 2] = [b"GET /visit/", b"POST /visit/"];
 
-/// A request that says all about itself in its path.
+/// A request whose path encodes all of its properties.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Visit {
     pub(crate) number: u64,
     pub(crate) is_write: bool,
-    /// Whether its body is too large for the ingress to keep.
+    /// Whether the body is too large for the ingress to buffer.
     pub(crate) is_streamed: bool,
     /// How long the program works on it.
     pub(crate) takes_ms: u64,
-    /// Whether the program carries it out and then closes the connection, as one does whose worker dies.
+    /// Whether the program executes the request and then closes the connection, as if its worker had died.
     pub(crate) is_dropped: bool,
-    /// When the replica's own node has let it pass, if that is its ingress too.
+    /// When the replica's node admitted the request, if that node is also the ingress.
     pub(crate) admitted: Option<MonotonicTime>,
 }
 
@@ -33,9 +33,9 @@ pub(crate) struct Arrival {
     pub(crate) visit: Visit,
     pub(crate) workload: Name,
     pub(crate) host: Host,
-    /// When its node has let it pass, by the host's clock.
+    /// When the replica's node admitted the request, by the host's clock.
     pub(crate) admitted: MonotonicTime,
-    /// From when the replica has to stop for lack of a lease, as its keeper was told.
+    /// When the replica must stop because its lease ends, according to its keeper's orders.
     pub(crate) lease_ends: MonotonicTime,
 }
 
@@ -52,7 +52,7 @@ impl Visit {
         format!("{} {} HTTP/1.1\r\ncontent-length: 0\r\n\r\n", self.method(), self.path())
     }
 
-    /// Whether these bytes may be a visit of which more is to come.
+    /// Whether these bytes could be the start of an incomplete visit.
     pub(super) fn is_partial(bytes: &[u8]) -> bool {
         BEGINNINGS.iter().any(|start| bytes.starts_with(start) || start.starts_with(bytes)) && !bytes.ends_with(END)
     }
@@ -66,7 +66,7 @@ impl Visit {
         format!("HTTP/1.1 {status}\r\nvisit: {}\r\ncontent-length: 0\r\n\r\n", self.number)
     }
 
-    /// The status, if this is the answer to this visit and to no other.
+    /// Returns the status, if `answer` is the response to this visit.
     pub(crate) fn status(self, answer: &[u8]) -> Option<u16> {
         let answer = str::from_utf8(answer).ok()?;
         let is_own = answer.contains(&format!("\r\nvisit: {}\r\n", self.number));

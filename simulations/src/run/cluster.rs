@@ -1,4 +1,4 @@
-//! The cluster with which every world begins.
+//! Creates the cluster that every simulation run starts with.
 
 use std::time::Duration;
 
@@ -14,14 +14,15 @@ use crate::{
     world::{HostPlan, is_control},
 };
 
-/// How long a world may take to become ready.
+/// How long the cluster may take to become ready.
 const READY_WITHIN: Duration = Duration::from_mins(1);
 
-/// Longer than any clock of a scenario is behind.
+/// The length of the power outage. It exceeds the amount by which any clock in a scenario is behind.
 const POWER_CUT: Duration = Duration::from_hours(4);
 
 impl Life {
-    /// Creates the cluster on the first control node; the others join by seeds and are promoted.
+    /// Creates the cluster on the first control node. The other hosts join through seed addresses, and the control
+    /// nodes among them are promoted.
     pub(super) async fn create_cluster(&mut self) -> Result<(), String> {
         let (workloads, data) = (self.scenario.workloads(), self.scenario.data_in_containers());
         for (name, role) in [
@@ -84,8 +85,8 @@ impl Life {
         Ok(())
     }
 
-    /// Has a world with wrong clocks lose power for some hours. After a short stop, the time that a node has stored would
-    /// hide a clock that is behind.
+    /// If the scenario has wrong clocks, simulates a power outage of several hours. After a short outage, a node's
+    /// stored time would mask a clock that is behind.
     pub(super) async fn start_with_wrong_clocks(&mut self) -> Result<(), String> {
         let mut last_set = None;
         for timed in &self.scenario.faults {

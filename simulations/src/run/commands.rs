@@ -1,4 +1,4 @@
-//! What an operator asks of the control nodes while a world runs.
+//! The operator commands that are sent to the control nodes during a run.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::{CHECK_INTERVAL, Life, Step};
 use crate::clock::SimEntropy;
 
-/// How long the world waits for a proposal: steps that are planned meanwhile are late by that much.
+/// How long the run waits for a proposal. Steps that are scheduled in the meantime are delayed by up to this much.
 const PROPOSE_WITHIN: Duration = Duration::from_millis(200);
 
 impl Life {
@@ -50,7 +50,8 @@ impl Life {
             return self.plan(Instant::now() + CHECK_INTERVAL, Step::Drain(index, draining));
         };
         let action = Action::RelayDrain { relay, draining };
-        // A proposal waits for an election; the world goes on meanwhile, and a second one changes nothing.
+        // A proposal may have to wait for an election. The run continues meanwhile, and repeating the proposal is
+        // harmless.
         let proposed = tokio::time::timeout(PROPOSE_WITHIN, service.propose(action, None)).await;
         let name = &self.world.hosts[index].name;
         if matches!(proposed, Ok(Ok(_))) {

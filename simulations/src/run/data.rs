@@ -1,4 +1,4 @@
-//! The workload with data in a random world: its moves, losses and accidents, and the operator who deals with them.
+//! Drives the workload with data in a random run: its moves, losses and accidents, and the operator's responses.
 
 use std::time::Duration;
 
@@ -20,26 +20,26 @@ use crate::{
 /// The probability that a keeper thaws early.
 const EARLY_THAWS: f64 = 0.1;
 
-/// How long a host is down that crashes in a move.
+/// How long a host stays down when it crashes during a move.
 const DOWN_FOR: Duration = Duration::from_secs(4);
 
-/// How often an accident looks whether its time has come.
+/// How often a pending accident checks whether its preconditions are met.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
-/// A disk is set back once the standby's copy is this much newer than the snapshot. That is two copies, so the standby
-/// notices even if the owner's first one is lost on its way.
+/// A disk is rolled back once the standby's copy is this much newer than the snapshot. That covers two copies, so the
+/// standby notices the rollback even if the owner's first copy is lost in transit.
 const SET_BACK_BY: Duration = Duration::from_secs(13);
 
 #[derive(Debug)]
 pub(super) struct Owning {
     check: DataCheck,
-    /// The owner that is gone, and until when the operator wants another.
+    /// The owner that is gone, and until when the operator tries to replace it.
     lost: Option<(usize, Instant)>,
-    /// Whether all faults have ended, after which the operator tidies up.
+    /// Whether all faults have ended, after which the operator cleans up.
     is_quiet: bool,
-    /// The term in which the owner with a snapshot has begun, and the time of that snapshot.
+    /// The term in which the snapshotted host became the owner, and the time of the snapshot.
     snapshot: Option<(u64, Instant)>,
-    /// Once an owner was set back: whether the operator accepts its files.
+    /// After an owner was rolled back, whether the operator accepts its files.
     accepts_set_back: Option<bool>,
 }
 
@@ -80,7 +80,7 @@ impl Life {
             }
             DataEvent::Discard { place } => {
                 let index = hosts[place % 3];
-                // The cluster must refuse the owner, so nothing is allowed there.
+                // The cluster must reject a discard on the owner, so the check does not allow one there.
                 if index != owner {
                     owning.check.allow_discard(&self.world, index);
                 }
@@ -139,7 +139,7 @@ impl Life {
         self.down(index, DOWN_FOR, World::crash);
     }
 
-    /// Returns whether the accident has happened.
+    /// Triggers the accident if its preconditions are met, and returns whether it did.
     fn try_accident(&mut self, accident: Accident) -> bool {
         let world = &self.world;
         let Some(owning) = &mut self.owning else { return false };
@@ -202,7 +202,7 @@ impl Life {
         let is_gone = owning.lost.is_some_and(|(lost, until)| lost == owner && Instant::now() < until);
         let has_copy = |node: &NodeId| world.index_of(*node).is_some_and(|index| owning.check.copy_of(index).is_some());
         let promotable = ownership.standby.filter(has_copy);
-        // Any other owner that counts as lost or as set back is a fault, and the world does not converge.
+        // Any other owner that is reported as lost or rolled back is a bug, and the run will not converge.
         if let Some(is_accepted) = owning.accepts_set_back
             && is_reported_set_back(world, &ownership)
         {

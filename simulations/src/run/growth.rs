@@ -1,4 +1,4 @@
-//! Runs the growing fleet of a scenario. It has its own runtime, so the scenario's first world stays what it is.
+//! Runs a scenario's growth simulation. It uses a separate runtime, so that it does not affect the main run.
 
 use super::panics;
 use crate::{checks::Finding, report::Report};

@@ -1,4 +1,4 @@
-//! Orders of certificates in a random world: their troubles, and the renewals that must follow.
+//! Drives certificate orders in a random run: their faults, and the renewals that must follow.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use crate::{
 pub(super) struct Ordering {
     site: Site,
     check: CertificateCheck,
-    /// Those that have not begun.
+    /// The faults that have not started yet.
     troubles: Vec<Trouble>,
     /// When the faults began.
     began: Option<Instant>,
 }
 
 impl Life {
-    /// Gives the hosts their authority, before any of them starts.
+    /// Gives the hosts their CA. Must be called before any of them starts.
     pub(super) fn prepare_orders(&mut self) {
         self.ordering = self.scenario.orders.as_ref().map(|orders| Ordering {
             site: Site::new(&mut self.world, Duration::from_secs(orders.lifetime_seconds)),
@@ -33,7 +33,7 @@ impl Life {
         });
     }
 
-    /// Nothing is ordered before the first look, at which the ingress nodes begin to report.
+    /// Enables ACME. Nothing is ordered until the first check, when the ingress nodes start to report.
     pub(super) async fn open_site(&self) -> Result<(), String> {
         if self.ordering.is_some() { Site::open(&self.world).await } else { Ok(()) }
     }
@@ -52,7 +52,7 @@ impl Life {
         self.ordering = Some(ordering);
     }
 
-    /// Returns whether its moment has come.
+    /// Starts the fault if its preconditions are met, and returns whether it did.
     fn begin_trouble(&mut self, Trouble { for_ms, kind, .. }: Trouble, site: &Site) -> bool {
         let (lasts, leader) = (Duration::from_millis(for_ms), self.world.leader());
         let end = Instant::now() + lasts;
@@ -75,7 +75,8 @@ impl Life {
         true
     }
 
-    /// Goes on until every name was renewed in peace. A name that is not becomes a finding, which ends the wait too.
+    /// Continues until every name has been renewed without faults. A missed renewal becomes a finding, which also ends
+    /// the wait.
     pub(super) async fn await_renewals(&mut self) -> Result<(), String> {
         let Some(ordering) = &self.ordering else { return Ok(()) };
         let mut is_settled = ordering.check.is_settled(&ordering.site);
@@ -83,7 +84,7 @@ impl Life {
             self.until(Instant::now() + CHECK_INTERVAL).await;
             is_settled = self.ordering.as_ref().is_some_and(|it| it.check.is_settled(&it.site));
         }
-        // The members' states are compared at the end, so the log has to stand still.
+        // The members' states are compared at the end, so the log must stop growing.
         self.ordering = None;
         Site::enable(&self.world, false).await?;
         self.until(Instant::now() + CHECK_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! Panics of a world: tasks swallow them, so a hook records those of threads that run worlds.
+//! Captures panics during a run. Tasks swallow panics, so a panic hook records them on the threads that execute runs.
 
 use std::{cell::RefCell, panic, sync::Once};
 
@@ -21,7 +21,7 @@ pub(crate) fn watch() {
     NOTED.set(Some(Vec::new()));
 }
 
-/// The panics of this thread since then.
+/// Returns the panics that this thread recorded since [`watch`] was called.
 pub(crate) fn take() -> Vec<String> {
     NOTED.take().unwrap_or_default()
 }

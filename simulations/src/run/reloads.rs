@@ -1,4 +1,4 @@
-//! Reloads in a random world. They advance in steps, so that other faults can fall into them.
+//! Drives reloads in a random run. A reload advances in steps, so that other faults can happen in the middle of it.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{CHECK_INTERVAL, Life, Reload, Step};
 use crate::faults::Mishap;
 
-/// How often the world looks whether a worker has handed over.
+/// How often the run checks whether a worker has handed over.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Life {
@@ -20,7 +20,7 @@ impl Life {
         let stragglers = if mishap == Some(Mishap::Forced) { Stragglers::Reset } else { Stragglers::Defer };
         self.visitors.leave(index, &self.world);
         let Some(departure) = self.world.begin_handover(index, stragglers) else { return };
-        // A peer of level 1 cannot detach.
+        // A peer at format level 1 cannot detach flows.
         if stragglers == Stragglers::Reset || self.world.common_level() < Level(2) {
             self.excuse_flows(index);
         }
@@ -54,13 +54,13 @@ impl Life {
         }
     }
 
-    /// Starts the next worker, and returns when the reload has its next step.
+    /// Starts the next worker, and returns the delay until the reload's next step, if there is one.
     async fn take_over(&mut self, index: usize, reload: &mut Reload) -> Option<Duration> {
         if reload.mishap.take_if(|mishap| *mishap == Mishap::ParcelsCut).is_some() {
             self.excuse_flows(index);
             self.world.hosts[index].handover.cut_parcels();
         }
-        // The node may stay away for longer than flows wait.
+        // The node may be down for longer than flows wait.
         if self.faults.fills_disk(index) || self.faults.fails_resolver(index) {
             self.excuse_flows(index);
         }
@@ -82,7 +82,7 @@ impl Life {
         }
     }
 
-    /// The flows of a host may be reset, also those that open in the next moments.
+    /// Allows a host's flows to be reset, including flows that open shortly afterwards.
     pub(super) fn excuse_flows(&mut self, index: usize) {
         self.traffic.excuse_flows(index);
         self.faulty_until = self.faulty_until.max(Instant::now() + 2 * CHECK_INTERVAL);

@@ -1,4 +1,4 @@
-//! An update in a random world: the operator who starts it, each host's supervisor, and what must come of it.
+//! Drives an update in a random run: the operator who starts it, each host's supervisor, and the expected result.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::{Life, Reload, Step};
 use crate::update::SimReleases;
 
-/// How often the supervisors look at their workers.
+/// How often the supervisors check their workers.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The release that the update installs.
@@ -29,21 +29,21 @@ const RELEASE: &str = "9.0.0";
 /// How long the first node is observed: longer than the workers of a bad release live.
 const OBSERVE_SECONDS: u64 = 10;
 
-/// After so many crashes a supervisor returns to the previous program.
+/// After this many crashes, a supervisor rolls back to the previous binary.
 const CRASHES_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Update {
-    /// How long each worker of the release lives, if it is a bad one.
+    /// For a bad release, how long each of its workers runs before it crashes.
     lifetime: Option<Duration>,
-    /// Since when each host's worker runs that bad release, and how often it has crashed.
+    /// For each host, since when its worker has run the bad release and how often it has crashed.
     workers: BTreeMap<usize, (Instant, u32)>,
-    /// The hosts that have ever run it.
+    /// The hosts that have ever run the bad release.
     reached: BTreeSet<usize>,
 }
 
 impl Life {
-    /// Without a leader the proposal may be lost, and the world has no update then.
+    /// Proposes the update. Without a leader the proposal may be lost, in which case the run has no update.
     pub(super) fn begin_update(&mut self, crashes_after_ms: Option<u64>) {
         self.update.lifetime = crashes_after_ms.map(Duration::from_millis);
         let archives = vec![self.world.upload_release(RELEASE)];
@@ -97,7 +97,8 @@ impl Life {
         members.map(Consensus::state).max_by_key(|state| state.version)
     }
 
-    /// Whether the run has ended, and a bad release has failed it and is gone. Other faults may fail a good one too.
+    /// Checks that the update has finished, and that a bad release made it fail and is no longer running. Other faults
+    /// may also make a good release fail.
     pub(super) fn update_has_ended(&self) -> Result<(), String> {
         let Some(run) = self.agreed().and_then(|state| state.updates.run.clone()) else { return Ok(()) };
         let is_bad = self.update.lifetime.is_some();

@@ -28,7 +28,7 @@ use crate::{
     world::{CONTROLS, HostPlan, World},
 };
 
-/// The delay between any two hosts, as between the data centres of one country.
+/// The delay between any two hosts, typical of data centers in one country.
 const DELAY: Duration = Duration::from_millis(5);
 
 const FLOWS_PER_NODE: usize = 20;
@@ -36,33 +36,33 @@ const FLOWS_PER_NODE: usize = 20;
 /// The port of a consumer's first link; each further link has the next one.
 const LISTEN_PORT: u16 = 5_000;
 
-/// Where every plain node echoes.
+/// The port of the echo server on every plain node.
 const TARGET_PORT: u16 = 7;
 
-/// Links that are proposed at once. They reach a relay in a few snapshots, which keeps the start cheap.
+/// How many links are proposed concurrently. They reach a relay in just a few snapshots, which keeps startup cheap.
 const LINKS_AT_ONCE: usize = 500;
 
-/// How long anything may take that has no goal.
+/// The timeout for steps that have no goal.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How large a fleet is.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// All nodes. The first hosts are the control nodes, and then come the other relays.
+    /// The total number of nodes. The control nodes come first, followed by the other relays.
     pub nodes: usize,
-    /// With the control nodes.
+    /// The number of relays, including the control nodes.
     pub relays: usize,
     pub links: usize,
 }
 
 impl Size {
-    /// The proportions of 500 nodes, 30 relays and 4,000 links. At least two relays are no control nodes.
+    /// Scales the proportions of 500 nodes, 30 relays and 4,000 links. At least two relays are not control nodes.
     #[must_use]
     pub fn of(nodes: usize) -> Self {
         Self { nodes, relays: (nodes * 3 / 50).max(CONTROLS + 2), links: nodes * 8 }
     }
 
-    /// The hosts that are no relays.
+    /// The hosts that are not relays.
     #[must_use]
     pub const fn plain_nodes(self) -> Range<usize> {
         self.relays..self.nodes
@@ -88,7 +88,7 @@ pub struct Fleet {
     flows: Vec<TcpStream>,
 }
 
-/// Waits until a condition holds, which it looks at ten times a second, and returns how long that took.
+/// Polls a condition ten times per second until it holds, and returns how long that took.
 pub(super) async fn until(what: &str, limit: Duration, mut is: impl FnMut() -> bool) -> Result<Duration, String> {
     let began = Instant::now();
     while !is() {
@@ -101,10 +101,10 @@ pub(super) async fn until(what: &str, limit: Duration, mut is: impl FnMut() -> b
 }
 
 impl Fleet {
-    /// Creates the cluster with all links but the last one, and starts its nodes.
+    /// Creates the cluster with all links except the last, and starts its nodes.
     ///
     /// # Errors
-    /// What was refused, or did not happen.
+    /// Fails if a step is rejected or times out.
     pub async fn start(size: Size) -> Result<Self, String> {
         let mut world = World::new(1, PathCondition { delay: DELAY, ..PathCondition::default() }, None);
         for index in 0..size.nodes {
@@ -140,7 +140,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// All other hosts join at the same moment.
+    /// Joins all remaining hosts concurrently.
     async fn enrol_all(&mut self) -> Result<(), String> {
         let mut tokens = Vec::new();
         for index in CONTROLS..self.size.nodes {
@@ -184,10 +184,10 @@ impl Fleet {
         self.world.hosts[index].id.ok_or_else(|| format!("host {index} has not joined"))
     }
 
-    /// The leader's state.
+    /// Returns the leader's state.
     ///
     /// # Errors
-    /// If nobody leads.
+    /// Fails if there is no leader.
     pub fn state(&self) -> Result<Arc<ClusterState>, String> {
         let leader = self.world.leader().and_then(|leader| self.node(leader).control().group());
         Ok(leader.ok_or("nobody leads")?.state())
@@ -231,7 +231,7 @@ impl Fleet {
         }
     }
 
-    /// Opens the flows, over all links in turn, once every node has its sessions.
+    /// Opens the flows round-robin across the links, once every node has its sessions.
     pub(super) async fn open_flows(&mut self) -> Result<(), String> {
         let size = self.size;
         let has_sessions = || size.plain_nodes().all(|node| self.node(node).relays().sessions().len() == size.relays);
@@ -241,7 +241,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Sends a message over every flow at once, and returns how long each answer took.
+    /// Sends a message on every flow concurrently, and returns how long each reply took.
     pub(super) async fn echo_all(&mut self) -> Result<Vec<Duration>, String> {
         let began = Instant::now();
         let timed = |flow| async move { echo(flow).await.map(|flow| (flow, began.elapsed())) };

@@ -13,7 +13,7 @@ use crate::{
     world::PORT,
 };
 
-/// The headers of IPv4 and UDP, which a provider bills too.
+/// The size of the IPv4 and UDP headers, which providers also bill for.
 const HEADERS_BYTES: u64 = 28;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +38,7 @@ struct Counted {
 pub(super) struct Meter(Arc<Mutex<Counted>>);
 
 impl Meter {
-    /// Begins to count. What a host sends to itself is left out.
+    /// Starts counting. Datagrams that a host sends to itself are ignored.
     pub(super) fn on(network: &VirtualNetwork) -> Self {
         let all = Arc::<Mutex<Counted>>::default();
         let counted = Arc::clone(&all);
@@ -61,12 +61,13 @@ impl Meter {
         Self(all)
     }
 
-    /// What was counted since the last call.
+    /// Returns the counts since the last call.
     pub(super) fn take(&self) -> BTreeMap<Host, Traffic> {
         std::mem::take(&mut *lock(&self.0)).hosts
     }
 
-    /// The datagrams to relays and control nodes by their length, since the last call. They tell what a fleet is doing.
+    /// Returns the number of datagrams to relays and control nodes by length, since the last call. The lengths show
+    /// what a fleet is doing.
     pub(super) fn take_lengths(&self) -> BTreeMap<usize, u64> {
         std::mem::take(&mut lock(&self.0).lengths)
     }

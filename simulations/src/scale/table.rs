@@ -1,20 +1,20 @@
-//! The figures of fleets of different sizes, side by side, and their goals.
+//! Tabulates the measurements of fleets of different sizes, and compares them with their goals.
 
 use std::fmt::{self, Write as _};
 
 use super::fleet::Size;
 
-/// By how many percent a figure may exceed a goal that another fleet has set.
+/// The percentage by which a measurement may exceed a goal that is derived from another fleet.
 const TOLERANCE_PERCENT: u64 = 25;
 
-/// What a figure must be.
+/// The goal for a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     None,
     AtMost(u64),
-    /// As in the smallest fleet.
+    /// The same as in the smallest fleet.
     Flat,
-    /// As in the smallest fleet, for each node.
+    /// The same per node as in the smallest fleet.
     Linear,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for Goal {
     }
 }
 
-/// The figures of one fleet. All fleets have the same rows.
+/// The measurements of one fleet. All fleets have the same rows.
 #[derive(Clone, Debug)]
 pub struct Column {
     nodes: u64,
@@ -62,7 +62,7 @@ pub fn text(columns: &[Column]) -> String {
     text
 }
 
-/// Each goal that is missed, for people. The first column is that of the smallest fleet.
+/// Describes each missed goal. The first column must be the smallest fleet.
 #[must_use]
 pub fn missed_goals(columns: &[Column]) -> Vec<String> {
     let Some(first) = columns.first() else { return Vec::new() };

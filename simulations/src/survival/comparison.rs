@@ -1,4 +1,4 @@
-//! Compares the forecast for one workload with what the loss has done to it.
+//! Compares the forecast for one workload with the actual effect of the failure.
 
 use std::{cmp::Ordering, fmt, time::Duration};
 
@@ -12,14 +12,14 @@ use super::{
 };
 use crate::{growth::NAMES, world::World};
 
-/// How much later than forecast a successor may start. An election and some reports may come in between.
+/// How much later than forecast a successor may start. This allows for an election and a few reports.
 const LATE_AT_MOST: Duration = REPORT_STALE.saturating_mul(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// The loss did more harm than the verdict said.
+    /// The failure did more harm than the verdict predicted.
     FalsePromise,
-    /// It did less.
+    /// The failure did less harm than predicted.
     NeedlessWarning,
     /// Something else went wrong.
     BrokenWorld,
@@ -27,16 +27,16 @@ pub enum FaultKind {
 
 type Mismatch = (FaultKind, String);
 
-/// One workload that runs when the loss comes.
+/// A workload that is running when the failure happens.
 pub(super) struct Case<'a> {
     pub(super) workload: &'a WorkloadPlan,
     forecast: Forecast,
     /// The forecast in the words of `workload check`.
     sentence: String,
     before: Replicas,
-    /// Those of them whose nodes the loss spares.
+    /// The replicas whose nodes are not affected by the failure.
     survivors: Replicas,
-    /// The replicas after the loss, from each moment at which they changed.
+    /// The replicas after the failure, with one entry for each change.
     history: Vec<(Duration, Replicas)>,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Case<'a> {
         Ok(Self { workload, forecast, sentence, before, survivors, history: Vec::new() })
     }
 
-    /// Whether its settings allow an automatic promotion, and its replica is lost. The verdict has no say in this.
+    /// Whether the settings allow an automatic promotion and the replica is lost. This does not depend on the verdict.
     pub(super) fn may_be_promoted(&self) -> bool {
         self.workload.max_loss_seconds.is_some() && self.survivors.is_empty()
     }
@@ -132,7 +132,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Each consumer that is left must get an answer, unless the verdict says that clients cannot reach the workload.
+    /// Each surviving consumer must get a response, unless the verdict says that clients cannot reach the workload.
     async fn compare_answers(&self, world: &World) -> Result<(), Mismatch> {
         let mut unanswered = Vec::new();
         for &index in &self.workload.consumers {
@@ -149,7 +149,8 @@ impl<'a> Case<'a> {
     }
 }
 
-/// What the verdict says of the plan's loss. It leaves out harmless losses, and lists a site of one host as that host.
+/// Returns the verdict's forecast for the plan's failure. A verdict omits harmless failures, and lists a site with a
+/// single host as that host.
 fn forecast_for_loss(plan: &Plan, verdict: &Verdict) -> Forecast {
     let hosts: Vec<&str> = plan.victims().into_iter().map(|index| plan.nodes[index].host).collect();
     let listed = match plan.loss {

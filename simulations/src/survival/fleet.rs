@@ -1,4 +1,4 @@
-//! Builds the fleet of a plan, and does with it what an operator and a client do.
+//! Builds the fleet for a plan, and acts on it as an operator and a client would.
 
 use std::{
     collections::BTreeMap,
@@ -37,25 +37,25 @@ use crate::{
     world::{World, host},
 };
 
-/// How long a first replica proves itself. The default would only make each world a minute longer.
+/// The proving period of a first replica. The default would only make each run a minute longer.
 const PROVE_AFTER_SECONDS: u32 = 5;
 
-/// How long all workloads may take to run, to be proven, and to get a first copy.
+/// How long all workloads may take to start, be proven, and get their first copy.
 const START_WITHIN: Duration = Duration::from_mins(2);
 
-/// The longest time between two changes of a lease's voters, while they move.
+/// The longest interval between two changes while a lease's voters are moving.
 const VOTER_CHANGE_WITHIN: Duration = Duration::from_secs(70);
 
 /// Enough changes to add five voters and to remove five.
 const VOTER_CHANGES_MAX: usize = 10;
 
-/// How long a client waits for an answer. It may first try a replica that is lost.
+/// How long a client waits for a response. It may first try a replica that is lost.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
 /// The epoch of the replica on each node that runs one.
 pub(super) type Replicas = BTreeMap<&'static str, Epoch>;
 
-/// Grows the fleet, adds the workloads, and waits until nothing changes any more.
+/// Grows the fleet, adds the workloads, and waits until the cluster is stable.
 pub(super) async fn build(world: &mut World, plan: &Plan) -> Result<(), String> {
     for (index, node) in plan.nodes.iter().enumerate() {
         growth::add_default_host(world, index);
@@ -67,7 +67,7 @@ pub(super) async fn build(world: &mut World, plan: &Plan) -> Result<(), String> 
     for (index, node) in plan.nodes.iter().enumerate() {
         growth::enrol(world, index, node.becomes_relay && !plan.has_late_relays).await?;
     }
-    // By then every node has reported and every relay is ready, so the first voters and candidates are the final ones.
+    // Wait until every node has reported and every relay is ready, so that the first voters and candidates are final.
     sleep(REPORT_STALE).await;
     for workload in &plan.workloads {
         add_workload(world, workload).await?;
@@ -88,7 +88,7 @@ pub(super) async fn build(world: &mut World, plan: &Plan) -> Result<(), String> 
         }
         await_last_change_of_voters(world).await?;
     }
-    // Spares and voters have to report what they have learnt.
+    // Give spares and voters time to report their new state.
     sleep(REPORT_STALE).await;
     Ok(())
 }
@@ -144,7 +144,7 @@ fn has_started(workload: &WorkloadStatus) -> bool {
     workload.state == WorkloadState::Running && workload.open_rollout().is_none() && has_copy
 }
 
-/// The workloads as an operator gets them: in JSON, and from a control node that need not lead.
+/// Fetches the workloads as an operator would: through JSON, and from a control node that may not be the leader.
 pub(super) fn ask(world: &World) -> Result<Vec<WorkloadStatus>, String> {
     let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
     let mut running = world.hosts.iter().filter_map(|host| host.node.as_ref());
@@ -164,7 +164,7 @@ pub(super) async fn promote(world: &World, standby: &str) -> Result<(), String> 
     growth::propose(world, owners::ordering(DataOrder::Promote(node_id(world, index)?))).await
 }
 
-/// The replicas that truly run, whatever nodes believe.
+/// Returns the replicas that are actually running, regardless of what the nodes believe.
 pub(super) fn replicas(world: &World, workload: &Name) -> Replicas {
     let mut replicas = Replicas::new();
     for replica in world.replicas.all(workload) {
@@ -175,7 +175,7 @@ pub(super) fn replicas(world: &World, workload: &Name) -> Replicas {
     replicas
 }
 
-/// Whether a program on this node gets an answer through the port of the node.
+/// Whether a program on this node gets a response through the node's port.
 pub(super) async fn is_answered(world: &World, index: usize, port: u16) -> bool {
     let request = async {
         let address = SocketAddr::new(host(index).ip(), port);

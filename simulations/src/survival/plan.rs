@@ -1,4 +1,4 @@
-//! What a seed draws: the nodes of a fleet, its workloads, and the loss. Nodes go by their index in the world.
+//! Generates the fleet, workloads and failure for a random seed. Nodes are identified by their host index.
 
 use std::fmt;
 
@@ -16,15 +16,15 @@ use crate::{
 
 const NODES_MAX: usize = 7;
 
-/// The most replicas of a workload, and the most nodes that it lists. More would outlive nearly every loss.
+/// The maximum number of replicas and of listed nodes per workload. With more, it would survive almost any failure.
 const LISTED_MAX: usize = 3;
 
 const SITES: [&str; 3] = ["east", "west", "north"];
 
-/// A `--max-loss` that every copy keeps to.
+/// A `--max-loss` that every copy satisfies.
 const GENEROUS_LOSS_SECONDS: u32 = 120;
 
-/// One that no copy keeps to, since the owner's lease alone lasts longer.
+/// A `--max-loss` that no copy satisfies, because the owner's lease alone lasts longer.
 const TIGHT_LOSS_SECONDS: u32 = owners::COPY_EVERY_SECONDS;
 
 pub(super) struct Plan {
@@ -47,18 +47,18 @@ pub(super) struct NodePlan {
 pub(super) struct WorkloadPlan {
     pub(super) name: Name,
     pub(super) policy: Policy,
-    /// The nodes that it lists; none if any may run it.
+    /// The nodes that the workload lists. Empty if it may run on any node.
     pub(super) on: Vec<usize>,
     /// The nodes whose programs connect to it.
     pub(super) consumers: Vec<usize>,
     /// The port of its replicas.
     pub(super) port: u16,
     pub(super) has_data: bool,
-    /// The limit of an automatic promotion, if it allows one.
+    /// The data loss limit for automatic promotion, if that is enabled.
     pub(super) max_loss_seconds: Option<u32>,
 }
 
-/// What has happened to a node some time before the operator asks.
+/// An event that happened to a node some time before the operator's query.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Earlier {
     Crash(usize),
@@ -75,13 +75,13 @@ pub(super) enum Loss {
 impl Plan {
     pub(super) fn draw(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x7375_7276_6976_616C);
-        // The larger of two draws, since the smallest fleets have few cases.
+        // Take the larger of two draws, because the smallest fleets have few distinct cases.
         let count = usize::max(rng.random_range(1..=NODES_MAX), rng.random_range(1..=NODES_MAX));
         let has_sites = rng.random_bool(0.5);
         let nodes = draw_nodes(&mut rng, count, has_sites);
         let workloads = draw_workloads(&mut rng, count);
 
-        // With fewer nodes, a crash could leave no leader to ask.
+        // With fewer nodes, a crash could leave no leader to query.
         let mut earlier = None;
         if count >= CONTROLS && rng.random_ratio(1, 3) {
             let index = rng.random_range(0..count);
@@ -97,7 +97,7 @@ impl Plan {
         Self { nodes, workloads, has_late_relays, earlier, loss }
     }
 
-    /// The nodes that still run, and that the loss takes.
+    /// Returns the running nodes that the failure takes down.
     pub(super) fn victims(&self) -> Vec<usize> {
         let mut victims = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
@@ -113,7 +113,7 @@ impl Plan {
         victims
     }
 
-    /// Whether a node runs when the operator asks.
+    /// Whether a node is running at the time of the operator's query.
     fn runs(&self, index: usize) -> bool {
         self.earlier != Some(Earlier::Crash(index))
     }
@@ -197,7 +197,7 @@ fn draw_list(rng: &mut StdRng, count: usize, policy: Policy) -> Vec<usize> {
     draw_distinct(rng, count, length)
 }
 
-/// Up to `length` different nodes.
+/// Picks up to `length` distinct nodes.
 fn draw_distinct(rng: &mut StdRng, count: usize, length: usize) -> Vec<usize> {
     let mut indexes: Vec<usize> = (0..count).collect();
     indexes.shuffle(rng);

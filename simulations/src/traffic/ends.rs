@@ -1,4 +1,4 @@
-//! The two ends of a flow: what they write, what they read, and how they end.
+//! The two application ends of a flow, which write, read and verify its content, and close or reset it.
 
 use std::{
     future::poll_fn,
@@ -19,13 +19,13 @@ use super::{
     flow::{Direction, Ending, Flow, FlowOutcome},
 };
 
-/// What an application reads at a time.
+/// The size of an application's read buffer.
 const READ_BYTES: usize = 16 << 10;
 
-/// The time between two messages of a publisher, so that each has a packet of its own.
+/// The interval between a publisher's messages, chosen so that each message gets its own packet.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(3);
 
-/// What a slow reader needs for each byte: 5 kB/s.
+/// The time that a slow reader takes per byte, which gives 5 kB/s.
 const SLOW_BYTE_DURATION: Duration = Duration::from_micros(200);
 
 /// How one half of an end finished.
@@ -50,7 +50,7 @@ pub(super) async fn client(shared: &Arc<Shared>, flow: &Arc<Flow>, stream: TcpSt
 pub(super) async fn server(shared: Arc<Shared>, stream: TcpStream) {
     let TcpStream { mut read, mut write, .. } = stream;
     let mut number = [0; 8];
-    // A consumer that vanishes before its first bytes came has no flow that could be checked here.
+    // If the consumer disappears before its first bytes arrive, there is no flow to check.
     if read_exact(&mut *read, &mut number).await.is_err() {
         return;
     }
@@ -151,7 +151,7 @@ async fn writing(
             write.reset();
             return Ok(Half::Reset);
         }
-        // When the traffic stops, the consumer closes first, and the target answers that.
+        // When the traffic stops, the consumer closes first, and the target closes in response.
         if peer_ended || closes_at.is_some_and(|at| now >= at) || (client && shared.is_stopping()) {
             if peer_ended {
                 put(flow, mine, write, &mut buffer[..flow.plan.rest_bytes]).await?;
@@ -194,7 +194,7 @@ async fn publish(flow: &Flow, mine: Direction, write: &mut dyn TcpWrite) -> io::
 async fn put(flow: &Flow, mine: Direction, write: &mut dyn TcpWrite, buffer: &mut [u8]) -> io::Result<()> {
     let position = flow.with(|state| state.sent[mine as usize]);
     flow.fill(mine, position, buffer);
-    // Counted before, since the reader may have them before this end goes on.
+    // Count before writing, because the reader may receive the bytes before this task resumes.
     flow.with(|state| state.sent[mine as usize] += buffer.len() as u64);
     write_all(write, buffer).await
 }

@@ -1,4 +1,4 @@
-//! One flow as its world sees it: its plan, its content, and the progress of each end.
+//! The simulation's view of one flow: its plan, its content, and the progress of each end.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -19,10 +19,10 @@ pub enum Direction {
     Down,
 }
 
-/// How one direction is written.
+/// The write rate of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// Bytes at a time.
+    /// The number of bytes per write.
     pub bytes: usize,
     pub every: Duration,
 }
@@ -30,24 +30,25 @@ pub struct Pace {
 /// How a flow ends, if nothing breaks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// The consumer closes its half when the world stops; the target then sends a rest and closes too.
+    /// The consumer closes its half when the run ends. The target then sends some final bytes and closes too.
     AtTheEnd,
-    /// The same after a while.
+    /// Like `AtTheEnd`, but after this time.
     ClientFirst(Duration),
-    /// The target closes its half after a while; the consumer goes on, then closes too.
+    /// The target closes its half after this time. The consumer sends some final bytes and closes too.
     ServerFirst(Duration),
     /// The consumer resets after a while.
     ClientReset(Duration),
     /// The target resets after a while.
     ServerReset(Duration),
-    /// One end sends more than the other's socket takes, and is gone. The other reads only after this time.
+    /// One end sends more than the other's socket can buffer, and closes. The other starts reading only after this
+    /// time.
     ReadLate(Direction, Duration),
     /// One end sends thousands of messages of mixed sizes, and closes. The other reads slowly for this time.
     ReadSlowly(Direction, Duration),
 }
 
 impl Ending {
-    /// The ending, for people.
+    /// Returns a human-readable description.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -69,13 +70,13 @@ pub struct Plan {
     pub up: Pace,
     /// From the target.
     pub down: Pace,
-    /// Its end.
+    /// How the flow ends.
     pub ending: Ending,
-    /// Bytes that the end which closes last sends after it has read the other's end of file.
+    /// How many bytes the end that closes last sends after it reads EOF.
     pub rest_bytes: usize,
 }
 
-/// 64 kbit/s a little at a time.
+/// 64 kbit/s in small writes.
 const STEADY: Pace = Pace { bytes: 1_600, every: Duration::from_millis(200) };
 /// 64 kbit/s in bursts of some twenty packets and more.
 const BURSTS: Pace = Pace { bytes: 40_000, every: Duration::from_secs(5) };
@@ -83,7 +84,7 @@ const BURSTS: Pace = Pace { bytes: 40_000, every: Duration::from_secs(5) };
 const LITTLE: Pace = Pace { bytes: 100, every: Duration::from_secs(1) };
 
 impl Plan {
-    /// A random plan; every second slot keeps its flow open for as long as the world lasts.
+    /// Generates a random plan. Every second slot keeps its flow open for the whole run.
     pub fn draw(slot: usize, rng: &mut StdRng) -> Self {
         let main = if rng.random_bool(0.7) { STEADY } else { BURSTS };
         let (up, down) = if rng.random_bool(0.5) { (main, LITTLE) } else { (LITTLE, main) };
@@ -122,7 +123,7 @@ impl Plan {
     }
 }
 
-/// How one end of a flow saw its end.
+/// How a flow ended, as seen by one of its ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FlowOutcome {
     /// Both halves ended cleanly.
@@ -142,25 +143,25 @@ pub struct State {
     pub closed: [bool; 2],
     /// Whether the reader has seen the end of file, by direction.
     pub ended: [bool; 2],
-    /// When an end has reset it on purpose.
+    /// When an end reset the flow on purpose.
     pub reset: Option<Instant>,
     /// When the node or host of an end went down.
     pub broken: Option<Instant>,
-    /// The consumer's host or node is gone, so that nobody sees its end there.
+    /// Whether the consumer's host or node is gone, so that the flow's end is not observed there.
     pub client_gone: bool,
-    /// The target's.
+    /// Whether the target's host or node is gone.
     pub server_gone: bool,
     /// When the target accepted it.
     pub accepted: Option<Instant>,
-    /// How the consumer saw its end, and when.
+    /// How and when the flow ended for the consumer.
     pub client: Option<(FlowOutcome, Instant)>,
-    /// How the target saw its end, and when.
+    /// How and when the flow ended for the target.
     pub server: Option<(FlowOutcome, Instant)>,
     /// When a byte was read last, by direction.
     pub last: [Option<Instant>; 2],
-    /// The longest that a byte was under way beyond its pace.
+    /// The longest gap between reads, in excess of the write interval.
     pub longest_stall: Duration,
-    /// The first thing that was wrong with its content.
+    /// The first content error.
     pub wrong: Option<String>,
 }
 
@@ -212,13 +213,13 @@ impl Flow {
         }
     }
 
-    /// `SplitMix64` of the flow, the direction and the place: any byte that is lost, repeated or moved shows.
+    /// `SplitMix64` of the flow, direction and position, so that any lost, repeated or moved byte is detected.
     fn word(&self, direction: Direction, place: u64) -> u64 {
         let mut bits = (self.number << 1 | direction as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ place;
         bits = bits.wrapping_add(0x9E37_79B9_7F4A_7C15);
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        // Like text, so that an eavesdropper knows one bit of each byte.
+        // Clear the top bits as in ASCII text, so that an eavesdropper knows one bit of each byte.
         (bits ^ (bits >> 31)) & 0x7F7F_7F7F_7F7F_7F7F
     }
 }

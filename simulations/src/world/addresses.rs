@@ -1,4 +1,4 @@
-//! Relays that are configured in a special way: by their address, as protected, or with few resources.
+//! Special host settings for a simulation: a second address, protection, resource limits, DNS, and disabled lanes.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -7,7 +7,7 @@ use postroad_actors::ports::{dns::DnsHost, resources::ResourceMeter};
 use super::{PORT, World};
 
 impl World {
-    /// Keeps the flows of all hosts on their circuits, from their next start on.
+    /// Disables lanes on all hosts, so that flows stay on their circuits. Takes effect at the next start.
     #[doc(hidden)]
     pub fn forbid_lanes(&mut self) {
         for host in &mut self.hosts {
@@ -15,23 +15,23 @@ impl World {
         }
     }
 
-    /// Has a host refuse the cluster everything that touches it; in force from its next start on.
+    /// Makes a host a protected relay. Takes effect at the next start.
     pub fn protect(&mut self, index: usize) {
         self.hosts[index].settings.is_protected = true;
     }
 
-    /// Has a host's relay learn its resources from this meter; in force from its next start on.
+    /// Sets the meter from which a host's relay reads its resources. Takes effect at the next start.
     pub fn meter(&mut self, index: usize, meter: Arc<dyn ResourceMeter>) {
         self.hosts[index].settings.resources = Some(meter);
     }
 
-    /// Gives a host a part in DNS; in force from its next start on.
+    /// Sets a host's DNS port. Takes effect at the next start.
     #[doc(hidden)]
     pub fn configure_dns(&mut self, index: usize, dns: Arc<dyn DnsHost>) {
         self.hosts[index].settings.dns = Some(dns);
     }
 
-    /// Has a host's name stand for its second address, and its relay listen on all of them from its next start on.
+    /// Makes a host's name resolve to its second address, and its relay listen on all addresses from the next start.
     pub fn advertise_second_address(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         host.settings.listen = (Ipv4Addr::UNSPECIFIED, PORT).into();

@@ -1,4 +1,4 @@
-//! What a world's observer hears of one host.
+//! Filters out the Raft events of crashed hosts before they reach the run's observer.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use postroad_raft::{AppliedEntry, Observer};
 
 use crate::network::SimNetwork;
 
-/// Forwards only the events of the present incarnation of a host: those of a crashed one do not count.
+/// Forwards events only while its incarnation of the host is still running.
 pub(super) struct Fenced {
     pub(super) inner: Arc<dyn Observer>,
     pub(super) network: SimNetwork,

@@ -1,4 +1,4 @@
-//! Links between the hosts of a world.
+//! Adds links between simulated hosts.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -11,10 +11,10 @@ use postroad_cluster::{
 use super::{World, name};
 
 impl World {
-    /// Adds a link from hosts, each listening on a port of its own address, to a port of another host.
+    /// Adds a link from the `from` hosts, each listening on its own address, to a port on the host `to`.
     ///
     /// # Errors
-    /// The refusal.
+    /// Fails if the cluster rejects the link.
     pub async fn link(
         &self,
         text: &str,

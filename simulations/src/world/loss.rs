@@ -1,4 +1,4 @@
-//! What an operator does after a loss: restore a backup, and re-enrol a host.
+//! The operator's recovery actions after a loss: restoring a backup and re-enrolling a host.
 
 use postroad_actors::{
     recovery::{
@@ -22,10 +22,10 @@ use super::World;
 use crate::clock::SimEntropy;
 
 impl World {
-    /// A backup from a control node that runs, as it is read from its bytes.
+    /// Takes a backup from a running control node, and round-trips it through its encoding.
     ///
     /// # Errors
-    /// Why there is none.
+    /// Fails if no backup can be taken.
     pub async fn backup(&self) -> Result<Backup, String> {
         let node = self.control().ok_or("no control node runs")?;
         let (backup, _) = Backup::take(node.control()).await.map_err(|refusal| refusal.to_string())?;
@@ -35,7 +35,7 @@ impl World {
     /// Restores a backup on a host with an empty disk, and starts its node.
     ///
     /// # Errors
-    /// Why it was not restored.
+    /// Fails if the backup cannot be restored.
     pub async fn restore(&mut self, index: usize, backup: Backup) -> Result<(), String> {
         let (ports, settings) = self.boot(index);
         let databases = super::open(&ports, &settings)?;
@@ -48,13 +48,14 @@ impl World {
         self.start(index).await
     }
 
-    /// What `node re-enroll` prints for a node, to be accepted only from `host` if that is given.
+    /// Returns the invitation that `node re-enroll` prints for a node. If `host` is given, only that host may use it.
     ///
     /// # Errors
-    /// The cluster's refusal.
+    /// Fails if the cluster rejects the request.
     ///
     /// # Panics
-    /// If no control node runs.
+    ///
+    /// Panics if no control node is running.
     pub async fn reenrolment(&mut self, node: NodeId, host: Option<&str>) -> Result<Invitation, Refusal> {
         let secret = JoinSecret::generate(&SimEntropy::new(self.rng.random()));
         let state = self.control().and_then(|node| node.control().group()).expect("a control node runs").state();
@@ -69,10 +70,10 @@ impl World {
         })
     }
 
-    /// Runs that command on a host, whether its node runs or not.
+    /// Re-enrolls a host with an invitation, whether or not its node is running.
     ///
     /// # Errors
-    /// Why the host was not re-enrolled.
+    /// Fails if the host cannot be re-enrolled.
     pub async fn reenrol(&mut self, index: usize, invitation: Invitation) -> Result<(), SetupError> {
         let identity = if let Some(node) = &self.hosts[index].node {
             node.reenrol(invitation).await?
@@ -85,10 +86,10 @@ impl World {
         Ok(())
     }
 
-    /// Sets what links may reach through a host; in force from its next start on.
+    /// Sets the targets that links may reach through a host. Takes effect at the next start.
     ///
     /// # Errors
-    /// The entry that is invalid.
+    /// Returns the invalid entry.
     pub fn allow_targets(&mut self, index: usize, targets: &str) -> Result<(), String> {
         self.hosts[index].settings.allowed_targets = targets.parse()?;
         Ok(())

@@ -1,4 +1,4 @@
-//! Nodes that change their workers. The host keeps its boot, its applications, its replicas and its listeners.
+//! Simulates nodes that replace their workers. The host keeps its boot ID, applications, replicas and listeners.
 
 use std::{
     collections::BTreeMap,
@@ -16,14 +16,14 @@ use tokio::{task::JoinHandle, time::Instant};
 
 use super::World;
 
-/// The handover port of one host. Clones are the same.
+/// The handover port of one host. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct SimHandover(Arc<Mutex<Supervisor>>);
 
 #[derive(Debug, Default)]
 struct Supervisor {
     parcels: BTreeMap<String, Vec<Parcel>>,
-    /// From a handover until the next worker has started.
+    /// Set from a handover until the next worker has started.
     is_reloading: bool,
     /// When workers were killed.
     exits: Vec<Instant>,
@@ -49,14 +49,14 @@ impl Handover for SimHandover {
 }
 
 impl SimHandover {
-    /// Loses the last byte of every parcel, as a defect of the supervisor might.
+    /// Drops the last byte of every parcel, as a bug in the supervisor might.
     pub fn cut_parcels(&self) {
         for parcel in lock(&self.0).parcels.values_mut().flatten() {
             parcel.bytes.pop();
         }
     }
 
-    /// Resets what nobody has taken.
+    /// Resets the connections that no worker has taken.
     pub(super) fn discard(&self) {
         lock(&self.0).is_reloading = false;
         let left = std::mem::take(&mut lock(&self.0).parcels);
@@ -74,7 +74,7 @@ pub struct Departure {
 }
 
 impl Departure {
-    /// Whether [`World::finish_handover`] would return at once.
+    /// Whether [`World::finish_handover`] would return immediately.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.task.is_finished()
@@ -85,7 +85,7 @@ impl World {
     /// Replaces the worker of a host's node.
     ///
     /// # Errors
-    /// Why that was deferred, or why the new worker did not start.
+    /// Fails if the handover is deferred or the new worker does not start.
     pub async fn reload(&mut self, index: usize) -> Result<Detached, String> {
         let departure = self.begin_handover(index, Stragglers::Defer).ok_or("the node does not run")?;
         let detached = self.finish_handover(departure).await.map_err(|deferred| deferred.0)?;
@@ -93,7 +93,8 @@ impl World {
         Ok(detached)
     }
 
-    /// Has the workers of these hosts hand over, all at once. Each that has done so is gone until [`World::take_over`].
+    /// Makes the workers of these hosts hand over concurrently. Each host then has no worker until
+    /// [`World::take_over`].
     pub async fn hand_over(&mut self, indices: &[usize], stragglers: Stragglers) -> Vec<Result<Detached, Deferred>> {
         let departures: Vec<_> = indices.iter().map(|index| self.begin_handover(*index, stragglers)).collect();
         let mut outcomes = Vec::new();
@@ -106,7 +107,7 @@ impl World {
         outcomes
     }
 
-    /// Has a worker hand over while the world goes on; nothing if the node does not run.
+    /// Starts a handover in the background. Returns `None` if the node is not running.
     pub fn begin_handover(&mut self, index: usize, stragglers: Stragglers) -> Option<Departure> {
         let host = &mut self.hosts[index];
         let (node, fabric, disk, host) = (host.node.take()?, self.fabric.clone(), host.disk.clone(), host.host);
@@ -125,10 +126,10 @@ impl World {
         Some(Departure { index, task })
     }
 
-    /// Waits for the end of a handover.
+    /// Waits for a handover to finish.
     ///
     /// # Errors
-    /// Why it was deferred. The host has its node again then.
+    /// Fails if the handover was deferred, in which case the host gets its node back.
     pub async fn finish_handover(&mut self, departure: Departure) -> Result<Detached, Deferred> {
         let (node, detached) = departure.task.await.expect("a handover does not panic");
         lock(&self.hosts[departure.index].handover.0).is_reloading = detached.is_ok();
@@ -139,10 +140,10 @@ impl World {
         detached
     }
 
-    /// Starts the next worker of a host, with the host's present settings.
+    /// Starts a host's next worker with the host's current settings.
     ///
     /// # Errors
-    /// Why it does not start. What the last worker has left is still there then.
+    /// Fails if the worker does not start. The previous worker's parcels are kept in that case.
     pub async fn take_over(&mut self, index: usize) -> Result<(), String> {
         let (ports, settings) = self.next_worker(index);
         if let Err(error) = self.run_node(index, ports, settings).await {

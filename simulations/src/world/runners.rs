@@ -1,4 +1,4 @@
-//! Which hosts run workloads, by which drivers, and how large they are.
+//! Configures which hosts run workloads, with which drivers, and with how much capacity.
 
 use std::sync::Arc;
 
@@ -30,18 +30,18 @@ impl ResourceMeter for HostSize {
 }
 
 impl World {
-    /// Gives a host so much memory for replicas; in force from its next start on.
+    /// Sets how much memory a host has for replicas. Takes effect at the next start.
     #[doc(hidden)]
     pub fn set_memory(&mut self, index: usize, memory_bytes: u64) {
         self.meter(index, Arc::new(HostSize(Amount { memory_bytes, cpu_percent: 400 })));
     }
 
-    /// Lets a host run workloads; in force from its next start on.
+    /// Lets a host run workloads. Takes effect at the next start.
     pub fn run_workloads(&mut self, index: usize) {
         self.hosts[index].runs_workloads = true;
     }
 
-    /// The same, and gives it a container engine.
+    /// Lets a host run workloads, and gives it a container engine.
     pub fn run_containers(&mut self, index: usize) {
         self.run_workloads(index);
         self.hosts[index].has_engine = true;
@@ -49,7 +49,7 @@ impl World {
 }
 
 impl SimHost {
-    /// The runner for a node that is starting on the host's present network.
+    /// Returns the runner for a node that is starting on the host's current network.
     pub(super) fn runner(&self, replicas: &SimReplicas, engines: &SimEngines) -> Option<Arc<dyn ReplicaRunner>> {
         if !self.runs_workloads {
             return None;

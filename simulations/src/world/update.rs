@@ -1,4 +1,4 @@
-//! Updates in a world: uploads, and what the supervisor of each host does when its worker asks for another program.
+//! Simulates updates: uploading releases, and what each host's supervisor does when its worker requests a new binary.
 
 use postroad_actors::ports::{
     handover::{Deferred, Stragglers},
@@ -20,7 +20,7 @@ fn not_starting() -> Outcome {
 }
 
 impl World {
-    /// Lets a host install releases; in force from its next start on.
+    /// Lets a host install releases. Takes effect at the next start.
     pub fn run_releases(&mut self, index: usize) {
         self.hosts[index].releases = Some(SimReleases::default());
     }
@@ -30,7 +30,7 @@ impl World {
         self.upload_release_of(version, 1_000)
     }
 
-    /// The same with an archive of so many bytes.
+    /// Like [`Self::upload_release`], with an archive of the given size.
     pub fn upload_release_of(&mut self, version: &str, bytes: u64) -> Archive {
         let id = Digest(self.rng.random());
         let description = Description {
@@ -48,7 +48,7 @@ impl World {
         archive
     }
 
-    /// The version of the program on a host.
+    /// Returns the version of the binary on a host.
     #[must_use]
     pub fn version(&self, index: usize) -> &str {
         &self.hosts[index].settings.release.version
@@ -74,7 +74,7 @@ impl World {
         replaced
     }
 
-    /// A handover has ended. If the worker had asked for another program, the next worker is of that one.
+    /// Finishes a handover. If the worker requested a different binary, the next worker runs that binary.
     pub(super) fn settle_replacement(&mut self, index: usize, deferred: Option<&Deferred>) {
         let Some(releases) = self.hosts[index].releases.clone() else { return };
         let Some(version) = releases.take_request() else { return };
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// Has the next worker of a host be of the previous program.
+    /// Makes a host's next worker run the previous binary.
     pub(crate) fn choose_previous(&mut self, index: usize) -> Result<(), String> {
         let releases = self.hosts[index].releases.clone().ok_or("the host installs no releases")?;
         self.hosts[index].settings.release.version = releases.installation().previous.ok_or("nothing was installed")?;
@@ -97,10 +97,10 @@ impl World {
         Ok(())
     }
 
-    /// The program that was installed last crashes, and the supervisor returns to the previous one.
+    /// Simulates a crash of the newly installed binary, after which the supervisor rolls back to the previous one.
     ///
     /// # Errors
-    /// If the host has no previous program, or that does not start.
+    /// Fails if the host has no previous binary, or if that binary does not start.
     pub async fn roll_back(&mut self, index: usize) -> Result<(), String> {
         self.choose_previous(index)?;
         self.kill_worker(index);

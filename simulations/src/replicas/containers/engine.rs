@@ -1,4 +1,4 @@
-//! A simulated engine. Like a real one, it carries out a request even after its client has given up or died.
+//! A simulated container engine. Like a real engine, it executes a request even if the client has timed out or died.
 
 use std::{
     collections::BTreeSet,
@@ -35,7 +35,7 @@ use crate::replicas::{SimProgram, lock, program};
 
 const CALL_TAKES: Duration = Duration::from_millis(20);
 
-/// When a client gives up. It is short, so that retries overlap with the faults of a random world.
+/// The client's timeout. It is short, so that retries overlap with the faults of a random run.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 const START_TAKES: Duration = Duration::from_millis(300);
@@ -67,7 +67,7 @@ pub(super) fn container<'a>(machine: &'a mut Machine, id: &str) -> Result<&'a mu
     machine.containers.get_mut(id).ok_or_else(|| missing("container"))
 }
 
-/// The worlds pin images and describe originals themselves, without an operator's commands.
+/// Simulations pin images and describe originals directly, without operator commands.
 fn not_simulated<T: Send + 'static>() -> EngineFuture<T> {
     Box::pin(ready(Err(EngineError::refused("a simulated engine answers no operator"))))
 }
@@ -375,7 +375,8 @@ impl Access {
     }
 }
 
-/// The containers of one replica that the driver has entered. Only they can be reached, and without the engine.
+/// The containers of one replica whose network namespaces the driver has entered. Only these are reachable, and
+/// connections bypass the engine.
 #[derive(Debug)]
 struct Namespaces {
     access: Access,

@@ -1,4 +1,4 @@
-//! The simulated keepers of containers. They have the decisions of the real one, and never wait for the engine.
+//! Simulated keepers for containers. They run the real keeper's logic, and never wait for the engine.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -37,7 +37,7 @@ pub(super) struct SimKeeper {
     /// Whether containers can still start behind its gate.
     pub(super) is_open: bool,
     pub(super) is_leased: bool,
-    /// Never, if it needs no lease.
+    /// When the lease ends, or `NEVER` if the replica needs no lease.
     lease_ends: MonotonicTime,
     shortened: Option<Shortened>,
     is_original: bool,
@@ -65,7 +65,7 @@ fn outcome(outcome: Result<(), &str>) -> OutcomeFuture {
 }
 
 impl SimKeeper {
-    /// Whether it has the gate of these lasting containers open.
+    /// Whether this keeper holds open the gate of these lasting containers.
     pub(super) fn opens(&self, lasting_gate: &str) -> bool {
         self.is_open && self.project.as_ref().is_some_and(|project| project.lasting == lasting_gate)
     }
@@ -76,7 +76,7 @@ impl SimKeeper {
 }
 
 impl Machine {
-    /// A container that needs a lease has none without a keeper.
+    /// Returns when a container's lease ends. Without a keeper, a container that needs a lease has none.
     pub(super) fn lease_end(&self, container: &SimContainer) -> MonotonicTime {
         let live = self.keepers.iter().filter(|(_, keeper)| keeper.end.is_none());
         let own = live.filter(|(replica, keeper)| container.is_of(replica) || keeper.held.contains(&container.seen.id));
@@ -90,8 +90,9 @@ impl Machine {
         Some(HeldProject { running, is_stopping: keeper.is_stopping, ..keeper.project.clone()? })
     }
 
-    /// What is wrong if a keeper opens the gate of lasting containers now. A late start of an earlier replica gets
-    /// through that gate, which is sound only without a lease, and once the last keeper has given its proof.
+    /// Returns why it would be unsafe for a keeper to open the gate of lasting containers now. A late start from an
+    /// earlier replica can pass through that gate. This is safe only without a lease, and only after the previous
+    /// keeper has proved that its replica is gone.
     fn gate_misuse(&self, replica: &ReplicaId, lasting_gate: &str, is_leased: bool) -> Option<&'static str> {
         if lasting_gate.is_empty() {
             return None;
@@ -133,7 +134,7 @@ impl Access {
         if let Some(project) = &project {
             held.clone_from(&project.originals);
         }
-        // A lease is shorter.
+        // A deadline from a lease is always shorter than this.
         let (is_original, is_leased) = (!held.is_empty(), deadline.until < now.saturating_add(OUTLIVES_NODE / 2));
         for (_, container) in machine.containers.iter_mut().filter(|(id, _)| held.contains(id)) {
             container.is_leased = is_leased;
@@ -224,7 +225,7 @@ impl Fence for Access {
 }
 
 impl Handle {
-    /// Asks the keeper, as long as it and the node both run.
+    /// Calls `ask` on the keeper, if both the keeper and the node are running.
     fn ask<T>(&self, ask: impl FnOnce(&mut SimKeeper) -> T) -> Option<T> {
         let is_current = self.access.network.is_current();
         let mut truth = self.access.engines.truth();
@@ -236,7 +237,8 @@ impl Handle {
             .map(ask)
     }
 
-    /// Closes the gate, and says how the held containers take their stop signal: at once if there are none.
+    /// Closes the gate, and returns when the held containers will exit after their stop signal. That is `now` if there
+    /// are none.
     fn terminate(&self, now: MonotonicTime) -> MonotonicTime {
         let (mut truth, host) = (self.access.engines.truth(), self.access.host);
         truth.data.terminate(host, &self.replica.workload);
@@ -251,7 +253,7 @@ impl Handle {
         }
     }
 
-    /// Closes the gate, kills whatever is left, and gives the proof.
+    /// Closes the gate, kills any remaining containers, and reports the replica as gone.
     fn finish(&self, end: ReplicaEnd) {
         let Access { engines, host, .. } = &self.access;
         engines.change(|truth| {
@@ -266,7 +268,7 @@ impl Handle {
         });
     }
 
-    /// Answers the node. From now on visits are checked like those of any replica with a lease.
+    /// Confirms a shortened deadline to the node. From now on, requests are checked as for any leased replica.
     fn confirm(&self, shortened: Shortened, ends_from: MonotonicTime) {
         let mut truth = self.access.engines.truth();
         let Some(keeper) = truth.machine(self.access.host).keepers.get_mut(&self.replica) else { return };
@@ -282,7 +284,7 @@ impl Handle {
         let (mut due, mut ends, mut effects, mut kill) = (clock.now(), MonotonicTime::NEVER, Vec::new(), None);
         let exited = |it: &Machine| {
             let keeper = it.keepers.get(&self.replica).filter(|keeper| keeper.project.is_none())?;
-            // The keeper of a one-off outlasts its process.
+            // The keeper of a one-off outlives its process.
             let keeper = Some(keeper).filter(|_| !is_one_off(self.replica.epoch))?;
             keeper.held.iter().find(|id| !it.runs(id)).cloned()
         };
@@ -291,7 +293,7 @@ impl Handle {
                 biased;
                 order = heard.recv() => match order {
                     Some(order) => Event::from(order),
-                    // It has let go, or its host has lost its power.
+                    // The keeper has detached, or its host has lost power.
                     None => return,
                 },
                 id = engines.until(*host, exited), if keeper.phase == Phase::Running => {
@@ -359,7 +361,7 @@ impl FenceHandle for Handle {
     }
 
     fn order(&self, order: Order) {
-        // A keeper that has exited hears nothing more.
+        // A keeper that has exited receives nothing.
         self.ask(|keeper| {
             keeper.lease_ends = lease_end_after(keeper.lease_ends, order);
             keeper.orders.as_ref().map(|orders| orders.send(order))

@@ -1,4 +1,4 @@
-//! What an operator, or an accident, does to the containers of a simulated host behind the node's back.
+//! Changes that an operator or an accident makes to a simulated host's containers without the node's knowledge.
 
 use postroad_actors::ports::services::ExitCause;
 use postroad_cluster::{
@@ -28,7 +28,7 @@ impl Truth {
 }
 
 impl SimEngines {
-    /// Starts containers that always restart, as their owner would, and returns them for an adoption.
+    /// Starts containers with the restart policy `always`, as their owner would, and returns them for adoption.
     #[must_use]
     pub fn run_original(&self, host: Host, name: &Name, program: &ProgramSpec) -> Vec<OriginalContainer> {
         self.build(host, program);
@@ -51,7 +51,7 @@ impl SimEngines {
         self.change(|truth| truth.machine(host).images.extend(digests(program).map(|digest| (digest, true))));
     }
 
-    /// Adds a service to a project that does its work and exits with 0.
+    /// Adds a service that does its work and then exits with status 0.
     pub fn add_seed(program: &mut ProgramSpec) {
         if let Some(containers) = &mut program.containers {
             let image = containers.images[SERVICES[0]].clone();
@@ -59,7 +59,7 @@ impl SimEngines {
         }
     }
 
-    /// How often such a service has been started.
+    /// Returns how many times such a service has been started.
     #[must_use]
     pub fn seedings(&self) -> usize {
         self.truth().seedings
@@ -76,12 +76,12 @@ impl SimEngines {
         self.change(|truth| self.start_service(truth, host, id).is_ok())
     }
 
-    /// The program in one container crashes.
+    /// Crashes the program in one container.
     pub fn crash_container(&self, host: Host, id: &str) {
         self.change(|truth| self.end(truth, host, id, 1));
     }
 
-    /// Shuts an engine down, whose containers exit with 0, or starts it again.
+    /// Shuts down an engine, which makes its containers exit with status 0, or starts it again.
     pub fn set_down(&self, host: Host, is_down: bool) {
         self.change(|truth| {
             if is_down {
@@ -99,7 +99,7 @@ impl SimEngines {
         self.change(|truth| truth.machine(host).containers.remove(id));
     }
 
-    /// The containers of a workload on a host exit with status 1.
+    /// Makes a workload's containers on a host exit with status 1.
     pub fn exit(&self, workload: &Name, host: Host) {
         self.change(|truth| {
             let own = truth.machine(host).containers.iter().filter(|(_, container)| container.workload == *workload);

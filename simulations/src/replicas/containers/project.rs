@@ -1,4 +1,4 @@
-//! The simulated engine's calls for single services. The first service of a project needs the second.
+//! The simulated engine's operations on individual Compose services. A project's first service depends on the second.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -21,8 +21,8 @@ fn settings(plan: &ContainerPlan, service: &str) -> String {
 }
 
 impl SimEngines {
-    /// Starts a container of a project. A clone lands in the cgroup of whichever keeper has its gate open by then. An
-    /// original has no gate, and only its seal keeps it from starting.
+    /// Starts a project's container. A clone ends up in the cgroup of whichever keeper has its gate open at that time.
+    /// An original has no gate, so only its seal prevents it from starting.
     pub(super) fn start_service(&self, truth: &mut Truth, host: Host, id: &str) -> Result<(), EngineError> {
         let machine = truth.machine(host);
         let own = container(machine, id)?;

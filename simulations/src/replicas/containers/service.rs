@@ -1,4 +1,4 @@
-//! Services of a simulated project that differ from the others: they start slowly, overlap, or are proxies.
+//! Special services in a simulated project: services that start slowly, overlap during a rollout, or act as proxies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,20 +13,21 @@ use serde::{Deserialize, Serialize};
 use super::{Machine, SimContainer};
 use crate::replicas::SimProgram;
 
-/// A simulated project has no definition, so these settings travel in a variable of this name and the service's.
+/// A simulated project has no definition, so these settings are passed in a variable with this prefix and the service
+/// name.
 const VARIABLE: &str = "SERVICE_";
 
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SimService {
-    /// That of a [`SimProgram`], in place of the project's.
+    /// A [`SimProgram`] command that overrides the project's command.
     pub command: Option<Vec<String>>,
     pub starts_first: bool,
-    /// How long after its start it listens.
+    /// How long after its start the service begins to listen.
     pub start_takes: Duration,
-    /// How many containers it has beyond the first.
+    /// The number of containers in addition to the first.
     pub further: usize,
-    /// The service to which it passes each connection. It resolves that name at its start, and when it reloads.
+    /// The service to which connections are forwarded. The name is resolved at startup and on each reload.
     pub upstream: Option<String>,
 }
 
@@ -42,14 +43,14 @@ impl SimService {
     }
 }
 
-/// The variables of a project without those that describe other services than this one.
+/// Returns a project's variables, except those that configure other services.
 pub(super) fn variables(program: &ProgramSpec, name: &str) -> BTreeMap<String, String> {
     let mut variables = program.environment.clone();
     variables.retain(|key, _| key.strip_prefix(VARIABLE).is_none_or(|service| service == name));
     variables
 }
 
-/// Each run of a container has another address.
+/// Each run of a container gets a new address.
 pub(super) fn endpoints(pid: u32) -> Vec<Endpoint> {
     vec![Endpoint { addresses: vec![Ipv4Addr::from_bits(pid).into()], ..Endpoint::default() }]
 }
@@ -62,7 +63,8 @@ impl SimContainer {
 }
 
 impl Machine {
-    /// Has a container resolve the name of its upstream, if it has one. Without a pin it gets the newest container.
+    /// Makes a container resolve its upstream's name, if it has an upstream. Without a pin, it gets the newest
+    /// container.
     pub(super) fn resolve(&mut self, id: &str, pinned: &BTreeSet<String>) {
         let Some(proxy) = self.containers.get(id) else { return };
         let Some(upstream) = &proxy.service.upstream else { return };
@@ -75,7 +77,8 @@ impl Machine {
         }
     }
 
-    /// The container whose program answers a connection to this one. A proxy refuses it if its upstream does.
+    /// Returns the container that serves a connection to this container. A proxy refuses the connection if its upstream
+    /// does.
     pub(super) fn answering(&self, id: &str, port: u16) -> Option<&SimContainer> {
         let reached = self.containers.get(id).filter(|container| container.listening_port() == Some(port))?;
         if reached.service.upstream.is_none() {
