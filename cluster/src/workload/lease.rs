@@ -136,7 +136,6 @@ impl Terms {
     /// relays need to notice a paused host.
     ///
     /// # Errors
-    ///
     /// Returns a description of what must be changed and why.
     pub fn check(&self) -> Result<(), String> {
         let silence = self.usable().saturating_sub(self.ending());

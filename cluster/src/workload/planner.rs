@@ -1,5 +1,5 @@
-//! The planner, which runs on the leader. Once a second, it decides on the next change for each workload and proposes it.
-//! It does so by evaluating the *concerns* that `planner/precedence.rs` lists in order of precedence.
+//! The planner, which runs on the leader. Once a second, it decides on the next change for each workload and proposes
+//! it. It does so by evaluating the *concerns* that `planner/precedence.rs` lists in order of precedence.
 //!
 //! | Topic | Module |
 //! |---|---|
@@ -214,7 +214,6 @@ impl Planner {
     /// entry is applied.
     ///
     /// # Errors
-    ///
     /// `DATA_OWNER_ANSWERS`, `DATA_NO_COPY` or `DATA_OWNER_UNCERTAIN`.
     #[doc(hidden)]
     pub fn check_data_order(

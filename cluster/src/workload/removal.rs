@@ -163,7 +163,7 @@ pub(crate) fn raise_epochs_of(records: &mut WorkloadRecords, entry: Entry, node:
     }
 }
 
-/// Adopts a lease that is newer than the restored backup, and returns whether that changed anything. `is_held` says
+/// Adopts a lease that is newer than the restored backup, and returns whether that changed anything. `is_held` means
 /// that [`hold_lease`] has stopped the workload.
 pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &LeasePolicy, is_held: bool) -> bool {
     let lease = &mut record.lease;

@@ -1,4 +1,4 @@
-//! Workloads: added, changed and removed.
+//! The state machine rules that apply workload log entries. This file adds, changes and removes workloads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,7 @@ pub(super) fn add(
 ) -> Result<Applied, Refusal> {
     pin(records, &name, &mut spec, cluster)?;
     if let Some(known) = records.workloads.get(&name) {
-        // A retry after a lost answer gets the same answer.
+        // A retry after a lost response gets the same response.
         if known.spec == spec {
             return Ok(Applied::Unchanged);
         }
@@ -112,7 +112,7 @@ pub(super) fn add(
     Ok(Applied::audited(audit))
 }
 
-/// Fills in what a command may leave to the cluster, and refuses a specification that names what is not there.
+/// Fills in the values that a command may omit, and rejects a spec that refers to something that does not exist.
 fn pin(
     records: &WorkloadRecords,
     name: &Name,
@@ -124,7 +124,7 @@ fn pin(
     container::check_definition(records, name, &spec.program)
 }
 
-/// Below format level 2 a workload has no history, and an update replaces its replicas without a proof.
+/// Below format level 2, a workload has no history, and an update replaces its replicas without a trial.
 fn has_revisions(cluster: &dyn ClusterInfo) -> bool {
     cluster.check_level(Level(2)).is_ok()
 }
@@ -134,7 +134,7 @@ fn only_node(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Option<NodeId> {
     spec.only_node().filter(|_| cluster.check_level(Level(3)).is_ok())
 }
 
-/// The scheduling that a specification asks for.
+/// The scheduling that a spec requires.
 fn scheduling(spec: &WorkloadSpec, ownership: Option<&Ownership>, cluster: &dyn ClusterInfo) -> Scheduling {
     let is_unleased = match ownership {
         Some(ownership) => only_node(spec, cluster).is_some_and(|only| ownership.rests_on(only)),
@@ -143,12 +143,14 @@ fn scheduling(spec: &WorkloadSpec, ownership: Option<&Ownership>, cluster: &dyn 
     if is_unleased { Scheduling::Placements } else { spec.policy.mode().scheduling() }
 }
 
-/// Whether a strict workload for any node stays on one, until the cluster has the relays for a lease.
+/// Whether a strict workload that may run on any node stays on one node until the cluster has enough relays for a
+/// lease.
 fn awaits_relays(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> bool {
     spec.is_strict_anywhere() && cluster.check_level(Level(3)).is_ok() && first_voters(cluster).is_err()
 }
 
-/// Forgets the other nodes of a workload that is proved to have stopped, so that it starts on its only node alone.
+/// Removes the other placements of a workload that is proven to have stopped, so that it starts only on its single
+/// node.
 fn forget_other_nodes(known: &mut WorkloadRecord, cluster: &dyn ClusterInfo) {
     if let Some(only) = only_node(&known.spec, cluster)
         && known.stopped.is_some()
@@ -159,7 +161,7 @@ fn forget_other_nodes(known: &mut WorkloadRecord, cluster: &dyn ClusterInfo) {
     }
 }
 
-/// The lease of a workload of which nothing has run yet. Where it has several replicas, nobody votes on them.
+/// Creates the lease of a workload that has not run yet. A workload with several replicas gets no voters.
 fn first_lease(
     entry: Entry,
     spec: &WorkloadSpec,
@@ -175,31 +177,33 @@ fn first_lease(
         terms: spec.failover.terms(),
         voters,
         voters_version: voters_version(entry.version),
-        // Only the first candidate may start it. Another might get its snapshot earlier, and win the lease.
+        // Only the first candidate may start the replica. Otherwise, another node might get its snapshot earlier and
+        // win the lease.
         wanted: candidates.first().map_or(Wanted::Running, |first| Wanted::OnlyOn(*first)),
         candidates,
     })
 }
 
-/// Orders all replicas to stop, and gives up a restart or a move that is under way.
+/// Orders all replicas to stop, and aborts any restart or move in progress.
 fn order_stop(known: &mut WorkloadRecord) {
     known.lease.wanted = Wanted::Stopped;
     known.moves_to = None;
     known.history.is_restart_queued = false;
     known.history.restart = None;
-    // No replica is left to wait for the images of the listed nodes.
+    // There is no longer a replica that has to wait for the listed nodes to get the images.
     if known.needs_preparation() && known.has_lease() && !known.is_switching_scheduling() && !known.spec.on.is_empty() {
         known.lease.candidates = listed_candidates(&known.spec, &known.lease.candidates);
     }
 }
 
-/// The candidates for a list of nodes. Those of an unordered list keep their ranks, and the leader adds the others.
+/// The candidates for a node list. For an unordered list, existing candidates keep their ranks, and the leader adds the
+/// others.
 fn listed_candidates(spec: &WorkloadSpec, present: &[NodeId]) -> Vec<NodeId> {
     let nodes = if spec.is_unordered { present } else { &spec.on };
     nodes.iter().copied().filter(|node| spec.on.contains(node)).collect()
 }
 
-/// The leading part of each epoch. It comes from the state's version, so epochs grow even when a workload is removed
+/// The high bits of each epoch. They come from the state's version, so epochs increase even when a workload is removed
 /// and added again under the same name.
 fn voters_version(version: Version) -> u32 {
     version.0.try_into().unwrap_or(u32::MAX)
@@ -225,7 +229,8 @@ fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal>
         ));
     }
     let chosen = if cluster.check_level(Level(4)).is_ok() {
-        // A lease without a live majority could neither start nor change its voters, so doubtful relays only fill up.
+        // A lease without a live majority could neither start nor change its voters, so doubtful relays are used only
+        // to fill the set.
         let is_away = |id| cluster.is_offline(id) || cluster.is_unreachable(id);
         let is_doubtful = |id| is_away(id) || cluster.is_pending(id) || cluster.is_draining(id);
         let sound = relays.iter().filter(|relay| !is_doubtful(relay.id)).count();
@@ -281,8 +286,8 @@ pub(super) fn set(
     Ok(Applied::audited(audit))
 }
 
-/// Gives a workload another specification, and begins a rollout if its replicas are to run something else. A refusal
-/// changes nothing.
+/// Replaces a workload's spec, and starts a rollout if its replicas must run something different. On error, nothing
+/// changes.
 fn revise(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -310,7 +315,8 @@ fn revise(
         history::adopt(known);
         deploy::begin(known, entry, template, fallback, cluster);
     } else if !known.spec.program.runs_like(&spec.program) || known.spec.health_check() != spec.health_check() {
-        // A replica keeps the check that it began with, so that a wrong one does not stop all of them at once.
+        // A replica keeps the check that it started with, so that a bad check does not stop all replicas at the same
+        // time.
         known.replica_version = entry.version;
     } else {
         history::amend(known, template);
@@ -345,22 +351,23 @@ fn revise(
     Ok(())
 }
 
-/// Switches a workload between running with and without a lease. If it is running, the leader carries this out: the
-/// only replica becomes one of several in place, or several replicas stop one by one before one runs alone.
+/// Switches a workload between running with and without a lease. For a running workload, the leader performs the
+/// switch: either the only replica becomes one of several in place, or several replicas stop one by one before a single
+/// one runs.
 fn switch_scheduling(
     entry: Entry,
     known: &mut WorkloadRecord,
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
-    // A workload that has lost its lease with its relays can still be changed.
+    // A workload that has lost its lease along with its relays can still be changed.
     let has_lost_lease = known.spec.policy.mode().needs_lease() && known.spec.on.len() > 1 && !known.has_lease();
     if has_lost_lease && cluster.check_level(Level(4)).is_ok() && first_voters(cluster).is_err() {
         return Ok(());
     }
     match (scheduling(spec, known.ownership.as_deref(), cluster), known.stopped) {
         (Scheduling::Lease, Some(_)) => begin_lease(entry, known, spec, None, cluster),
-        // If there are too few relays, the command is refused now and does not stall later.
+        // If there are too few relays, reject the command now instead of stalling later.
         (Scheduling::Lease, None) => first_voters(cluster).map(|_| ()),
         (Scheduling::Placements, Some(_)) => {
             end_lease(known);
@@ -370,7 +377,7 @@ fn switch_scheduling(
     }
 }
 
-/// Gives a lease to a workload. `last` is the node that ran it last.
+/// Gives a workload a lease. `last` is the node that last ran it.
 fn begin_lease(
     entry: Entry,
     known: &mut WorkloadRecord,
@@ -398,7 +405,7 @@ fn begin_lease(
     Ok(())
 }
 
-/// Nobody votes any more: replicas run where they are placed.
+/// Ends the lease. From now on, replicas run where the leader places them.
 fn end_lease(known: &mut WorkloadRecord) {
     known.lease.voters.clear();
     known.former_voters.clear();
@@ -455,7 +462,7 @@ fn describe(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> String {
     format!("{replicas}{program} on {on}")
 }
 
-/// Whether the records fit each other and the state.
+/// Checks that the records are consistent with each other and with the cluster state.
 pub(super) fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Result<(), String> {
     holds(records.workloads.len() <= WORKLOADS_MAX, || "there are too many workloads".to_owned())?;
     for (name, record) in &records.workloads {

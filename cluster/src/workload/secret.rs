@@ -1,7 +1,7 @@
-//! Secrets: values that workloads get as files or variables, and that the cluster holds only in encrypted form.
+//! Secrets: values that workloads receive as files or variables, and that the cluster stores only in encrypted form.
 //!
-//! Each version of a secret has a key of its own. The log and the snapshots carry the ciphertext and the key's number.
-//! The keys travel from node to node and never enter either.
+//! Each version of a secret has its own key. The log and the snapshots contain the ciphertext and the key's number. The
+//! keys themselves are sent directly between nodes, and never enter the log or a snapshot.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,15 +19,16 @@ use crate::{
 
 pub mod limits;
 
-/// The variable that holds the directory of a replica's secret files. systemd gives its services the same one.
+/// The variable that contains the directory of a replica's secret files. systemd uses the same variable for its
+/// services.
 pub const DIRECTORY_VARIABLE: &str = "CREDENTIALS_DIRECTORY";
 
-/// A secret that a workload's replicas get.
+/// A secret that a workload's replicas receive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretUse {
     pub name: Name,
     pub target: SecretTarget,
-    /// The log entry that set the value. A command may leave it out, and then gets the newest.
+    /// The log entry that set the value. If a command omits it, the newest value is used.
     #[serde(default)]
     pub version: Option<Version>,
 }
@@ -39,7 +40,7 @@ impl SecretUse {
         Self { name, target, version: None }
     }
 
-    /// About how many bytes of the state it takes.
+    /// The approximate size of this reference in the cluster state, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let (SecretTarget::File(target) | SecretTarget::Variable(target)) = &self.target;
@@ -47,13 +48,13 @@ impl SecretUse {
     }
 }
 
-/// How a replica gets a secret. A name that begins with `SERVICE:` is for that service of a project alone.
+/// How a replica receives a secret. A name that starts with `SERVICE:` applies only to that service of a project.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretTarget {
-    /// As the file of this name in the directory [`DIRECTORY_VARIABLE`].
+    /// As a file with this name in the directory given by [`DIRECTORY_VARIABLE`].
     File(String),
-    /// As the environment variable of this name.
+    /// As an environment variable with this name.
     Variable(String),
 }
 
@@ -71,7 +72,7 @@ impl fmt::Display for SecretTarget {
 }
 
 impl SecretTarget {
-    /// The only service that gets the secret; nothing if all do.
+    /// The only service that receives the secret, or `None` if all services do.
     #[doc(hidden)]
     #[must_use]
     pub fn service(&self) -> Option<&str> {
@@ -90,14 +91,14 @@ impl SecretTarget {
         }
     }
 
-    /// Whether some service would get both under one name.
+    /// Whether some service would receive both targets under the same name.
     #[doc(hidden)]
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         self == other || self.without_service() == *other || *self == other.without_service()
     }
 
-    /// Whether the name is a plain file name or a portable variable name, so that it cannot lead anywhere else.
+    /// Whether the name is a plain file name or a portable variable name, so that it cannot refer to anything else.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let plain = self.without_service();
@@ -112,7 +113,7 @@ impl SecretTarget {
     }
 }
 
-/// Checks how a workload asks for its secrets, beside the variables that it sets itself.
+/// Validates a workload's secret references, including conflicts with its own environment variables.
 ///
 /// # Errors
 /// `SECRET_INVALID`.
@@ -145,7 +146,8 @@ pub fn check_uses(workload: &Name, uses: &[SecretUse], environment: &BTreeMap<St
     Ok(())
 }
 
-/// Checks the size of a value. An empty one is what a failed command in a pipeline leaves.
+/// Checks the size of a value. Empty values are rejected, because a failed command in a pipeline produces an empty
+/// value.
 ///
 /// # Errors
 /// `SECRET_INVALID`.
@@ -158,28 +160,28 @@ pub fn check_size(name: &Name, bytes: usize) -> Result<(), Refusal> {
     Err(Refusal::new(code::SECRET_INVALID, format!("the value for the secret {name} {found}"), hint))
 }
 
-/// All secrets of the cluster. Each has its newest version, and the older ones that workloads still name.
+/// All secrets in the cluster. Each has its newest version, and any older versions that workloads still refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRecords(pub BTreeMap<Name, BTreeMap<Version, SecretVersion>>);
 
-/// One value that a secret has or had.
+/// One version of a secret's value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretVersion {
     pub sealed: Sealed,
     pub set: WallTime,
-    /// Whether the value is UTF-8 without a zero byte, as that of a variable must be.
+    /// Whether the value is UTF-8 without a zero byte, as required for an environment variable.
     pub is_text: bool,
 }
 
-/// The values that the replicas of one node run with, by the log entry that set each.
+/// The values that one node's replicas use, keyed by the log entry that set each value.
 pub type SecretsView = BTreeMap<Version, Sealed>;
 
-/// What changes the secrets.
+/// An action that changes the secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretAction {
-    /// Gives a secret a new value, and begins a rollout of every workload that uses it.
+    /// Sets a new value for a secret, and starts a rollout of every workload that uses it.
     Set { name: Name, sealed: Sealed, is_text: bool },
-    /// Begins a rollout of the workloads that do not have this version yet, provided that it is still the newest.
+    /// Starts a rollout of the workloads that do not have this version yet, provided that it is still the newest.
     Reapply { name: Name, version: Version },
     /// Removes a secret that no workload uses, with all its versions.
     Remove { name: Name },
@@ -198,16 +200,16 @@ impl SecretRecords {
         })
     }
 
-    /// The version that a use names, if it is kept.
+    /// The version that a use refers to, if it is still stored.
     #[must_use]
     pub fn of(&self, used: &SecretUse) -> Option<&SecretVersion> {
         self.0.get(&used.name)?.get(&used.version?)
     }
 
-    /// Gives the newest version to each use that names none, and checks that every use can be served.
+    /// Pins each use without a version to the newest version, and checks that every use can be satisfied.
     ///
     /// # Errors
-    /// `SECRET_UNKNOWN`, and `SECRET_INVALID` for a binary value as a variable.
+    /// `SECRET_UNKNOWN`, or `SECRET_INVALID` if a binary value is used as a variable.
     pub fn pin(&self, uses: &mut [SecretUse]) -> Result<(), Refusal> {
         for used in uses {
             let (newest, _) = self.newest(&used.name)?;
@@ -231,7 +233,7 @@ impl SecretRecords {
         Ok(())
     }
 
-    /// What a node needs for replicas with these uses.
+    /// The encrypted values that a node needs for replicas with these uses.
     pub fn view<'a>(&self, uses: impl Iterator<Item = &'a SecretUse>) -> SecretsView {
         uses.filter_map(|used| Some((used.version?, self.of(used)?.sealed.clone()))).collect_map()
     }

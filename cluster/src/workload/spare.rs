@@ -1,8 +1,9 @@
-//! Spares: nodes that replace a lost replica of a workload without a lease while no leader could (AV-50).
+//! Spares: nodes that replace a lost replica of a workload without a lease while no leader is available (AV-50).
 //!
-//! The leader names them beforehand (`planner/spares.rs`), and they get all that a replica needs. Once no leader hears a
-//! spare, it asks the workload's voters which nodes they miss ([`watch`]). It becomes a *stand-in* when a majority of
-//! them votes for it ([`voter`]), and runs its replica until a leader decides otherwise. No vote ever stops a replica.
+//! The leader assigns spares in advance (`planner/spares.rs`), and they receive everything that a replica needs. When a
+//! spare can no longer reach a leader, it asks the workload's voters which nodes are missing ([`watch`]). If a majority
+//! votes for it ([`voter`]), it becomes a *stand-in* and runs its replica until a leader decides otherwise. A vote
+//! never stops a replica.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,46 +16,47 @@ use crate::id::{NodeId, Version};
 pub mod voter;
 pub mod watch;
 
-/// A workload's spares, as the cluster has agreed on them.
+/// The replicated state of a workload's spares.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spares {
-    /// The first one steps in first.
+    /// The spares, in the order in which they take over.
     pub nodes: Vec<SpareRecord>,
-    /// The relays that vote on them. They change only while there is no spare, so they know of every stand-in.
+    /// The relays that vote on the spares. They change only while there are no spares, so they know about every
+    /// stand-in.
     pub voters: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpareRecord {
     pub node: NodeId,
-    /// The log entry that named it.
+    /// The log entry that made the node a spare.
     pub named: Version,
-    /// The revision with which it would start, and the entry since which that is so.
+    /// The revision that the spare would start with. `version` is the log entry that assigned it.
     pub revision: u32,
     pub version: Version,
-    /// Whether it may no longer step in. It is forgotten with the proof that it runs nothing.
+    /// Whether the spare may no longer take over. It is removed once it is proven to run nothing.
     pub is_leaving: bool,
 }
 
-/// What the leader changes about a workload's spares.
+/// A step that the leader has planned for a workload's spares.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpareStep {
-    /// These nodes are the spares, with the revision that is due. All others leave.
+    /// Makes these nodes the spares, with the appropriate revision. All other spares leave.
     Named { nodes: Vec<NodeId>, voters: BTreeSet<NodeId> },
-    /// This spare runs a replica or may do so, and becomes a placement.
+    /// Converts a spare that is or may be running a replica into a placement.
     Placed(NodeId),
-    /// These spares run nothing, and never will.
+    /// Removes these spares, which run nothing and never will.
     Forgotten(Vec<NodeId>),
 }
 
-/// A workload's spares, as they, their voters and the workload's consumers see them.
+/// A workload's spares, as seen by the spares, their voters and the workload's consumers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SparesView {
-    /// Grows with each change.
+    /// Increases with each change.
     pub revision: u64,
-    /// The nodes that may step in, in their order.
+    /// The nodes that may take over, in order.
     pub nodes: Vec<NodeId>,
-    /// Those that may not any more.
+    /// The nodes that may no longer take over.
     pub leaving: Vec<NodeId>,
     pub voters: BTreeSet<NodeId>,
     /// The nodes on which the leader has placed replicas.
@@ -64,7 +66,7 @@ pub struct SparesView {
     pub replace_after_seconds: u32,
 }
 
-/// What a spare knows of its own part.
+/// A spare's view of its own role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpareView {
     pub node: NodeId,
@@ -72,25 +74,25 @@ pub struct SpareView {
     pub all: SparesView,
 }
 
-/// What a node wants of a voter.
+/// A node's request to a voter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpareRequest {
-    /// To see who stands in. It changes nothing.
+    /// Asks which spares are stand-ins. This changes nothing.
     Look,
-    /// Like `Look`, from a spare that has not stepped in. It also gives back a vote that did not win a majority.
+    /// Like `Look`, but from a spare that has not taken over. It also releases a vote that did not win a majority.
     Wait,
-    /// Its vote, because these nodes have been missing for long enough.
+    /// Requests the voter's vote, because these nodes have been missing for long enough.
     Claim { lost: BTreeSet<NodeId> },
-    /// To remind the voter that the spare stands in, which the voter may have missed or forgotten.
+    /// Reminds the voter that this spare is a stand-in, which the voter may have missed or forgotten.
     Keep,
 }
 
-/// What a voter says.
+/// A voter's response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpareAnswer {
-    /// The replicas and spares that have no session with its relay.
+    /// The replicas and spares that have no session with the voter's relay.
     pub absent: BTreeSet<NodeId>,
-    /// The spares that have its vote.
+    /// The spares that have the voter's vote.
     pub stand_ins: BTreeSet<NodeId>,
 }
 
@@ -109,7 +111,7 @@ impl SparesView {
         Duration::from_secs(self.replace_after_seconds.into())
     }
 
-    /// The nodes that a majority of the voters names. `named` has a set of each voter that has answered.
+    /// The nodes that a majority of the voters has listed. `named` yields one set for each voter that responded.
     fn by_majority<'a>(&self, named: impl Iterator<Item = &'a BTreeSet<NodeId>>) -> BTreeSet<NodeId> {
         let mut counts = BTreeMap::<NodeId, usize>::new();
         for node in named.flatten() {
@@ -118,7 +120,7 @@ impl SparesView {
         counts.into_iter().filter(|(_, count)| *count >= self.majority()).map(|(node, _)| node).collect_set()
     }
 
-    /// The stand-ins after these answers. It takes a majority to add one to those that are `known`, or to take one away.
+    /// The stand-ins after these responses. Adding a node to the `known` set, or removing it, requires a majority.
     #[must_use]
     pub fn stand_ins(&self, known: &BTreeSet<NodeId>, answers: &[SpareAnswer]) -> BTreeSet<NodeId> {
         let stands_in = |node: &NodeId| {
@@ -128,8 +130,8 @@ impl SparesView {
         self.nodes.iter().copied().filter(stands_in).collect_set()
     }
 
-    /// Whether too few replicas are left without the `lost` nodes, unless `spare` steps in. What the leader has not
-    /// placed is not missed.
+    /// Whether too few replicas remain without the `lost` nodes, unless `spare` takes over. Replicas that the leader
+    /// has not placed do not count as missing.
     fn has_vacancy(&self, spare: NodeId, stand_ins: &BTreeSet<NodeId>, lost: &BTreeSet<NodeId>) -> bool {
         let others = stand_ins.iter().filter(|other| **other != spare);
         let others = others.filter(|_| !crate::mutation::ignores_stand_ins());

@@ -1,4 +1,4 @@
-//! What an operator specifies of a workload: its program, its nodes, its ports and its policy.
+//! The workload spec, in which an operator defines a workload's program, nodes, ports and policy.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,24 +25,24 @@ pub mod settings;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadSpec {
-    /// What its replica runs.
+    /// The program that each replica runs.
     pub program: ProgramSpec,
-    /// The nodes that may run the workload, the preferred one first. Empty means every node that runs workloads.
+    /// The nodes that may run the workload, in order of preference. Empty means every node that runs workloads.
     pub on: Vec<NodeId>,
-    /// Whether those nodes are ranked by their free capacity, and not by their order.
+    /// Whether those nodes are ranked by free capacity instead of by their order.
     #[serde(default, with = "Since::<3>")]
     pub is_unordered: bool,
     /// How soon another node takes over.
     pub failover: FailoverSpeed,
-    /// The port of its host on which the replica accepts connections, if it does.
+    /// The port on which the replica accepts connections, if any.
     pub port: Option<u16>,
-    /// The nodes whose programs connect to it, each with the address at which the node accepts them.
+    /// The nodes whose programs connect to the workload, each with the address at which that node listens.
     pub consumers: BTreeMap<NodeId, String>,
-    /// How many replicas it has, and how they are replaced.
+    /// The number of replicas, and how they are replaced.
     pub policy: Policy,
-    /// The path at which a replica says over HTTP whether it is healthy, if it does.
+    /// The path of the HTTP health check, if there is one.
     pub health: Option<String>,
-    /// How long a replica has for a planned stop, where that is not the default.
+    /// How long a replica has for a planned stop, if not the default.
     #[serde(default, with = "Since::<2>")]
     pub stop_timeout_seconds: Option<u32>,
     /// A health check by TCP or by a command, and the timing of any check.
@@ -50,26 +50,26 @@ pub struct WorkloadSpec {
     pub check: Option<CheckSpec>,
     #[serde(default, with = "Since::<2>")]
     pub restart: RestartBackoff,
-    /// How long a replica must be healthy to prove its revision, where that is not the default.
+    /// How long a replica must be healthy to prove its revision, if not the default.
     #[serde(default, with = "Since::<2>")]
     pub prove_after_seconds: Option<u32>,
-    /// The links and workloads that its containers reach by name, each with the port at which they do. A command may
-    /// leave a port out. Links change without a restart (AV-17).
+    /// The links and workloads that the containers reach by name, each with the port that they connect to. A command
+    /// may omit the port. Changing links does not require a restart (AV-17).
     #[serde(default, with = "Since::<2>")]
     pub links: BTreeMap<Name, Option<u16>>,
     /// A command that runs once with each new revision before any replica gets it; empty if there is none.
     #[serde(default, with = "Since::<3>")]
     pub before_rollout: Vec<String>,
-    /// The names that some of those links have inside the containers, in place of their own.
+    /// Alternative names for some of those links inside the containers.
     #[serde(default, with = "Since::<3>")]
     pub aliases: BTreeMap<Name, String>,
     /// How the ingress sends requests to its replicas.
     #[serde(default, with = "Since::<2>")]
     pub protocol: ReplicaProtocol,
-    /// Up to which size the ingress collects the body of a request before a replica gets it.
+    /// The maximum request body size that the ingress buffers before forwarding a request to a replica.
     #[serde(default, with = "Since::<3>")]
     pub request_buffer_bytes: Option<u64>,
-    /// Whether an overloaded relay refuses the connections to its replicas last (RP-20).
+    /// Whether connections to this workload are the last that an overloaded relay rejects (RP-20).
     #[serde(default, with = "Since::<2>")]
     pub is_reserved: bool,
     /// Where a process keeps data, and how data is copied.
@@ -79,14 +79,14 @@ pub struct WorkloadSpec {
 }
 
 impl WorkloadSpec {
-    /// The nodes in the operator's order; none where their free capacity decides.
+    /// The nodes in the operator's order, or an empty slice if they are ranked by free capacity.
     #[doc(hidden)]
     #[must_use]
     pub fn order(&self) -> &[NodeId] {
         if self.is_unordered { &[] } else { &self.on }
     }
 
-    /// The node of a strict workload that names only one. From format level 3 on, such a workload has no lease.
+    /// The node of a strict workload that lists only one node. From format level 3 on, such a workload has no lease.
     pub(crate) fn only_node(&self) -> Option<NodeId> {
         match (self.policy.mode(), &self.on[..]) {
             (Mode::Strict, [only]) => Some(*only),
@@ -99,19 +99,19 @@ impl WorkloadSpec {
         self.policy.mode().needs_lease() && self.on.is_empty()
     }
 
-    /// Whether a replica's successor becomes ready beside it, on the same host.
+    /// Whether a replica's successor becomes ready alongside it on the same host.
     #[must_use]
     pub fn has_two_slots(&self) -> bool {
         self.program.workload_kind().updates_in_second_slot() && self.policy.mode().allows_overlap()
     }
 
-    /// The consumers that pass HTTP requests on, each with its addresses. The other consumers listen on a port.
+    /// The consumers that forward HTTP requests, each with its addresses. The other consumers listen on a port.
     #[doc(hidden)]
     pub fn http_consumers(&self) -> impl Iterator<Item = (NodeId, HttpAddresses<'_>)> {
         self.consumers.iter().filter_map(|(node, text)| Some((*node, HttpAddresses::new(text)?)))
     }
 
-    /// The services and ports that its addresses name.
+    /// The services and ports that the workload's addresses refer to.
     pub(crate) fn backends(&self) -> BTreeSet<Backend> {
         let mut backends = BTreeSet::new();
         for (_, addresses) in self.http_consumers() {
@@ -128,7 +128,7 @@ impl WorkloadSpec {
         self.program.is_main_service(&backend.service) && (backend.port.is_none() || backend.port == self.port)
     }
 
-    /// Whether an address names a service or a port, or a secret names a service. Each needs format level 4.
+    /// Whether an address specifies a service or a port, or a secret specifies a service. Each requires format level 4.
     pub(crate) fn names_services(&self) -> bool {
         self.http_consumers().any(|(_, addresses)| addresses.have_backends())
             || self.program.secrets.iter().any(|used| used.target.service().is_some())
@@ -140,7 +140,7 @@ impl WorkloadSpec {
         if self.has_two_slots() { 0 } else { self.policy.surge() }
     }
 
-    /// The port that a replica takes on its host. A container has ports of its own.
+    /// The port that a replica occupies on its host. A container has its own ports.
     #[must_use]
     pub fn host_port(&self) -> Option<u16> {
         if self.program.uses_host_network() { self.port } else { None }
@@ -162,21 +162,22 @@ impl WorkloadSpec {
 /// What a replica runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramSpec {
-    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is empty.
+    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is
+    /// empty.
     pub command: Vec<String>,
-    /// Its environment. Consoles show it, so it is no place for passwords.
+    /// The environment variables. They are visible in the console, so they must not contain passwords.
     pub environment: BTreeMap<String, String>,
     /// Its resource limits.
     pub limits: Limits,
     #[serde(default, with = "Since::<2>")]
     pub settings: ProcessSettings,
-    /// The secrets that it gets, each with its version, so that a revision names the values that it runs with.
+    /// The secrets, each pinned to a version so that a revision identifies the values that it runs with.
     #[serde(default, with = "Since::<2>")]
     pub secrets: Vec<SecretUse>,
-    /// Its containers. Without them it is a process of the host.
+    /// The containers, or `None` for a process on the host.
     #[serde(default, with = "Since::<2>")]
     pub containers: Option<ContainerSpec>,
-    /// Whether connections reach its containers from 127.0.0.1, if the operator has chosen.
+    /// Whether connections reach the containers from 127.0.0.1, if the operator has specified this.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub loopback: Option<bool>,
@@ -192,14 +193,14 @@ impl ProgramSpec {
         }
     }
 
-    /// Whether this is the service that has the workload's port. An empty name stands for that one.
+    /// Whether this is the service that has the workload's port. An empty name also refers to that service.
     #[doc(hidden)]
     #[must_use]
     pub fn is_main_service(&self, service: &str) -> bool {
         service.is_empty() || self.containers.as_ref().is_some_and(|containers| containers.service == service)
     }
 
-    /// The kind of its containers; nothing for a process.
+    /// The container kind, or `None` for a process.
     #[must_use]
     pub fn kind(&self) -> Option<ContainerKind> {
         self.containers.as_ref().map(|containers| containers.kind)
@@ -216,7 +217,7 @@ impl ProgramSpec {
         self.containers.as_ref().is_none_or(|containers| containers.uses_host_network)
     }
 
-    /// Whether both programs run the same, so that a change from one to the other restarts no replica.
+    /// Whether both programs are equivalent, so that changing from one to the other restarts no replica.
     #[must_use]
     pub fn runs_like(&self, other: &Self) -> bool {
         let Self { command, environment, limits, settings, secrets, containers, loopback } = self;
@@ -234,7 +235,7 @@ impl ProgramSpec {
         self.command.iter().chain(self.environment.iter().flat_map(|(name, value)| [name, value]))
     }
 
-    /// The size of its texts, of its settings, and of the names of its secrets and images together.
+    /// The total size of the command, variables, settings, and the names of secrets and images, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let secrets: usize = self.secrets.iter().map(SecretUse::bytes).sum();
@@ -258,12 +259,12 @@ pub struct Limits {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailoverSpeed {
-    /// After some 8 s. The replica stops when its node has heard no majority of the relays for 3 s.
+    /// Fails over after about 8 s. The replica stops if its node cannot reach a majority of the relays for 3 s.
     #[default]
     Fast,
-    /// After some 15 s. The replica stops after 7 s without a majority.
+    /// Fails over after about 15 s. The replica stops after 7 s without a majority.
     Normal,
-    /// After some 40 s. The replica stops after 25 s without a majority.
+    /// Fails over after about 40 s. The replica stops after 25 s without a majority.
     #[serde(rename = "calm")]
     Slow,
 }
@@ -271,7 +272,7 @@ pub enum FailoverSpeed {
 impl FailoverSpeed {
     pub const ALL: [Self; 3] = [Self::Fast, Self::Normal, Self::Slow];
 
-    /// The name that people read.
+    /// The name that is shown to users.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -281,7 +282,7 @@ impl FailoverSpeed {
         }
     }
 
-    /// The terms of its lease.
+    /// The lease terms for this speed.
     #[must_use]
     pub const fn terms(self) -> Terms {
         match self {

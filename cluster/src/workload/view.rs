@@ -1,4 +1,4 @@
-//! What a node sees of the workloads, and what it reports of them.
+//! The workload part of a node's snapshot (its *view*), and the reports that the node sends back.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,13 +38,13 @@ mod kill;
 mod report;
 mod spares;
 
-/// What a node sees: the workloads that it may run, that its relay votes on, and that its programs connect to.
+/// A node's view: the workloads that it may run, that its relay votes on, and that its programs connect to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct WorkloadView {
     /// The workloads with a lease.
     pub workloads: BTreeMap<Name, WorkloadItem>,
-    /// The workloads without a lease for which the node is to run or stop a replica.
+    /// The workloads without a lease for which the node must run or stop a replica.
     #[serde(default)]
     pub placements: BTreeMap<Name, PlacementView>,
     /// The workloads with several replicas to which programs on the node connect.
@@ -53,48 +53,49 @@ pub struct WorkloadView {
     /// The health checks of the workloads that the node may run.
     #[serde(default)]
     pub checks: BTreeMap<Name, HealthCheck>,
-    /// The HTTP requests that the node passes on.
+    /// The HTTP routes that the node forwards to workloads.
     #[serde(default, with = "Since::<2>")]
     pub routes: BTreeMap<Name, RoutesView>,
-    /// The same for links. The state adds them to the snapshot, since workloads know nothing of links.
+    /// The HTTP routes to links. The state adds them to the snapshot, because the workload capability does not know
+    /// about links.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub link_routes: BTreeMap<Name, RoutesView>,
     /// The encrypted secrets of the replicas that the node may start, and the definitions that it prepares.
     #[serde(default)]
     pub secrets: SecretsView,
-    /// The workloads of containers whose images the node gets or keeps.
+    /// The container workloads whose images the node pulls or retains.
     #[serde(default)]
     pub preparations: BTreeMap<Name, PreparationView>,
     /// The adopted containers and projects of this host.
     #[serde(default)]
     pub originals: BTreeMap<Name, OriginalView>,
-    /// The workloads to which the node connects, and of which a replica is on trial.
+    /// The workloads that the node connects to and that have a replica on trial.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub trials: BTreeMap<Name, TrialView>,
-    /// The commands before rollouts that the node is to run or to stop.
+    /// The `--before-rollout` commands that the node must run or stop.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub commands: BTreeMap<Name, CommandView>,
-    /// The spares on which the node's relay votes, and those of the workloads to which the node connects.
+    /// The spares that the node's relay votes on, and the spares of the workloads that the node connects to.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub spares: BTreeMap<Name, SparesView>,
-    /// The workloads whose data the node has, or may get.
+    /// The workloads whose data the node has or may receive.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub data: BTreeMap<Name, super::data::DataView>,
-    /// The same, and those with data that may run only on this node.
+    /// The workloads in `data`, plus the workloads with data that may run only on this node.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub archivists: BTreeMap<Name, ArchivistView>,
-    /// The volumes with data of all revisions in a workload's history, by the entry that added the workload. An empty
-    /// set only says that the workload exists, since the node may have been its standby.
+    /// The data volumes of all revisions in a workload's history, keyed by the entry that added the workload. An empty
+    /// set indicates only that the workload exists, because the node may have been its standby.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub volumes: BTreeMap<Version, BTreeSet<String>>,
-    /// The entry that began the last successful restore of each workload among the preparations.
+    /// For each workload in `preparations`, the entry that started its last successful restore.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub restored: BTreeMap<Name, Version>,
@@ -103,24 +104,25 @@ pub struct WorkloadView {
 /// The replicas of a workload, as its consumers see them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetsView {
-    /// The nodes that are to get connections.
+    /// The nodes that should receive connections.
     pub nodes: BTreeSet<NodeId>,
-    /// For how many seconds connections to replicas that are no longer listed stay open.
+    /// How many seconds connections stay open to replicas that are no longer listed.
     pub drain_seconds: u32,
-    /// The node whose replica has halted a restart. It may pass its check, so it gets only what no other takes.
+    /// The node whose replica halted a restart. The replica may still pass its check, so it is used only as a last
+    /// resort.
     #[serde(default, with = "Since::<3>")]
     pub failed: Option<NodeId>,
 }
 
 impl WorkloadView {
-    /// Every encrypted value that the node may open.
+    /// Every encrypted value that the node may decrypt.
     #[doc(hidden)]
     pub fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let repositories = self.archivists.values().filter_map(|view| view.repository.as_ref());
         self.secrets.values().chain(repositories.flat_map(|repository| [&repository.variables, &repository.password]))
     }
 
-    /// What the node may run.
+    /// The replicas that the node may run.
     pub fn replicas(&self) -> impl Iterator<Item = (&Name, &ReplicaView)> {
         let with_lease = self.workloads.iter().filter_map(|(name, item)| Some((name, item.replica.as_ref()?)));
         with_lease.chain(self.placements.iter().map(|(name, placement)| (name, &placement.replica)))
@@ -130,23 +132,23 @@ impl WorkloadView {
 /// One of several replicas, as its node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementView {
-    /// Grows with each change.
+    /// Increases with each change.
     pub revision: u64,
-    /// What it runs when it starts.
+    /// What the replica runs when it starts.
     #[serde(rename = "copy")]
     pub replica: ReplicaView,
     /// A replica with a lower version is replaced.
     pub oldest: Version,
-    /// Whether it is to run.
+    /// Whether the replica should run.
     pub is_wanted: bool,
-    /// The port on which it accepts connections, if it does.
+    /// The port on which the replica accepts connections, if any.
     pub port: Option<u16>,
-    /// For how many seconds it still serves open connections when it is to stop.
+    /// How many seconds the replica keeps serving open connections when it is told to stop.
     pub drain_seconds: u32,
-    /// Whether an older replica goes on serving until its successor on this node is ready.
+    /// Whether an older replica keeps serving until its successor on this node is ready.
     #[serde(default, with = "Since::<2>")]
     pub has_two_slots: bool,
-    /// Set if the node may run a replica although it is not told to, in place of a lost one.
+    /// Set if the node is a spare, which may replace a lost replica without being told to.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub spare: Option<SpareView>,
@@ -157,7 +159,7 @@ pub struct PlacementView {
 pub struct WorkloadItem {
     /// The lease's candidates and voters, and whether a replica should run.
     pub lease: LeasePolicy,
-    /// What to run, if the node may.
+    /// What to run, if the node is a candidate.
     #[serde(rename = "copy")]
     pub replica: Option<ReplicaView>,
 }
@@ -165,49 +167,50 @@ pub struct WorkloadItem {
 /// What a node needs to run a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaView {
-    /// The entry since which a replica runs this.
+    /// The log entry that assigned this program to the replica.
     pub version: Version,
-    /// What it runs.
+    /// The program to run.
     pub program: ProgramSpec,
-    /// How long it has for a planned stop, where that is not the default.
+    /// How long the replica has for a planned stop, if not the default.
     #[serde(default, with = "Since::<2>")]
     pub stop_timeout_seconds: Option<u32>,
-    /// How the node checks it. At format level 1 that is in [`WorkloadView::checks`] and [`PlacementView::port`].
+    /// The health check. At format level 1, it is in [`WorkloadView::checks`] and [`PlacementView::port`] instead.
     #[serde(default, with = "Since::<2>")]
     pub check: Option<CheckPlan>,
     #[serde(default, with = "Since::<2>")]
     pub restart: RestartBackoff,
-    /// How long it must be healthy to prove its revision, while that is unproven or is still being rolled out.
+    /// How long the replica must be healthy to prove its revision. Set while the revision is unproven or is still
+    /// rolling out.
     #[serde(default, with = "Since::<2>")]
     pub prove_after_seconds: Option<u32>,
-    /// Log index of the last order to reload.
+    /// Log index of the last reload order.
     #[serde(default, with = "Since::<2>")]
     pub reloaded: Version,
-    /// The number under which the node prepares the program; 0 for a process.
+    /// The revision number under which the node prepares the program, or 0 for a process.
     #[serde(default, with = "Since::<2>")]
     pub revision: u32,
     /// The names that its containers reach, each with its port.
     #[serde(default, with = "Since::<2>")]
     pub links: BTreeMap<Name, u16>,
-    /// How long a planned stop of a replica with a lease waits for open connections, where that is not the default.
+    /// How long a planned stop of a replica with a lease waits for open connections, if not the default.
     #[serde(default, with = "Since::<3>")]
     pub drain_seconds: Option<u32>,
-    /// The port of its host on which no other program may listen.
+    /// The host port on which no other program may listen.
     #[serde(default, with = "Since::<3>")]
     pub host_port: Option<u16>,
-    /// For a Compose project: the lowest version of a running replica that can be updated to this one in place. A
+    /// For a Compose project, the lowest version of a running replica that can be updated to this version in place. A
     /// restart raises it.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub renews_from: Option<Version>,
-    /// The names that some of its links have inside the containers, in place of their own.
+    /// Alternative names for some of the links inside the containers.
     #[serde(default, with = "Since::<3>")]
     pub aliases: BTreeMap<Name, String>,
-    /// For a project: whether its main service may not start before the command before the rollout has succeeded.
+    /// For a Compose project, whether the main service must wait until the `--before-rollout` command has succeeded.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub awaits_command: bool,
-    /// The entry that added the workload. A host may have recorded the data of an earlier one with the same name.
+    /// The entry that added the workload. A host may have a data record from an earlier workload with the same name.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub added: Version,
@@ -215,15 +218,16 @@ pub struct ReplicaView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub port: Option<u16>,
-    /// The services and ports that the workload's addresses name. Beside its own port, only these may be connected to.
+    /// The services and ports that the workload's addresses refer to. Only these and the workload's own port accept
+    /// connections.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub backends: BTreeSet<Backend>,
-    /// Whether connections to its containers come from another address than 127.0.0.1.
+    /// Whether connections to the containers come from an address other than 127.0.0.1.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub avoids_loopback: bool,
-    /// The services of a project that are at a URL in available mode. The main service may have an empty name here.
+    /// In available mode, the services of a project that a URL routes to. The main service may have an empty name here.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub available_services: BTreeSet<String>,
@@ -237,21 +241,21 @@ impl ReplicaView {
         self.renews_from.is_some_and(|lowest| version >= lowest)
     }
 
-    /// How long a planned stop waits for its open connections, if it has a lease.
+    /// How long a planned stop waits for open connections, if the replica has a lease.
     #[doc(hidden)]
     #[must_use]
     pub fn drain_time(&self) -> Duration {
         Duration::from_secs(self.drain_seconds.unwrap_or(Policy::STRICT.drain_seconds).into())
     }
 
-    /// How long it has for a planned stop.
+    /// How long the replica has for a planned stop.
     #[must_use]
     pub fn stop_timeout(&self) -> Duration {
         Duration::from_secs(self.stop_timeout_seconds.unwrap_or(STOP_TIMEOUT_SECONDS).into())
     }
 }
 
-/// What a node sees at the cluster's format level.
+/// Builds a node's view at the cluster's format level.
 pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> WorkloadView {
     let all = || records.workloads.iter();
     let linked = links::linked_from(records, node);
@@ -284,7 +288,7 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
             .secrets
             .view(commands.values().flat_map(|command| &command.order).flat_map(|order| &order.program.secrets)),
     );
-    // A standby fetches the keys beforehand, so that a lost one shows before a promotion needs it.
+    // A standby fetches the keys in advance, so that a lost key is noticed before a promotion needs it.
     for record in records.workloads.values() {
         if let Some(ownership) = &record.ownership
             && level >= Level(4)
@@ -385,7 +389,7 @@ fn placed(record: &WorkloadRecord, node: NodeId, level: Level) -> Option<Placeme
 fn replica(record: &WorkloadRecord, node: NodeId, level: Level) -> ReplicaView {
     let template = record.template_on(node);
     let history = &record.history;
-    // A replica that starts anyway while it waits for its turn in a restart need not restart again.
+    // A replica that starts for another reason while it waits for its turn in a restart does not need to restart again.
     let placement = record.placement_on(node).filter(|_| !record.awaits_restart(node));
     let is_unproven = history.revision(record.revision_on(node)).is_some_and(|revision| revision.proven.is_none());
     let is_spreading = history.rollout().is_some_and(|rollout| rollout.state == RolloutState::Replacing);

@@ -1,5 +1,5 @@
-//! Chooses the relays that vote on a lease or on spares. A majority of them should outlive the loss of any one failure
-//! domain, and the loss of all control nodes.
+//! Chooses the relays that vote on a lease or on spares. A majority of the voters should survive the loss of any single
+//! failure domain, and the loss of all control nodes.
 
 use core::cmp::Reverse;
 
@@ -18,12 +18,12 @@ pub(super) struct Relay<'a> {
     pub(super) is_on_control: bool,
 }
 
-/// How good a set of voters is. The lower rank is better, and the fields are in their order of precedence.
+/// The quality of a voter set. A lower rank is better, and the fields are in order of precedence.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    /// Whether the loss of one host, of one power supply, and of one network would leave no majority.
+    /// Whether the loss of one host, one power supply, or one network, respectively, would leave no majority.
     single_points: [bool; 3],
-    /// How many further voters may fail while the control nodes are down. `None` means that no majority is left then.
+    /// How many more voters may fail while the control nodes are down. `None` means that no majority would be left.
     margin_without_control: Reverse<Option<usize>>,
     count: Reverse<usize>,
     on_control: usize,
@@ -56,7 +56,7 @@ fn has_single_point(voters: &[Relay<'_>], part: fn(&FailureDomain) -> Option<&Na
 
 /// The best three or five voters among these relays, or all of them if there are fewer than three.
 ///
-/// The log applies this function, so a change of its results needs a new format level.
+/// This function runs when log entries are applied, so changing its results requires a new format level.
 pub(super) fn choose<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
     let spread = pick(relays, |relay, shared| (shared, usize::from(relay.is_on_control)));
     let off_control = pick(relays, |relay, shared| (usize::from(relay.is_on_control), shared));
@@ -68,7 +68,7 @@ pub(super) fn choose<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
     choices.into_iter().min_by_key(|voters| rank(voters)).unwrap_or(relays).to_vec()
 }
 
-/// The first voters of a lease below format level 4, where control nodes of earlier releases apply the same log.
+/// The initial voters of a lease below format level 4, where control nodes from earlier releases apply the same log.
 pub(super) fn choose_below_level_4<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
     let mut chosen = pick(relays, |_, shared| (shared, 0));
     if chosen.len() < VOTERS_MAX {
@@ -77,14 +77,15 @@ pub(super) fn choose_below_level_4<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
     chosen
 }
 
-/// Whether a change to the `best` voters would gain nothing. One vote less on the control nodes is no gain, unless it
-/// helps the majority to outlive them.
+/// Whether changing to the `best` voters would gain nothing. Having one voter fewer on the control nodes is not a gain,
+/// unless it helps the majority survive their loss.
 pub(super) fn are_as_good(present: &[Relay<'_>], best: &[Relay<'_>]) -> bool {
     let merit = |voters| Rank { on_control: 0, ..rank(voters) };
     matches!(present.len(), VOTERS_MIN | VOTERS_MAX) && merit(present) <= merit(best)
 }
 
-/// Picks up to five relays, the cheapest first. `cost` is told how much a relay shares with those picked before it.
+/// Picks up to five relays, cheapest first. `cost` receives how much a relay's failure domain overlaps with the relays
+/// already picked.
 fn pick<'a>(relays: &[Relay<'a>], cost: fn(&Relay<'_>, usize) -> (usize, usize)) -> Vec<Relay<'a>> {
     let mut picked: Vec<Relay<'a>> = Vec::new();
     while picked.len() < VOTERS_MAX {
@@ -105,12 +106,13 @@ pub(super) fn share_a_host(one: &FailureDomain, other: &FailureDomain) -> bool {
     one.host.is_some() && one.host == other.host
 }
 
-/// How much a node has in common with others.
+/// How much a node's failure domain overlaps with other failure domains.
 pub(super) fn shared_with(domain: &FailureDomain, others: &[&FailureDomain]) -> usize {
     others.iter().map(|other| shared(domain, other)).sum()
 }
 
-/// How much two nodes have in common. A zone fails less often than a host, and not as a whole.
+/// How much two failure domains overlap. A shared zone counts less, because a zone fails less often than a host, and
+/// not entirely.
 fn shared(one: &FailureDomain, other: &FailureDomain) -> usize {
     let names = match one.independence(other) {
         Independence::Shares(names) => names.len(),
@@ -123,7 +125,7 @@ fn shared(one: &FailureDomain, other: &FailureDomain) -> usize {
 mod tests {
     use super::*;
 
-    /// A relay for each letter, which names its host. The first ones are control nodes.
+    /// Creates one relay per letter, where the letter identifies its host. The first relays are control nodes.
     fn chosen(hosts: &str, controls: u64, chooser: for<'a> fn(&[Relay<'a>]) -> Vec<Relay<'a>>) -> Vec<u64> {
         let domain = |host: char| FailureDomain {
             host: host.to_string().parse().ok(),

@@ -1,8 +1,8 @@
-//! What nodes and relays tell each other about leases and spares. It travels over the nodes' sessions, which know
-//! nothing of it.
+//! The messages about leases and spares between nodes and relays. They are sent over the nodes' sessions, which treat
+//! them as opaque.
 //!
-//! Policies never come this way: each node has them from its own snapshot, which control nodes have signed, so that no relay
-//! can stop a workload by inventing one.
+//! Policies are never sent this way. Each node gets them from its own snapshot, which the control nodes have signed, so
+//! a relay cannot stop a workload by forging a policy.
 
 use postroad_core::codec::Message;
 use serde::{Deserialize, Serialize};
@@ -13,11 +13,11 @@ use super::{
 };
 use crate::id::Name;
 
-/// A node's request to a relay that votes.
+/// A node's request to a voting relay.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LeaseRequest {
     pub workload: Name,
-    /// What the node wants.
+    /// The requested operation.
     pub kind: LeaseRequestKind,
 }
 
@@ -25,20 +25,20 @@ impl Message for LeaseRequest {
     const NAME: &'static str = "lease request";
 }
 
-/// What a node wants of a voter.
+/// The operation that a node requests from a voter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeaseRequestKind {
-    /// To see whom it supports.
+    /// Asks which node the voter supports.
     Look {
-        /// The revision of the policy that the node knows. The answer does not depend on it.
+        /// The revision of the policy that the node knows. The response does not depend on it.
         revision: u64,
     },
-    /// Its promise.
+    /// Requests the voter's promise.
     Ask(Box<Ask>),
-    /// To tell it that nothing of an epoch runs or will ever run.
+    /// Tells the voter that no replica of an epoch is running or will ever run.
     Ended(Ended),
-    /// Something about the spares of a workload without a lease. Those exist from format level 3 on. The response
-    /// is a [`super::spare::SpareAnswer`].
+    /// A request about the spares of a workload without a lease. Spares exist from format level 3 on. The response is a
+    /// [`super::spare::SpareAnswer`].
     #[doc(hidden)]
     Spare(SpareRequest),
 }
@@ -46,13 +46,13 @@ pub enum LeaseRequestKind {
 /// A relay's response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeaseResponse {
-    /// Whom it supports.
+    /// The node that the voter supports.
     View(VoterView),
-    /// What it decided.
+    /// The voter's decision.
     Answer(Answer),
     /// The node and the relay know different policies. Both get the newest with their next snapshot.
     NotNow,
-    /// Noted.
+    /// An acknowledgment.
     Done,
 }
 
@@ -61,7 +61,7 @@ impl Message for LeaseResponse {
 }
 
 impl LeaseResponse {
-    /// The event for the claimant that has got this response from the voter `from`.
+    /// Converts this response from the voter `from` into a claimant event.
     #[must_use]
     pub const fn into_event(self, from: VoterId) -> Option<claimant::Event> {
         match self {

@@ -210,7 +210,6 @@ impl Anchor {
     /// Checks that the workload runs as a single replica on a named node.
     ///
     /// # Errors
-    ///
     /// Returns a refusal with the anchor's code otherwise.
     pub fn check(&self, name: &Name, nodes: usize, replicas: u32, has_two_slots: bool) -> Result<(), Refusal> {
         let (limit, step) = if replicas > 1 {

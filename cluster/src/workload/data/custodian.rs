@@ -1,7 +1,8 @@
 //! The custodian: the replication agent for one workload's data on one host. It first reconciles the host's record with
 //! the cluster's view, and then sends or receives copies. It runs one job at a time.
 //!
-//! The custodian receives only views that are already on the node's disk, so a restart never reverts it to an older view.
+//! The custodian receives only views that are already on the node's disk, so a restart never reverts it to an older
+//! view.
 //!
 //! Each state transition is a method of [`State`]:
 //!

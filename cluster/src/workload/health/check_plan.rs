@@ -82,7 +82,6 @@ impl CheckSpec {
     /// Validates the check. `port` and `path` are the workload's port and HTTP path.
     ///
     /// # Errors
-    ///
     /// Returns a refusal that describes the problem and how to fix it.
     pub fn check(&self, name: &Name, port: Option<u16>, path: Option<&str>) -> Result<(), Refusal> {
         self.check_with(name, port, path, self.command.is_none())
@@ -92,7 +91,6 @@ impl CheckSpec {
     /// a port.
     ///
     /// # Errors
-    ///
     /// Returns a refusal that describes the problem and how to fix it.
     pub fn check_for_containers(&self, name: &Name, port: Option<u16>, path: Option<&str>) -> Result<(), Refusal> {
         self.check_with(name, port, path, self.tcp || path.is_some())

@@ -79,7 +79,6 @@ impl HealthCheck {
     /// Like [`Self::is_passed`], but returns a reason on failure. The reason quotes only the status of the response.
     ///
     /// # Errors
-    ///
     /// Returns a description of the replica's response.
     pub fn judge(answer: &[u8]) -> Result<(), String> {
         match answer.strip_prefix(b"HTTP/1.") {

@@ -32,7 +32,6 @@ impl RestartBackoff {
     /// Checks that the delays are within range and consistent with each other.
     ///
     /// # Errors
-    ///
     /// Returns a refusal that describes the problem and how to fix it.
     pub fn check(&self, name: &Name) -> Result<(), Refusal> {
         let invalid = |what: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));

@@ -67,7 +67,7 @@ fn choose_node(facts: Facts<'_>) -> Option<NodeId> {
         let &(runner, since) = facts.planner.runners.get(facts.name)?;
         return (facts.time_since(since) >= STEADY_RUNNER && can_run(runner)).then_some(runner);
     }
-    // The command has no lease of its own, so it begins only when nobody holds one.
+    // The command has no lease of its own, so it starts only when no node holds the lease.
     if !facts.is_lease_vacant() {
         return None;
     }

@@ -109,7 +109,6 @@ impl<'a> HttpAddresses<'a> {
     /// Parses and validates all addresses.
     ///
     /// # Errors
-    ///
     /// `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse(self) -> Result<Vec<HttpAddress>, Refusal> {
         let addresses = self.parse_each()?;
@@ -121,7 +120,6 @@ impl<'a> HttpAddresses<'a> {
     /// addresses.
     ///
     /// # Errors
-    ///
     /// `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse_each(self) -> Result<Vec<HttpAddress>, Refusal> {
         let mut addresses = Vec::new();
@@ -199,7 +197,6 @@ impl Ingress {
     /// Parses `ip:port`, or space-separated addresses such as `https://example.org/shop`.
     ///
     /// # Errors
-    ///
     /// `ADDRESS_INVALID`, with a description of the problem.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         match HttpAddresses::new(text) {

@@ -26,7 +26,7 @@ pub const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 /// After this long without a failed request, the service may have been back in between.
 const OUTAGE_AGE_MAX: Duration = Duration::from_mins(5);
 
-/// The error says why the address is offline.
+/// The result of a check. The error describes why the address is offline.
 pub type Verdict = Result<(), String>;
 
 /// The checks of one address on one node.

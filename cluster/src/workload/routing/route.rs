@@ -52,8 +52,8 @@ pub fn has_host(view: &WorkloadView, host: &str) -> bool {
     all(view).any(|route| route.address.matches_host(host))
 }
 
-/// The `Location` of a redirect. `rest` is the request's path below the address. A redirect with TLS to a name that
-/// this node serves itself leads to the node's `tls_port`.
+/// Builds the `Location` header of a redirect. `rest` is the part of the request's path below the address. An HTTPS
+/// redirect to a name that this node serves uses the node's `tls_port`.
 #[must_use]
 pub fn location(view: &WorkloadView, to: &Redirect, tls_port: u16, rest: &str, query: Option<&str>) -> String {
     let needs_port = to.is_secure && tls_port != 443 && names_host(view, &to.host);
@@ -64,7 +64,7 @@ pub fn location(view: &WorkloadView, to: &Redirect, tls_port: u16, rest: &str, q
     format!("{}://{}{port}{}{rest}{question_mark}{query}", scheme(to.is_secure), to.host, to.path)
 }
 
-/// Whether a route names this host. Unlike in [`has_host`], a route for every host (`*`) does not count.
+/// Whether a route matches this host by name. Unlike in [`has_host`], a catch-all route (`*`) does not count.
 fn names_host(view: &WorkloadView, host: &str) -> bool {
     all(view).any(|route| route.address.host.is_some() && route.address.matches_host(host))
 }

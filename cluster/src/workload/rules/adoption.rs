@@ -1,4 +1,4 @@
-//! How a workload takes over what runs already, and gives it back.
+//! Rules for adopting an existing container or project, and for giving it back.
 
 use postroad_core::level::Level;
 
@@ -21,7 +21,8 @@ use crate::{
     },
 };
 
-/// Adds a workload whose first replica is the original, on its own node whichever node is preferred (AV-10, AV-13).
+/// Adds a workload whose first replica is the original. The replica stays on the original's node, even if another node
+/// is preferred (AV-10, AV-13).
 pub(super) fn adopt(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -31,7 +32,7 @@ pub(super) fn adopt(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     check(records, name, &spec, &original, cluster)?;
-    // The original has the data, wherever an earlier workload of this name had it.
+    // The original has the data, regardless of where an earlier workload with this name had it.
     records.last_owners.remove(name);
     add(records, entry, name.clone(), spec, cluster)?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
@@ -75,7 +76,7 @@ fn check(
     }
     let adopted =
         || records.workloads.iter().filter_map(|(name, record)| Some((name, &record.adoption.as_ref()?.original)));
-    // No two workloads may adopt the same name or container. Each would start its own clone, or stop the other's.
+    // No two workloads may adopt the same name or container. Each would start its own clone, or stop the other's clone.
     let overlaps = |other: &Original| {
         let has = |id: &String| original.containers.iter().any(|own| own.id == *id);
         other.node == original.node
@@ -104,7 +105,7 @@ fn keep_to(known: &mut WorkloadRecord, node: NodeId) {
     known.lease.wanted = Wanted::OnlyOn(node);
 }
 
-/// Begins to give the original back. It needs no healthy replica, and a second request changes nothing (AV-63, AV-65).
+/// Starts giving the original back. This needs no healthy replica, and is idempotent (AV-63, AV-65).
 pub(crate) fn give_back(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -147,7 +148,8 @@ pub(crate) fn give_back(
     Ok(Applied::audited(audit))
 }
 
-/// Queues a stop behind the takeover, or takes that stop back (AV-61). Nothing can stop an original that has no keeper.
+/// Queues a stop until the takeover completes, or cancels a queued stop (AV-61). An original cannot be stopped until it
+/// has a keeper.
 pub(super) fn queue(name: &Name, known: &mut WorkloadRecord, order: ReplicaOrder) -> Option<Applied> {
     let adoption = known.adoption.as_mut().filter(|adoption| adoption.state == AdoptionState::Adopting)?;
     let (is_stop, what) = match order {
@@ -159,7 +161,7 @@ pub(super) fn queue(name: &Name, known: &mut WorkloadRecord, order: ReplicaOrder
     Some(if has_changed { Applied::audited(format!("workload {name} {what}")) } else { Applied::Unchanged })
 }
 
-/// Takes a step of the leader, and returns what the audit says of the workload.
+/// Applies a step from the leader, and returns the audit message for the workload.
 pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: AdoptionStep) -> Option<String> {
     let adoption = known.adoption.as_mut()?;
     match (step, adoption.state) {
@@ -169,7 +171,8 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: AdoptionSt
             if core::mem::take(&mut adoption.is_stop_queued) {
                 order_stop(known);
             }
-            // The original has served before, so an update that follows at once has a way back (AV-12).
+            // The original has already been serving, so an update that follows immediately has a rollback target
+            // (AV-12).
             deploy::prove(known, entry, known.history.current);
             Some(news)
         }

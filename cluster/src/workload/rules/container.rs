@@ -1,4 +1,4 @@
-//! What a workload of containers may be, and what the audit says of it.
+//! Validation rules and audit messages for container workloads.
 
 use postroad_core::level::Level;
 
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Refuses a program whose definition is not stored.
+/// Rejects a program whose definition is not stored.
 pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
     if program.definition().is_none_or(|at| records.definitions.contains_key(&at)) {
         return Ok(());
@@ -31,9 +31,9 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
     ))
 }
 
-/// Refuses to move or double a workload that an [`Anchor`] ties to its node, as long as a revision with that anchor
-/// runs or a rollback may return to one. Data allows further nodes, and its ownership has rules of its own. A workload
-/// whose node was removed by force may be given another.
+/// Rejects moving or duplicating a workload that an [`Anchor`] ties to its node, as long as a revision with that anchor
+/// is running or is a possible rollback target. A data anchor allows additional nodes, and has its own ownership rules.
+/// A workload whose node was removed by force may be given another node.
 pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     if let Some(known) = records.workloads.get(name) {
         let before = &known.spec.on;
@@ -51,12 +51,12 @@ pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &Worklo
     spec.anchor().map_or(Ok(()), |anchor| anchor.check(name, spec.on.len(), spec.policy.replicas, spec.has_two_slots()))
 }
 
-/// Refuses to move a workload away from its data.
+/// Rejects moving a workload away from its data.
 pub(super) fn check_move(name: &Name, spec: &WorkloadSpec, node: NodeId) -> Result<(), Refusal> {
     spec.anchor().filter(|_| !spec.on.contains(&node)).map_or(Ok(()), |anchor| Err(anchor.holds(name)))
 }
 
-/// Refuses containers that no engine could run.
+/// Rejects containers that no engine could run.
 pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     let Some(containers) = &spec.program.containers else { return Ok(()) };
     cluster.check_level(Level(2))?;
@@ -121,7 +121,8 @@ fn check_project(name: &Name, spec: &WorkloadSpec, containers: &ContainerSpec) -
     Ok(())
 }
 
-/// Refuses an update to a kind that has other hosts or another definition. A container may become a deployment.
+/// Rejects an update to a kind that needs different hosts or a different definition. A container may become a
+/// deployment.
 pub(super) fn check_same_kind(name: &Name, before: &ProgramSpec, after: &ProgramSpec) -> Result<(), Refusal> {
     let family = |program: &ProgramSpec| match program.workload_kind() {
         WorkloadKind::Process => "a process",
@@ -137,7 +138,7 @@ pub(super) fn check_same_kind(name: &Name, before: &ProgramSpec, after: &Program
     )
 }
 
-/// What the audit calls a workload's containers.
+/// Describes a workload's containers for the audit log.
 pub(super) fn describe(containers: &ContainerSpec) -> String {
     match containers.images.get(ONLY_SERVICE) {
         Some(image) => format!("the image {}", image.reference),

@@ -1,5 +1,6 @@
-//! Who owns a workload's data: how that begins, and what it means for the lease and the placements. What a workload
-//! with data may be is in `spec`, what operators order in `order`, and what the leader finds out in `steps`.
+//! Rules for data ownership: how it starts, and how it constrains the lease and the placements.
+//!
+//! `spec` validates workloads with data, `order` applies operators' orders, and `steps` applies the leader's steps.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,7 @@ pub(super) mod steps;
 pub(super) mod successor;
 pub(crate) mod switched_off;
 
-/// The owner that a workload gets with this specification, if that is its first with data on several nodes.
+/// The initial owner, if this is the workload's first spec with data and several nodes.
 pub(super) fn first_owner(known: Option<&WorkloadRecord>, spec: &WorkloadSpec) -> Option<NodeId> {
     let has_data = spec.has_data() || known.is_some_and(WorkloadRecord::has_data);
     if spec.on.len() < 2 || !has_data || known.is_some_and(|known| known.ownership.is_some()) {
@@ -34,7 +35,7 @@ pub(super) fn first_owner(known: Option<&WorkloadRecord>, spec: &WorkloadSpec) -
 pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, cluster: &dyn ClusterInfo) {
     let mut ownership = Ownership::new(owner, entry.version);
     if cluster.is_restored_since(known.added) {
-        // The data may have had owners after the backup, and each of their terms is at least this one.
+        // The data may have had other owners after the backup, and all of their terms are at least this high.
         ownership.term = known.added.0;
         ownership.since = known.added.0;
         ownership.is_doubted = true;
@@ -44,12 +45,12 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, clu
         keep_to_owner(known, entry);
     } else if known.placements.len() == 1 && known.placements.get(&owner).is_some_and(|placement| !placement.is_leaving)
     {
-        // This lets an original, or a replica in available mode, get its lease without a restart too.
+        // This also lets an original, or a replica in available mode, get its lease without a restart.
         known.unleased = Some(owner);
     }
 }
 
-/// Restores the invariants of all data, whichever rule has just changed a list of nodes, a lease or a drain.
+/// Restores the data invariants of all workloads after any rule has changed a node list, a lease or a drain.
 pub(crate) fn settle(records: &mut WorkloadRecords, entry: Entry) {
     let WorkloadRecords { workloads, drained, .. } = records;
     for known in workloads.values_mut() {
@@ -65,14 +66,14 @@ fn settle_ownership(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet
     if let Some(reason) = obstacle(known, ownership, drained) {
         end_change(known, entry, Some(reason.to_owned()));
     }
-    // After a restore, the lease that the nodes have shown may name the true owner, whose replica runs on.
+    // After a restore, the lease that the nodes have reported may identify the true owner, whose replica keeps running.
     if !is_doubted || known.lease.candidates.len() > 1 {
         keep_to_owner(known, entry);
     }
     settle_receivers(known, entry, drained);
 }
 
-/// Why the change that is under way must end.
+/// Why the owner change in progress must be aborted, if it must.
 fn obstacle(known: &WorkloadRecord, ownership: &Ownership, drained: &BTreeSet<NodeId>) -> Option<&'static str> {
     let OwnerChange { to, cause, step, .. } = ownership.change?;
     if !known.spec.on.contains(&to) {
@@ -92,7 +93,7 @@ const fn is_move(cause: ChangeCause) -> bool {
     matches!(cause, ChangeCause::Move | ChangeCause::Drain)
 }
 
-/// Lets no node but the owner run a replica. An owner that is not listed was removed from the cluster.
+/// Allows only the owner to run a replica. An owner that is not listed has been removed from the cluster.
 fn keep_to_owner(known: &mut WorkloadRecord, entry: Entry) {
     let Some(owner) = known.ownership.as_ref().map(|ownership| ownership.owner) else { return };
     let is_candidate = known.has_lease() && known.spec.on.contains(&owner);
@@ -114,12 +115,13 @@ fn keep_to_owner(known: &mut WorkloadRecord, entry: Entry) {
     }
 }
 
-/// Names a standby where there is none. One that is no longer listed stays for as long as another could replace it.
+/// Assigns a standby if there is none. A standby that is no longer listed stays as long as another node could replace
+/// it.
 fn settle_receivers(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet<NodeId>) {
     let Some(ownership) = known.ownership.as_deref().filter(|ownership| !ownership.is_doubted) else { return };
     let mut possible = known.spec.on.iter().copied().filter(|node| known.may_get_copies(*node));
     let next = ownership.next_standby.filter(|node| known.may_get_copies(*node));
-    // Without an owner it may have the only copy.
+    // Without an owner, the standby may have the only copy.
     let is_needed = possible.clone().next().is_some() || !known.spec.on.contains(&ownership.owner);
     let standby = ownership.standby.filter(|_| is_needed).or(next);
     let standby = standby.or_else(|| possible.find(|node| !drained.contains(node)));
@@ -154,7 +156,7 @@ fn begin_change(known: &mut WorkloadRecord, entry: Entry, to: NodeId, cause: Cha
     ownership.revision = entry.version.0;
 }
 
-/// Ends the change that is under way, which opens a lease that it has closed.
+/// Ends the owner change in progress, and reopens the lease if the change closed it.
 fn end_change(known: &mut WorkloadRecord, entry: Entry, failure: Option<String>) {
     if known.is_closed() {
         known.lease.revision = entry.version.0;
@@ -167,7 +169,7 @@ fn end_change(known: &mut WorkloadRecord, entry: Entry, failure: Option<String>)
     }
 }
 
-/// Such as `move to par-1`.
+/// Describes a change, such as `move to par-1`.
 fn describe(change: &OwnerChange, cluster: &dyn ClusterInfo) -> String {
     let to = name_of(change.to, cluster);
     if is_move(change.cause) { format!("move to {to}") } else { format!("promotion of {to}") }
@@ -183,7 +185,7 @@ fn in_progress(name: &Name, change: &OwnerChange, cluster: &dyn ClusterInfo) -> 
     )
 }
 
-/// Takes a node that is lost for good out of an ownership, and says what is left to do if it was the owner.
+/// Removes a permanently lost node from an ownership. If it was the owner, returns what the operator must do next.
 pub(crate) fn take_off(known: &mut WorkloadRecord, entry: Entry, name: &Name, node: NodeId) -> Option<String> {
     let ownership = known.ownership.as_deref_mut().filter(|ownership| ownership.nodes().any(|named| named == node))?;
     let [standby, next] =
@@ -195,12 +197,12 @@ pub(crate) fn take_off(known: &mut WorkloadRecord, entry: Entry, name: &Name, no
     if ownership.owner != node {
         return None;
     }
-    // What was to be discarded may be all that is left.
+    // The data that was going to be discarded may be all that is left.
     ownership.discarding.clear();
     Some(format!("workload {name} loses its data, and waits for a promotion: postroad workload promote {name}"))
 }
 
-/// Puts a node in the place of another, and returns whether the ownership named it.
+/// Replaces one node with another, and returns whether the ownership referred to it.
 pub(crate) fn replace_node(known: &mut WorkloadRecord, old: NodeId, new: NodeId) -> bool {
     let Some(ownership) = known.ownership.as_deref_mut() else { return false };
     let is_named = ownership.nodes().any(|node| node == old);
@@ -222,11 +224,11 @@ pub(crate) fn replace_node(known: &mut WorkloadRecord, old: NodeId, new: NodeId)
     is_named
 }
 
-/// Makes the ownerships of a backup wait for what the hosts know. Their leases keep their revisions, so that newer ones
-/// replace them.
+/// Marks the ownerships from a backup as uncertain until the hosts have reported. Their leases keep their revisions, so
+/// that newer leases replace them.
 pub(crate) fn doubt(records: &mut WorkloadRecords, entry: Entry) {
     backup::wait_for_next_night(records, entry);
-    // A restore that was under way when the backup was taken must not be written a second time.
+    // A restore that was in progress when the backup was taken must not be written a second time.
     for known in records.workloads.values_mut() {
         restore::end(known, entry, Err("the cluster was restored from a backup".to_owned()));
     }
@@ -235,14 +237,14 @@ pub(crate) fn doubt(records: &mut WorkloadRecords, entry: Entry) {
             let failure = Some("the cluster was restored from a backup".to_owned());
             ownership.outcome = Some(ChangeOutcome { change, ended: entry.at, failure });
         }
-        // Such a node may have got a copy since, or may have become the owner.
+        // A node that was told to discard its data may since have received a copy, or become the owner.
         ownership.discarding.clear();
         ownership.is_doubted = true;
         ownership.revision = entry.version.0;
     }
 }
 
-/// Refuses to remove a node that has data, although the workload no longer lists it.
+/// Rejects removing a node that still has data, even if the workload no longer lists it.
 pub(super) fn check_removal(workload: &Name, known: &WorkloadRecord, node: NodeId, name: &Name) -> Result<(), Refusal> {
     if known.ownership.as_ref().is_none_or(|ownership| ownership.nodes().all(|named| named != node)) {
         return Ok(());
@@ -257,7 +259,7 @@ pub(super) fn check_removal(workload: &Name, known: &WorkloadRecord, node: NodeI
     ))
 }
 
-/// Whether an ownership fits its record.
+/// Checks that an ownership is consistent with its record.
 pub(super) fn check(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Result<(), String> {
     let Some(ownership) = known.ownership.as_deref() else {
         return holds(known.spec.on.len() < 2 || !known.has_data(), || format!("the data of {name} has no owner"));
@@ -277,7 +279,7 @@ pub(super) fn check(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterIn
         ownership.change.is_none_or(|change| may_get(change.to) && !ownership.discarding.contains(&change.to));
     holds(is_possible, || format!("the data of {name} goes to a node that cannot have it"))?;
     let placed = known.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| node);
-    // The placement of a node that was succeeded ends by itself.
+    // The placement of a node that has been replaced by a successor ends automatically.
     let mut runners = known.lease.candidates.iter().chain(placed).filter(|node| cluster.node_name(**node).is_some());
     let stays = ownership.is_doubted || runners.all(|node| *node == owner);
     holds(stays, || format!("{name} may run where its data is not"))

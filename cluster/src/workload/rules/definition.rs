@@ -1,4 +1,4 @@
-//! A workload that comes with an encrypted definition, and perhaps with an original.
+//! Adds or changes a workload together with an encrypted container definition and, optionally, an original to adopt.
 
 use super::{add, adoption, refusals::invalid, secret, set};
 use crate::{
@@ -15,13 +15,13 @@ use crate::{
     },
 };
 
-/// What comes with a specification in `WorkloadAction::Define`.
+/// The data that accompanies a spec in `WorkloadAction::Define`.
 pub(crate) struct Definition {
     pub(crate) sealed: Sealed,
     pub(crate) original: Option<Original>,
 }
 
-/// Stores a definition, and adds or changes its workload in the same entry. A refusal leaves no definition behind.
+/// Stores a definition, and adds or changes its workload in the same entry. On error, the definition is not stored.
 pub(crate) fn define(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -31,7 +31,7 @@ pub(crate) fn define(
     Definition { sealed, original }: Definition,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
-    // A command that is sent again after a lost answer gets the same answer.
+    // A retry after a lost response gets the same response.
     if records.sealed().any(|known| known.key == sealed.key) {
         return Ok(Applied::Unchanged);
     }

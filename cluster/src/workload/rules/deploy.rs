@@ -1,4 +1,5 @@
-//! Applies rollouts to a record: how they begin, advance, fail and are rolled back, and each placement's revision.
+//! Applies rollouts to a workload record: starting, advancing, failing and rolling back, and assigning each placement's
+//! revision.
 
 use postroad_core::level::Level;
 
@@ -25,8 +26,8 @@ use crate::{
     },
 };
 
-/// The revision to which a new rollout would return: the last proven one, unless a rollback to that has just failed
-/// and another proven one was serving.
+/// The rollback target for a new rollout. This is the last proven revision, unless a rollback to it has just failed and
+/// another proven revision was serving.
 pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Option<u32> {
     let history = known.history();
     let has_not_come_back = |rollout: &&Rollout| {
@@ -48,13 +49,13 @@ pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluste
         })
     };
     let taken_back = failed().filter(|rollout| rollout.is_manual_rollback).map(|rollout| rollout.revision);
-    // If a revision was taken back during its trial, the one before it was still serving.
+    // If a revision was rolled back during its trial, the previous revision was still serving.
     let served =
         taken_back.flat_map(|number| [Some(number), history.revision(number).and_then(|revision| revision.previous)]);
     served.flatten().find(can_run).or_else(|| history.last_proven())
 }
 
-/// Makes a template the current revision, and begins its rollout.
+/// Makes a template the current revision, and starts its rollout.
 pub(super) fn begin(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -98,13 +99,13 @@ pub(super) fn begin(
     }
 }
 
-/// The revision that goes on running when another one becomes current, because the images or a command come first.
+/// The revision that keeps running when another becomes current, until the images are pulled and the command has run.
 fn held(known: &WorkloadRecord, has_command: bool) -> Option<u32> {
     let runs = known.is_wanted() && !known.history.revisions.is_empty() && !known.serves_after_command();
     (runs && (known.needs_preparation() || has_command)).then(|| known.history.active())
 }
 
-/// Lets the current revision replace the one that was held.
+/// Lets the current revision replace the held revision.
 pub(super) const fn release(known: &mut WorkloadRecord, entry: Entry) {
     if known.history.held.take().is_some() {
         known.replica_version = entry.version;
@@ -112,7 +113,7 @@ pub(super) const fn release(known: &mut WorkloadRecord, entry: Entry) {
     }
 }
 
-/// Adds a rollout, which ends the one that is under way (AV-62).
+/// Adds a rollout, which supersedes any rollout in progress (AV-62).
 fn push(known: &mut WorkloadRecord, entry: Entry, revision: u32, fallback: Option<u32>) {
     let rollouts = &mut known.history.rollouts;
     if let Some(last) = rollouts.last_mut().filter(|last| last.state.is_under_way()) {
@@ -135,7 +136,7 @@ fn push(known: &mut WorkloadRecord, entry: Entry, revision: u32, fallback: Optio
     });
 }
 
-/// The rollback that an operator asks for.
+/// Applies a manual rollback.
 pub(crate) fn roll_back_to(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -186,14 +187,14 @@ pub(crate) fn roll_back_to(
     Ok(Applied::audited(format!("workload {name} is to roll back to revision {number}")))
 }
 
-/// Turns the latest rollout toward a proven revision. Placements that still have that revision are not touched.
-/// `held` goes on running until the hosts have the images.
+/// Redirects the latest rollout to a proven revision. Placements that still have that revision are left untouched.
+/// `held` keeps running until the hosts have the images.
 fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option<u32>) {
     let Some(revision) = known.history.revision(number) else { return };
     let was_closed = known.serves_after_command();
     known.spec = revision.template.within(&known.spec);
     known.history.command.is_due = false;
-    // Listeners that came with the failed revision may not fit the port of this one.
+    // Listeners that were added with the failed revision may conflict with this revision's port.
     let port = known.spec.port;
     let consumers = known.spec.consumers.len();
     let host_port = known.spec.host_port();
@@ -205,7 +206,7 @@ fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option
     if !known.history.is_restart_queued {
         known.history.restart = None;
     }
-    // A revision that was held has never stopped, so its replica goes on.
+    // A held revision never stopped, so its replica keeps running.
     if held.is_none() && known.history.held != Some(number) {
         known.replica_version = entry.version;
     }
@@ -235,7 +236,7 @@ fn enter(known: &mut WorkloadRecord, entry: Entry, state: RolloutState) {
     }
 }
 
-/// Marks every replica as outdated, so that one of the current revision replaces it.
+/// Marks every replica as outdated, so that a replica of the current revision replaces it.
 pub(super) const fn restart(known: &mut WorkloadRecord, entry: Entry) {
     known.replica_version = entry.version;
     if !known.history.revisions.is_empty() {
@@ -243,7 +244,7 @@ pub(super) const fn restart(known: &mut WorkloadRecord, entry: Entry) {
     }
 }
 
-/// Puts the first replica of a restart on trial, if another one can go on serving meanwhile.
+/// Puts the first replica of a restart on trial, if another replica can keep serving in the meantime.
 pub(super) fn guard_restart(known: &mut WorkloadRecord, cluster: &dyn ClusterInfo) {
     let spec = &known.spec;
     let has_other = !known.has_lease() && (spec.on.len() != 1 || spec.has_two_slots());
@@ -253,8 +254,7 @@ pub(super) fn guard_restart(known: &mut WorkloadRecord, cluster: &dyn ClusterInf
     }
 }
 
-/// Takes a step of the leader, and returns what the audit says of the workload. A step that comes twice changes nothing
-/// the second time.
+/// Applies a step from the leader, and returns the audit message for the workload. Steps are idempotent.
 pub(super) fn advance(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -322,13 +322,13 @@ pub(super) fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Op
         history.revisions.iter_mut().find(|revision| revision.number == number && revision.proven.is_none())?;
     revision.proven = Some(entry.at);
     if number == history.current {
-        // A rollout that has failed stays so until every replica is healthy.
+        // A failed rollout stays failed until every replica is healthy.
         if history.rollout()?.state == RolloutState::Proving {
             enter(known, entry, RolloutState::Replacing);
         }
         return None;
     }
-    // The update came before any revision was proven. Now it has one to return to.
+    // The update arrived before any revision was proven, and now has a rollback target.
     if let Some(current) = history.revisions.iter_mut().find(|revision| revision.number == history.current) {
         current.previous = Some(number);
     }
@@ -341,8 +341,8 @@ pub(super) fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Op
     Some(format!("rolls back to revision {number}, which is proven now"))
 }
 
-/// Counts a failed attempt. With a proven revision to return to, one failed replica is enough: each further attempt would
-/// cost requests.
+/// Counts a failed attempt. If there is a proven rollback target, one failed replica is enough to roll back, because
+/// each further attempt would cost requests.
 pub(super) fn fail(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -405,13 +405,13 @@ pub(super) fn place(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
         return;
     }
     let revision = known.revision_to_place();
-    // A replica that still runs on the node goes on only if it has the same revision.
+    // A replica that is still running on the node is kept only if it has the same revision.
     let goes_on = revision == history.active() && before.is_none_or(|placement| placement.revision == revision);
     let replica_version = if goes_on { known.replica_version } else { entry.version };
     known.placements.insert(node, PlacementRecord { replica_version, is_leaving: false, revision });
 }
 
-/// Gives a placement the current revision, and the last restart.
+/// Updates a placement to the current revision and the last restart.
 pub(super) fn renew(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     let current = known.history.current;
     let restarted = known.restarted();
@@ -420,8 +420,8 @@ pub(super) fn renew(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     placement.revision = current;
 }
 
-/// A stopped workload starts with its current revision on every node. Nothing serves that a proof could protect, and the
-/// operator may have stopped it so that two versions never run side by side.
+/// Starts a stopped workload with its current revision on every node. There is no serving replica for a trial to
+/// protect, and the operator may have stopped the workload so that two versions never run at the same time.
 pub(super) fn start_with_current(known: &mut WorkloadRecord, entry: Entry) {
     release(known, entry);
     cancel_command(known);

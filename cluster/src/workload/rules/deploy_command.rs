@@ -1,4 +1,4 @@
-//! Applies the command of `--before-rollout` to a record: its start, its end, and a change of its words.
+//! Applies the `--before-rollout` command to a workload record: starting it, ending it, and changing it.
 
 use postroad_core::time::WallTime;
 
@@ -30,7 +30,7 @@ pub(super) fn begin_command(
     Some(format!("runs its command before revision {} on {}", known.history.current, name_of(node, cluster)))
 }
 
-/// Lets the rollout go on, or fails it. The outcome of a run that is no longer wanted says nothing.
+/// Lets the rollout continue, or fails it. The outcome of a run that is no longer wanted is ignored.
 pub(super) fn end_command(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -66,8 +66,7 @@ pub(super) const fn cancel_command(known: &mut WorkloadRecord) {
     }
 }
 
-/// Gives the command before the rollout another attempt, if the rollout has failed without a proven revision to return
-/// to.
+/// Gives the `--before-rollout` command another attempt, if the rollout failed with no proven revision to roll back to.
 pub(super) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
     let is_due = known.is_command_due();
     if let Some(rollout) =
@@ -81,7 +80,8 @@ pub(super) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
     }
 }
 
-/// Replaces the command. Unless a new rollout follows, a rollout that waits for the old command runs the new one.
+/// Replaces the command. Unless a new rollout follows, a rollout that is waiting for the old command runs the new
+/// command.
 pub(super) fn set_command(known: &mut WorkloadRecord, entry: Entry, words: &[String], is_rollout: bool) {
     let before = core::mem::replace(&mut known.spec.before_rollout, words.to_vec());
     if is_rollout || before == words || !known.is_command_due() {

@@ -1,4 +1,4 @@
-//! Nodes that are taken out of service: drained of their replicas, or removed.
+//! Rules for taking nodes out of service by draining or removing them.
 
 use super::{data, refusals::name_of};
 use crate::{
@@ -11,8 +11,8 @@ use crate::{
     },
 };
 
-/// Notes whether a node is drained. The leader moves its replicas, since only the leader knows which nodes could take
-/// them.
+/// Records whether a node is drained. The leader moves its replicas, because only the leader knows which nodes could
+/// take them.
 pub(crate) fn set(
     records: &mut WorkloadRecords,
     node: NodeId,
@@ -29,8 +29,8 @@ pub(crate) fn set(
     Ok(Applied::audited(format!("node {} {what}", name_of(node, cluster))))
 }
 
-/// If this entry has chosen a drained node to start the only replica, another candidate is chosen instead. The replica
-/// would otherwise have to move at once.
+/// If this entry chose a drained node to start the only replica, chooses another candidate instead. Otherwise, the
+/// replica would have to move immediately.
 pub(crate) fn divert_starts(records: &mut WorkloadRecords, entry: Entry) {
     let WorkloadRecords { workloads, drained, .. } = records;
     let movable = workloads.values_mut().filter(|record| record.adoption_under_way().is_none());
@@ -44,7 +44,7 @@ pub(crate) fn divert_starts(records: &mut WorkloadRecords, entry: Entry) {
     }
 }
 
-/// Refuses to remove a node that a workload needs.
+/// Rejects removing a node that a workload needs.
 pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name) -> Result<(), Refusal> {
     for (workload, record) in &records.workloads {
         if record.adoption_under_way().is_some_and(|adoption| adoption.original.node == node) {
@@ -84,7 +84,7 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
     Ok(())
 }
 
-/// The hint that tells an operator how to take a node off a workload.
+/// The hint that tells an operator how to remove a node from a workload.
 fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
     let others = record.spec.on.len() - 1;
     if others == 0 && (record.has_data() || record.ownership.is_some()) {

@@ -1,4 +1,4 @@
-//! Keeps the histories of workloads whole and within their bounds.
+//! Keeps workload histories consistent and within their size limits.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,10 @@ use crate::{
     },
 };
 
-/// About how many bytes the numbers, times and lengths of one revision, rollout or failure take.
+/// The approximate size of the numbers, times and lengths in one revision, rollout or failure.
 const FIXED_BYTES: usize = 64;
 
-/// Writes down what a record of format level 1 runs as its first revision.
+/// Stores the running program of a format level 1 record as its first revision.
 pub(super) fn adopt(known: &mut WorkloadRecord) {
     if known.history.revisions.is_empty() {
         known.history = known.history().into_owned();
@@ -37,7 +37,7 @@ pub(super) fn amend(known: &mut WorkloadRecord, template: Template) {
     }
 }
 
-/// Refuses a new revision for which there is no room beside the revisions that are in use.
+/// Rejects a new revision if it does not fit in the history alongside the revisions in use.
 pub(super) fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let own = records.workloads.get(name).map_or(0, |record| in_use(record).len());
     if own >= HISTORY_MAX {
@@ -58,8 +58,8 @@ pub(super) fn check_room(records: &WorkloadRecords, name: &Name, spec: &Workload
     Ok(())
 }
 
-/// Forgets the oldest revisions and rollouts beyond the bounds. Where bytes are short, the workload that has the most to
-/// spare gives way first.
+/// Prunes the oldest revisions and rollouts that exceed the limits. If the total size is too large, the workload with
+/// the most prunable data is pruned first.
 pub(super) fn prune(records: &mut WorkloadRecords) {
     for record in records.workloads.values_mut() {
         let rollouts = &mut record.history.rollouts;
@@ -88,8 +88,8 @@ pub(super) fn prune(records: &mut WorkloadRecords) {
     }
 }
 
-/// Forgets one revision that is not in use, if there is one. The one before the last proven revision goes last, so that
-/// a series of failed updates does not push out what a rollback could return to.
+/// Prunes one unused revision, if there is one. The predecessor of the last proven revision is pruned last, so that a
+/// series of failed updates does not evict a rollback target.
 fn forget_revision(record: &mut WorkloadRecord) -> bool {
     let used = in_use(record);
     let target = record.history.last_proven().and_then(|number| record.history.revision(number)?.previous);
@@ -108,7 +108,7 @@ fn bytes(record: &WorkloadRecord) -> usize {
     revisions.chain(record.history.rollouts.iter().map(rollout_bytes)).sum()
 }
 
-/// The bytes that cannot be forgotten: the revisions in use, and the latest rollout.
+/// The size of what cannot be pruned: the revisions in use, and the latest rollout.
 fn needed_bytes(record: &WorkloadRecord) -> usize {
     let used = in_use(record).into_iter().filter_map(|number| record.history.revision(number));
     used.map(|revision| template_bytes(&revision.template)).chain(record.history.rollout().map(rollout_bytes)).sum()
@@ -125,7 +125,7 @@ fn rollout_bytes(rollout: &Rollout) -> usize {
     FIXED_BYTES + rollout.output.len() + failures.map(|failure| FIXED_BYTES + failure.reason.len()).sum::<usize>()
 }
 
-/// Whether a history fits its record.
+/// Checks that a history is consistent with its record.
 pub(super) fn check(name: &Name, record: &WorkloadRecord) -> Result<(), String> {
     let history = &record.history;
     if history.revisions.is_empty() {

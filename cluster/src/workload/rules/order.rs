@@ -1,4 +1,4 @@
-//! What operators order of a workload's replicas: to start, stop, move, restart or reload.
+//! Applies an operator's orders for a workload's replicas: start, stop, move, restart and reload.
 
 use super::{
     adoption, container, data, deploy, deploy_command, only_node, order_stop,
@@ -65,7 +65,7 @@ pub(crate) fn apply(
                 format!("Start it: postroad workload start {name}"),
             ));
         }
-        // The leader takes it to its only node, once it has stopped everywhere else.
+        // The leader places the workload on its only node once it has stopped everywhere else.
         ReplicaOrder::MoveTo(node) if !known.has_lease() && only_node(&known.spec, cluster).is_some() => {
             return admit(name, known, node, cluster).map(|()| Applied::Unchanged);
         }
@@ -133,7 +133,7 @@ pub(super) fn begin_move(known: &mut WorkloadRecord, entry: Entry, node: NodeId)
     known.lease.wanted = Wanted::OnlyOn(node);
 }
 
-/// Makes sure that a node may run the workload.
+/// Ensures that a node may run the workload.
 fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     cluster.check_role(node, Role::Node)?;
     if known.lease.candidates.contains(&node) {
@@ -142,7 +142,7 @@ fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn Cl
     if !known.spec.on.is_empty() && !known.spec.on.contains(&node) {
         return Err(not_listed(name, node, cluster));
     }
-    // For containers the leader makes room, since it knows which candidate must stay until the move.
+    // For containers, the leader updates the candidates, because it knows which candidate must stay until the move.
     if known.has_lease() && !known.needs_preparation() {
         known.lease.candidates.truncate(CANDIDATES_MAX - 1);
         known.lease.candidates.push(node);

@@ -1,4 +1,4 @@
-//! The steps that the leader has planned for workloads.
+//! Applies the steps that the leader has planned for workloads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Takes the steps that fit the present policies; the others were planned for earlier ones.
+/// Applies the steps that match the current policies, and ignores steps that were planned for earlier policies.
 pub(crate) fn apply(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -103,7 +103,7 @@ pub(crate) fn apply(
             }
             Change::Leased(last) => {
                 let spec = known.spec.clone();
-                // The leader proposes it again once there are enough relays.
+                // The leader proposes this again once there are enough relays.
                 if begin_lease(entry, known, &spec, last, cluster).is_err() {
                     continue;
                 }
@@ -115,7 +115,8 @@ pub(crate) fn apply(
             }
             Change::LeaseConfirmed => {
                 known.unleased = None;
-                // A workload with data has a lease and no failover. Entries of earlier levels apply as they did.
+                // A workload with data has a lease but no failover. Entries at earlier levels keep their original
+                // result.
                 if cluster.check_level(Level(4)).is_ok() {
                     news.push(format!("workload {name} runs only under its lease from now on"));
                 } else {
@@ -154,7 +155,8 @@ pub(crate) fn apply(
                 }
                 continue;
             }
-            // The lease's revision stays unless the replicas change, so that a proof delays no election.
+            // The lease's revision changes only if the replicas change, so that proving a revision does not delay an
+            // election.
             Change::Rollout(step) => {
                 news.extend(deploy::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));
                 continue;
@@ -169,7 +171,7 @@ pub(crate) fn apply(
     }
 }
 
-/// Whether a step would place a replica where the data is not, or end a lease that a change of the owner needs.
+/// Whether a step would place a replica away from the data, or end a lease that an owner change needs.
 fn leaves_data(known: &WorkloadRecord, change: &Change) -> bool {
     let Some(ownership) = &known.ownership else { return false };
     matches!(change, Change::Placed(nodes) if !nodes.iter().all(|node| ownership.rests_on(*node)))
@@ -183,7 +185,7 @@ fn end_lease_with_proofs(known: &mut WorkloadRecord, nodes: &[NodeId]) {
     end_lease(known);
 }
 
-/// Gives a lease to a strict replica that goes on running, and returns its node.
+/// Gives a running strict replica a lease without restarting it, and returns its node.
 fn lease_in_place(known: &mut WorkloadRecord, entry: Entry, cluster: &dyn ClusterInfo) -> Option<NodeId> {
     let node = known.unleased?;
     let spec = known.spec.clone();
@@ -194,7 +196,8 @@ fn lease_in_place(known: &mut WorkloadRecord, entry: Entry, cluster: &dyn Cluste
     Some(node)
 }
 
-/// The first replica starts on the best node, and not on the one that is quickest to get its snapshot or its images.
+/// Sets the candidates so that the first replica starts on the best node, instead of the node that gets its snapshot or
+/// images first.
 fn set_candidates(lease: &mut LeasePolicy, candidates: Vec<NodeId>, cluster: &dyn ClusterInfo) {
     if let ([], [best, _, ..], Wanted::Running) = (&lease.candidates[..], &candidates[..], lease.wanted)
         && cluster.check_level(Level(3)).is_ok()

@@ -1,4 +1,4 @@
-//! The refusals that several rules share, and how they name a node.
+//! Errors that several workload rules share, and a helper that formats node names for them.
 
 use crate::{
     capability::ClusterInfo,
@@ -23,7 +23,7 @@ pub(super) fn invalid<T>(found: String, hint: impl Into<String>) -> Result<T, Re
     Err(Refusal::new(code::WORKLOAD_INVALID, found, hint.into()))
 }
 
-/// Refuses any change while the original is being taken over or given back (AV-62, AV-63).
+/// Rejects any change while the original is being taken over or given back (AV-62, AV-63).
 pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
     let Some(Adoption { original, state, .. }) = known.adoption_under_way() else { return Ok(()) };
     let (code, what) = if state.is_ending() {
@@ -35,7 +35,7 @@ pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), R
     Err(Refusal::new(code, format!("the workload {name} {what}"), hint))
 }
 
-/// Why no replica moves to a drained node.
+/// The error for moving a replica to a drained node.
 pub(super) fn drained(node: NodeId, cluster: &dyn ClusterInfo) -> Refusal {
     let node = name_of(node, cluster);
     Refusal::new(

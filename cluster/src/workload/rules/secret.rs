@@ -1,4 +1,5 @@
-//! Secrets: set, rolled out to the workloads that use them, and forgotten. Definitions are kept and forgotten alike.
+//! Rules for setting secrets, rolling them out to workloads, and pruning unused versions. Container definitions are
+//! retained and pruned in the same way.
 
 use std::collections::BTreeSet;
 
@@ -25,11 +26,11 @@ pub(crate) fn apply(
     action: SecretAction,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
-    // Any workload may refuse the new value, and then none gets it.
+    // If any workload rejects the new value, no workload gets it.
     let mut changed = records.clone();
     let audit = match action {
         SecretAction::Set { name, sealed, is_text } => {
-            // A command that is sent again after a lost answer gets the same answer.
+            // A retry after a lost response gets the same response.
             if records.sealed().any(|known| known.key == sealed.key) {
                 return Ok(Applied::Unchanged);
             }
@@ -118,7 +119,7 @@ fn definitions_in_use(record: &WorkloadRecord) -> impl Iterator<Item = Version> 
     programs_in_use(record).filter_map(ProgramSpec::definition)
 }
 
-/// Forgets the definitions that no revision names. Unless `keeps_history`, only those in use stay.
+/// Prunes the definitions that no revision refers to. Without `keeps_history`, only the definitions in use are kept.
 fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
     if records.definitions.is_empty() {
         return;
@@ -131,13 +132,13 @@ fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
     records.definitions.retain(|at, _| kept.contains(at));
 }
 
-/// Forgets the earlier versions that nothing needs any more.
+/// Prunes the earlier versions that are no longer needed.
 pub(crate) fn forget_unused(records: &mut WorkloadRecords) {
     forget_beyond(records, VERSIONS_FOR_HISTORY);
 }
 
-/// Keeps the newest version of each secret, the versions in use, and those of its `for_history` newest that a revision
-/// in a history names.
+/// Prunes each secret's versions. It keeps the newest version, the versions in use, and any of the `for_history` newest
+/// versions that a revision in a history refers to.
 fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
     forget_definitions(records, for_history > 0);
     if records.secrets.0.values().all(|versions| versions.len() == 1) {
@@ -157,7 +158,8 @@ fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
     }
 }
 
-/// Brings the secrets and definitions within their bounds. What only a history names gives way to a new value.
+/// Brings the secrets and definitions within their limits. Versions that only a history refers to are evicted for a new
+/// value.
 pub(super) fn make_room(records: &mut WorkloadRecords) -> Result<(), Refusal> {
     forget_unused(records);
     if check_bounds(records).is_err() {
@@ -184,7 +186,7 @@ fn check_bounds(records: &WorkloadRecords) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether the secrets are within their bounds, and every version in use is kept.
+/// Checks that the secrets are within their limits, and that every version in use is stored.
 pub(super) fn check(records: &WorkloadRecords) -> Result<(), String> {
     check_bounds(records).map_err(|refusal| refusal.to_string())?;
     for (name, record) in &records.workloads {

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Takes a step, and returns what the audit says of the workload.
+/// Applies a step, and returns the audit message for the workload.
 pub(super) fn advance(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -42,7 +42,7 @@ pub(super) fn advance(
             known.lease.revision = entry.version.0;
             (!is_leaving).then(|| format!("keeps the replica on {}, which has stepped in", name_of(node, cluster)))
         }
-        // The revision stays, so that the proof of a stop needs no new reports.
+        // Keep the revision, so that the proof of a stop needs no new reports.
         SpareStep::Forgotten(nodes) => {
             known.spares.nodes.retain(|spare| !nodes.contains(&spare.node));
             None

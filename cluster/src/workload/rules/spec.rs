@@ -1,4 +1,4 @@
-//! What a workload may be: its program, its nodes, its ports and its policy.
+//! Validates a workload spec: its program, nodes, ports and policy.
 
 use core::net::SocketAddr;
 use std::collections::BTreeSet;
@@ -33,14 +33,14 @@ mod named_services;
 /// Where each consumer accepts the traffic of the workload.
 type Ingresses = Vec<(NodeId, Ingress)>;
 
-/// Refuses a workload that cannot run, or that conflicts with other workloads or with links.
+/// Rejects a workload that cannot run, or that conflicts with other workloads or with links.
 pub(super) fn check_with_others(
     records: &WorkloadRecords,
     name: &Name,
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
-    // A refusal may quote a directory, so those are checked first.
+    // An error message may quote a directory, so validate the directories first.
     data::spec::check(name, spec)?;
     container::check_anchor(records, name, spec)?;
     let ingresses = check(name, spec, cluster)?;
@@ -49,7 +49,7 @@ pub(super) fn check_with_others(
     check_conflicts(records, name, spec, &ingresses, cluster)
 }
 
-/// Refuses a workload that cannot run, whatever else there is. Returns the addresses of its consumers, parsed.
+/// Rejects a workload that cannot run, regardless of other workloads. Returns the parsed addresses of its consumers.
 pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<Ingresses, Refusal> {
     for node in &spec.on {
         cluster.check_role(*node, Role::Node)?;
@@ -122,7 +122,7 @@ fn check_traffic(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), R
         return Err(Refusal::new(code::WORKLOAD_INVALID, "the request buffer is too large", hint));
     }
     if spec.policy.mode().needs_lease() && spec.policy.drain_seconds != Policy::STRICT.drain_seconds {
-        // Older control nodes refuse this entry with the same code.
+        // Older control nodes reject this entry with the same code.
         cluster.check_level(Level(3)).map_err(|refusal| {
             let found = format!("a single replica in strict mode has no drain of its own yet; {}", refusal.message);
             Refusal::new(code::WORKLOAD_INVALID, found, refusal.hint)
@@ -131,7 +131,7 @@ fn check_traffic(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), R
     Ok(())
 }
 
-/// Refuses more than format level 1 allows, while the cluster is at that level.
+/// Enforces a format level 1 limit while the cluster is at that level.
 fn check_level_1(found: usize, limit: usize, what: &str, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     if found <= limit {
         return Ok(());
@@ -182,7 +182,7 @@ fn parse_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
                 "Say on which port the program accepts connections: --port PORT".to_owned(),
             );
         };
-        // Any node may become one that runs it, and the program could not listen there.
+        // Any node may run the workload later, and the program could then not listen on its port.
         if let Some(address) = ingress.port().filter(|address| Some(address.port()) == spec.host_port()) {
             let other = SocketAddr::new(address.ip(), port.checked_add(1).unwrap_or(1_024));
             return invalid(
@@ -195,7 +195,7 @@ fn parse_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
     Ok(ingresses)
 }
 
-/// Refuses what conflicts with other workloads and with links: their ports, and how many replicas there are of all.
+/// Rejects port conflicts with other workloads and links, and enforces the limits on all workloads together.
 fn check_conflicts(
     records: &WorkloadRecords,
     name: &Name,
@@ -244,7 +244,7 @@ fn check_conflicts(
             LEASED_MAX,
             "leases, one for each workload in strict mode",
         ),
-        // Level 1 has no such rule, and its entries must apply as they did.
+        // Level 1 has no such rule, and its entries must keep their original result.
         (if is_past_level_1 { sum(named) } else { 0 }, ADDRESS_BYTES_OF_ALL_MAX, "bytes of addresses"),
     ] {
         if found > limit {
@@ -263,13 +263,13 @@ fn placed(spec: &WorkloadSpec) -> usize {
     spec.policy.placed_replicas().unwrap_or(0)
 }
 
-/// The same, if it has consumers.
+/// Like [`placed`], but 0 if the workload has no consumers.
 fn reached(spec: &WorkloadSpec) -> usize {
     if spec.consumers.is_empty() { 0 } else { placed(spec) }
 }
 
-/// Refuses a port of one workload that another one uses on the same node, for its replica or for its consumers. A
-/// client of one workload would otherwise reach the other.
+/// Rejects a workload's port if another workload uses it on the same node, for its replica or its consumers. Otherwise,
+/// a client of one workload would reach the other workload.
 fn check_port(one: &WorkloadSpec, name: &Name, other: &WorkloadSpec) -> Result<(), Refusal> {
     let Some(port) = one.host_port() else { return Ok(()) };
     let may_run = |node: &NodeId| one.on.is_empty() || one.on.contains(node);
@@ -326,13 +326,13 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// About how many bytes of the state the nodes and addresses of a workload take.
+/// The approximate size of a workload's nodes and addresses in the cluster state, in bytes.
 fn named(spec: &WorkloadSpec) -> usize {
     let nodes = spec.on.len() + spec.consumers.len();
     nodes * size_of::<u32>() + spec.consumers.values().map(String::len).sum::<usize>()
 }
 
-/// The bytes of a workload's program and directories.
+/// The size of a workload's program and directories, in bytes.
 fn written(spec: &WorkloadSpec) -> usize {
     spec.program.bytes() + spec.data.directories.iter().map(String::len).sum::<usize>()
 }

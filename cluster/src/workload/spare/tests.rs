@@ -1,4 +1,5 @@
-//! Two spares and three voters, as a table: who is missed by whom, and who steps in when.
+//! Table-driven tests with two spares and three voters: which nodes each voter sees as missing, and which spare takes
+//! over when.
 
 use postroad_core::{
     behavior::{Behavior, ReplyId, Turn},
@@ -50,10 +51,10 @@ fn claim(lost: &[u64]) -> SpareRequest {
     SpareRequest::Claim { lost: nodes(lost) }
 }
 
-/// The nodes that a voter misses in a second, as a spare hears it; nothing if no answer comes.
+/// The nodes that a voter reports to a spare as missing in a given second, or `None` if no response arrives.
 type Misses = fn(u64, usize, u64) -> Option<&'static [u64]>;
 
-/// The spares that step in within a minute, each with its second.
+/// The spares that take over within a minute, each with the second at which it does.
 fn play(all: &SparesView, misses: Misses) -> Vec<(u64, u64)> {
     let mut voters = [(); 3].map(|()| voter(SpareVotes::default(), all.clone()));
     let (mut watches, mut stepped) = ([Watch::NEW, Watch::NEW], Vec::<(u64, u64)>::new());

@@ -1,8 +1,8 @@
-//! A relay that votes on a workload's spares: for one spare for each replica whose node it misses, and only while no
-//! leader hears it.
+//! The behavior of a relay that votes on a workload's spares.
 //!
-//! Its disk has every spare for which it has ever voted. So it can prove to a leader that an unreachable spare runs
-//! nothing, and a stop need not wait for that spare.
+//! The relay votes for one spare per replica whose node is missing, and only while it cannot reach a leader. It stores
+//! every spare that it has ever voted for on disk. This lets it prove to a leader that an unreachable spare runs
+//! nothing, so a stop does not have to wait for that spare.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 use super::{SpareAnswer, SpareRequest, SparesView};
 use crate::id::NodeId;
 
-/// What a voter keeps on disk, and reports.
+/// The state that a voter stores on disk and reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpareVotes {
-    /// It never again votes by an older view than this.
+    /// The voter never again votes based on a view older than this revision.
     pub revision: u64,
-    /// The spares that have had its vote.
+    /// The spares that the voter has voted for.
     pub voted: BTreeSet<NodeId>,
 }
 
@@ -33,34 +33,34 @@ impl Message for SpareVotes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpareVoter {
     pub view: SparesView,
-    /// What is on disk, or on its way there.
+    /// The votes that are on disk or are being written.
     pub votes: SpareVotes,
-    /// The revision that has arrived on disk.
+    /// The revision that has reached the disk.
     pub stored_revision: u64,
-    /// The spares that have its vote now. After a restart, each stand-in reminds it.
+    /// The spares that currently have this voter's vote. After a restart, each stand-in sends a reminder.
     pub stand_ins: BTreeSet<NodeId>,
 }
 
-/// What happens.
+/// An input to the voter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     Asked {
         reply: ReplyId,
-        /// The node, as its session proves.
+        /// The requesting node, as authenticated by its session.
         from: NodeId,
         request: SpareRequest,
         /// The replicas and spares that have no session with this relay.
         absent: BTreeSet<NodeId>,
-        /// Whether a leader hears this relay, and so can replace a replica itself.
+        /// Whether this relay is in contact with a leader, which can then replace a replica itself.
         has_leader: bool,
     },
     /// The cluster has changed the workload.
     Changed { view: Box<SparesView> },
-    /// A write has arrived on disk, with the answer that has waited for it.
+    /// A write has reached the disk. Includes the response that was waiting for it, if any.
     Stored { revision: u64, answer: Option<(ReplyId, SpareAnswer)> },
 }
 
-/// What the actor is to do.
+/// An action for the actor to perform.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Write the votes to disk, then send [`Event::Stored`].
@@ -95,19 +95,19 @@ impl postroad_core::behavior::Event for Event {
 }
 
 impl SpareVoter {
-    /// A voter that starts from its disk. It votes once it has a view.
+    /// Creates a voter from its stored state. It starts voting once it has a view.
     #[must_use]
     pub fn new(votes: SpareVotes) -> Self {
         Self { view: SparesView::default(), stored_revision: votes.revision, votes, stand_ins: BTreeSet::new() }
     }
 
-    /// What it tells the leader.
+    /// The voter's report to the leader.
     #[must_use]
     pub fn report(&self) -> SpareVotes {
         SpareVotes { revision: self.stored_revision, voted: self.votes.voted.clone() }
     }
 
-    /// Returns whether the spare gets a vote, which has to be on disk before it hears of it.
+    /// Returns whether the spare gets a vote. The vote must be on disk before the spare learns of it.
     fn decide(&mut self, from: NodeId, request: SpareRequest, absent: &BTreeSet<NodeId>, has_leader: bool) -> bool {
         if !self.view.nodes.contains(&from) {
             return false;
@@ -167,7 +167,7 @@ impl Behavior for SpareVoter {
             Event::Stored { revision, answer } => {
                 effects.extend(answer.map(|(reply, answer)| Effect::Answer { reply, answer }));
                 self.stored_revision = self.stored_revision.max(revision);
-                // The leader waits for this to forget a spare.
+                // The leader is waiting for this report before it removes a spare.
                 if !self.view.leaving.is_empty() {
                     effects.push(Effect::Report);
                 }

@@ -1,7 +1,8 @@
-//! A spare that no leader hears: it asks the voters in rounds, and decides when to claim their votes.
+//! The logic of a spare that cannot reach a leader: it polls the voters in rounds, and decides when to request their
+//! votes.
 //!
-//! It times each absence itself, over the rounds in which a majority has answered. So a spare that was cut off, or whose
-//! relays have just returned, gives the other nodes the whole time to return as well.
+//! The spare times each absence itself, counting only rounds in which a majority responded. A spare that was cut off,
+//! or whose relays have just returned, therefore gives the other nodes the full time to return as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +15,18 @@ use crate::{
     workload::limits::{SPARE_ROUNDS_APART, SPARE_ROUNDS_GAP},
 };
 
-/// What a spare has learnt from the voters.
+/// What a spare has learned from the voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
-    /// Whether a round is awaited or under way.
+    /// Whether a round is scheduled or in progress.
     pub is_on: bool,
-    /// When a majority has answered last.
+    /// When a majority last responded.
     answered: MonotonicTime,
-    /// Since when a majority has missed each node.
+    /// When a majority first reported each node as missing.
     missing: BTreeMap<NodeId, MonotonicTime>,
-    /// The rounds in a row that have shown too few replicas.
+    /// The number of consecutive rounds that showed too few replicas.
     vacant: usize,
-    /// Whether the round under way asks for votes.
+    /// Whether the current round requests votes.
     is_claiming: bool,
 }
 
@@ -41,7 +42,7 @@ impl Watch {
     pub(crate) const NEW: Self =
         Self { is_on: false, answered: MonotonicTime::ZERO, missing: BTreeMap::new(), vacant: 0, is_claiming: false };
 
-    /// What a spare that has not stepped in asks in this round.
+    /// The request for this round from a spare that has not taken over.
     pub(crate) fn request(&mut self, now: MonotonicTime, view: &SpareView, could_start: bool) -> SpareRequest {
         if now.duration_since(self.answered) > SPARE_ROUNDS_GAP {
             self.missing = BTreeMap::new();
@@ -51,7 +52,7 @@ impl Watch {
         if self.is_claiming { SpareRequest::Claim { lost: self.lost(now, view) } } else { SpareRequest::Wait }
     }
 
-    /// Takes the answers of a round, and returns the lost nodes if the spare has won the vote.
+    /// Processes a round's responses, and returns the lost nodes if the spare won the vote.
     pub(crate) fn answered(
         &mut self,
         now: MonotonicTime,
@@ -72,7 +73,7 @@ impl Watch {
             let is_vacant = all.has_vacancy(view.node, &stand_ins, &self.lost(now, view));
             self.vacant = if is_vacant { self.vacant + 1 } else { 0 };
         }
-        // Two spares may have split the votes. Both give theirs back, and the one that is listed first asks again
+        // Two spares may have split the vote. Both release their votes, and the spare that is listed first retries
         // sooner.
         if has_claimed {
             self.vacant = 0;

@@ -1,4 +1,4 @@
-//! Where a workload keeps data, and how often that is copied to a standby.
+//! A workload's data settings: where it stores data, and how often the data is copied to a standby.
 
 use core::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::workload::limits::{COPY_EVERY_SECONDS, EARLIER_SECONDS, MAX_PAUSE_MS};
 
-/// What an operator specifies of a workload's data. A change restarts no replica.
+/// The operator's settings for a workload's data. Changing them does not restart any replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataSpec {
@@ -15,7 +15,7 @@ pub struct DataSpec {
     pub directories: Vec<String>,
     pub copy_every_seconds: Option<u32>,
     pub max_pause_ms: Option<u32>,
-    /// Both of these, or neither: they allow an automatic promotion.
+    /// Enables automatic promotion. This field and `max_loss_seconds` must be set together.
     pub promote_after_seconds: Option<u32>,
     pub max_loss_seconds: Option<u32>,
     /// The ages of the earlier copies that the standby keeps. An empty list keeps none.

@@ -1,4 +1,4 @@
-//! The kinds of a workload, and what follows from each. A kind is derived from the stored program, and is not stored.
+//! Workload kinds and their properties. The kind is derived from the stored program, and is not stored itself.
 
 use crate::workload::container::ContainerKind;
 
@@ -6,18 +6,18 @@ use crate::workload::container::ContainerKind;
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkloadKind {
-    /// A process of the host.
+    /// A process on the host.
     Process,
     /// One container.
     Container,
-    /// One container that is updated on its own host.
+    /// One container that is updated in a second slot on the same host.
     Deployment,
     /// The containers of a Compose project.
     Compose,
 }
 
 impl WorkloadKind {
-    /// The kind of a workload that has such containers, or none.
+    /// Returns the workload kind for this container kind, or `Process` if there are no containers.
     #[must_use]
     pub const fn new(containers: Option<ContainerKind>) -> Self {
         match containers {
@@ -28,7 +28,7 @@ impl WorkloadKind {
         }
     }
 
-    /// The name that people read.
+    /// The name that is shown to users.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -66,7 +66,7 @@ impl WorkloadKind {
         }
     }
 
-    /// Whether a new replica becomes ready beside the old one on the same host, if the mode allows an overlap.
+    /// Whether a new replica becomes ready alongside the old replica on the same host, if the mode allows overlap.
     #[must_use]
     pub const fn updates_in_second_slot(self) -> bool {
         match self {

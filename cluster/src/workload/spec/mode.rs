@@ -1,14 +1,14 @@
-//! The modes of a workload, and what follows from each. A mode is derived from the stored policy, and is not stored.
+//! Workload modes and their properties. The mode is derived from the stored policy, and is not stored itself.
 
 /// How many replicas of a workload may run at a time.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// One replica, and never two, whatever fails.
+    /// At most one replica, regardless of failures.
     Strict,
     /// One replica, which may overlap with its successor.
     Available,
-    /// Several replicas, each on another node.
+    /// Several replicas, each on a different node.
     Replicated,
 }
 
@@ -23,7 +23,7 @@ pub enum Scheduling {
 }
 
 impl Mode {
-    /// The mode that these two fields of a policy or of a status stand for.
+    /// Derives the mode from these two fields of a policy or a status.
     #[must_use]
     pub const fn new(replicas: u32, available_mode: bool) -> Self {
         match (available_mode, replicas) {

@@ -1,4 +1,4 @@
-//! How many replicas a workload has, and how they are replaced.
+//! A workload's replica policy: how many replicas it has, and how they are replaced.
 
 use std::collections::BTreeSet;
 
@@ -15,28 +15,29 @@ use crate::{
     },
 };
 
-/// What its operator wants of a workload's replicas.
+/// The operator's settings for a workload's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// Replicas that run at a time, each on another node. A single one has a lease, so that no second one ever runs.
+    /// The number of replicas, each on a different node. A single replica has a lease, so that a second replica never
+    /// runs.
     #[serde(rename = "copies")]
     pub replicas: u32,
-    /// How many seconds a preferred node has to be healthy until the workload returns to it. Without a delay, the
-    /// workload stays where it is.
+    /// How many seconds a preferred node must be healthy before the workload fails back to it. If unset, the workload
+    /// stays where it is.
     #[serde(alias = "failbackDelaySeconds")]
     pub failback_delay_seconds: Option<u32>,
     /// Seconds for which a node must be unreachable before another node gets its replica. A lease has its own timing.
     #[serde(rename = "replacement_grace_seconds", alias = "replacementGraceSeconds")]
     pub replace_after_seconds: u32,
-    /// How many replicas a planned change may take out of service at once.
+    /// How many replicas a planned change may take out of service at the same time.
     #[serde(alias = "maxUnavailable")]
     pub max_unavailable: u32,
-    /// For how many seconds a replica that gets no new connections any more still serves the open ones.
+    /// How many seconds a replica keeps serving its open connections after it stops receiving new connections.
     #[serde(alias = "drainSeconds")]
     pub drain_seconds: u32,
-    /// Whether the only replica runs without a lease. Its successor then starts before it stops, and an unreachable
-    /// replica keeps running beside its replacement.
+    /// Whether the only replica runs without a lease. If so, its successor starts before it stops, and an unreachable
+    /// replica keeps running alongside its replacement.
     #[serde(alias = "availableMode")]
     pub available_mode: bool,
     /// How many extra replicas a planned change may start before it stops old ones. Only for several replicas.
@@ -54,7 +55,7 @@ impl Policy {
     /// One replica without a lease, which may overlap with its successor.
     pub const AVAILABLE: Self = Self { available_mode: true, ..Self::STRICT };
 
-    /// One replica that has a lease, so that no second one ever runs. That is the default.
+    /// One replica with a lease, so that a second replica never runs. This is the default.
     pub const STRICT: Self = Self {
         replicas: 1,
         failback_delay_seconds: None,
@@ -71,7 +72,7 @@ impl Policy {
         Mode::new(self.replicas, self.available_mode)
     }
 
-    /// How many replicas the leader places; nothing if a lease decides where the only one runs.
+    /// The number of replicas that the leader places, or `None` if a lease decides where the only replica runs.
     pub(crate) const fn placed_replicas(&self) -> Option<usize> {
         match self.mode().scheduling() {
             Scheduling::Lease => None,
@@ -85,7 +86,7 @@ impl Policy {
         self.mode().needs_lease()
     }
 
-    /// How many replicas a planned change may start beside the others.
+    /// How many extra replicas a planned change may start.
     #[must_use]
     pub const fn surge(&self) -> u32 {
         match self.mode() {
@@ -94,8 +95,8 @@ impl Policy {
         }
     }
 
-    /// The services of a project for which the mode asks that they overlap in an update: in available mode, those to
-    /// which the consumers' URLs lead. The main service may have an empty name here.
+    /// The services of a project that must overlap during an update. In available mode, these are the services that the
+    /// consumers' URLs route to. The main service may have an empty name here.
     #[doc(hidden)]
     pub fn available_services<'a>(&self, consumers: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
         let mut services = BTreeSet::new();
@@ -112,7 +113,8 @@ impl Policy {
         services
     }
 
-    /// Refuses a policy that cannot be met. `nodes` is the number of nodes that the workload lists, if it lists any.
+    /// Rejects a policy that cannot be satisfied. `nodes` is the number of nodes that the workload lists, if it lists
+    /// any.
     pub(in crate::workload) fn check(&self, nodes: usize) -> Result<(), Refusal> {
         let invalid = |found: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, found, hint));
         if !(1..=REPLICAS_MAX).contains(&self.replicas) {
@@ -164,7 +166,7 @@ impl Policy {
         }
     }
 
-    /// Refuses the settings that the mode has no use for.
+    /// Rejects settings that do not apply to the mode.
     fn check_mode(&self) -> Result<(), Refusal> {
         const AVAILABLE_IS_SINGLE: &str =
             "available mode is for a single replica, and always starts one extra replica during a change";

@@ -1,4 +1,5 @@
-//! How a replica's process is set up and signalled. The settings mean what their namesakes in a systemd unit mean.
+//! Settings for how a replica's process is started and signaled. Each has the same meaning as its counterpart in a
+//! systemd unit.
 
 use core::{fmt, str::FromStr};
 
@@ -12,10 +13,10 @@ use crate::{
 /// The working directory that stands for the home directory of the replica's user.
 pub const HOME: &str = "~";
 
-/// The prefix of the path of an environment file that may be missing.
+/// The path prefix that marks an environment file as optional.
 pub const OPTIONAL: char = '-';
 
-/// Each host looks up users, groups and paths for itself, when a replica starts.
+/// The settings of a replica's process. Each host resolves users, groups and paths locally when a replica starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProcessSettings {
@@ -25,31 +26,32 @@ pub struct ProcessSettings {
     pub group: Option<String>,
     /// An absolute path, or [`HOME`]. The default is `/`.
     pub workdir: Option<String>,
-    /// An absolute path, perhaps after [`OPTIONAL`]. The file's variables override the workload's own.
+    /// An absolute path, optionally prefixed with [`OPTIONAL`]. The file's variables override the workload's own
+    /// variables.
     pub env_file: Option<String>,
     /// The signal that asks the replica's processes to stop. The default is SIGTERM.
     pub stop_signal: Option<ProcessSignal>,
-    /// The signal on which the program reads its configuration again. Without it, the workload cannot be reloaded.
+    /// The signal that makes the program reload its configuration. Without it, the workload cannot be reloaded.
     pub reload_signal: Option<ProcessSignal>,
 }
 
 impl ProcessSettings {
-    /// Whether nothing is set, which is all that format level 1 can hold.
+    /// Whether nothing is set, which is the only value that format level 1 can store.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The size of the names and paths together.
+    /// The total size of the names and paths, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         [&self.user, &self.group, &self.workdir, &self.env_file].into_iter().flatten().map(String::len).sum()
     }
 
-    /// Checks what can be checked without a host.
+    /// Performs the checks that do not need a host.
     ///
     /// # Errors
-    /// The first setting that no host could follow.
+    /// Returns a refusal for the first setting that is invalid on every host.
     pub fn check(&self) -> Result<(), Refusal> {
         let invalid = |what: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
         for (what, account) in [("user", &self.user), ("group", &self.group)] {
@@ -87,10 +89,10 @@ impl ProcessSettings {
     }
 }
 
-/// Directory services allow almost any name, so this refuses only what no user database can hold.
+/// Directory services allow almost any name, so this rejects only names that no user database can store.
 fn is_account(text: &str) -> bool {
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        // The kernel reads -1 as "no change", in 32 bits and in the 16 bits of its old calls.
+        // The kernel interprets -1 as "no change", both in 32 bits and in the 16 bits of its legacy calls.
         return text.parse::<u32>().is_ok_and(|id| id != u32::MAX && id != u32::from(u16::MAX));
     }
     let is_refused = |letter: char| letter.is_control() || letter.is_whitespace() || matches!(letter, ':' | '/' | ',');
@@ -101,12 +103,13 @@ fn is_path(text: &str) -> bool {
     text.starts_with('/') && text.len() <= SETTING_PATH_BYTES_MAX && !text.contains(char::is_control)
 }
 
-/// The start of a refused text, in quotes.
+/// The start of a rejected value, in quotes.
 fn quoted_start(text: &str) -> String {
     format!("{:?}", text.chars().take(ACCOUNT_BYTES_MAX).collect::<String>())
 }
 
-/// The signals on which programs stop or reload. They have names only, because their numbers depend on the processor.
+/// The signals that make programs stop or reload. They are identified by name, because signal numbers depend on the
+/// architecture.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProcessSignal {
     #[default]
@@ -152,7 +155,7 @@ impl fmt::Display for ProcessSignal {
 impl FromStr for ProcessSignal {
     type Err = Refusal;
 
-    /// Reads a name in any case, with or without `SIG`.
+    /// Parses a case-insensitive name, with or without `SIG`.
     fn from_str(text: &str) -> Result<Self, Refusal> {
         let upper = text.to_ascii_uppercase();
         let name = format!("SIG{}", upper.strip_prefix("SIG").unwrap_or(&upper));

@@ -1,19 +1,19 @@
-//! The sentence by which a node reports that it had to kill a replica.
+//! The message with which a node reports that it had to kill a replica.
 
 use core::{fmt, time::Duration};
 
-/// How [`super::ReplicaReport::failure`] begins for a planned stop that ended in a kill. Level 1 has no field for that, and so it
-/// reaches people at every level and through control nodes of every release.
+/// The prefix of [`super::ReplicaReport::failure`] for a planned stop that ended in a kill. Level 1 has no field for
+/// this, so it is sent as text, which reaches users at every level and through control nodes of every release.
 pub const KILLED: &str = "it was killed";
 
-/// The failure of a replica whose planned stop ended in a kill. It travels as a sentence that begins with [`KILLED`],
-/// and only this type writes and recognises that sentence.
+/// The failure of a replica whose planned stop ended in a kill. It is sent as a message that starts with [`KILLED`],
+/// and only this type formats and recognizes that message.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct KillReason {
     /// The time from the stop signal to the kill.
     pub after: Duration,
-    /// Whether that was the whole stop timeout. Otherwise the lease ended first.
+    /// Whether the full stop timeout elapsed. Otherwise, the lease ended first.
     pub is_timeout: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a node reports of the workloads, and what follows from that for one workload.
+//! A node's report on its workloads, and helpers that query it for a single workload.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,67 +27,67 @@ use crate::{
     },
 };
 
-/// What a node reports.
+/// A node's report on its workloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct WorkloadReport {
-    /// Whether its host runs workloads.
+    /// Whether the host runs workloads.
     pub is_host: bool,
-    /// Its part in the workloads that it may run.
+    /// The node's status for each workload that it may run.
     #[serde(rename = "copies")]
     pub replicas: BTreeMap<Name, ReplicaReport>,
-    /// What its relay has promised for each workload that it votes on.
+    /// The relay's promise for each workload that it votes on.
     pub votes: BTreeMap<Name, VoteReport>,
     /// The state of the node's replicas of workloads without a lease.
     #[serde(default)]
     pub placements: BTreeMap<Name, PlacementReport>,
-    /// What its replicas use.
+    /// The resource usage of the node's replicas.
     #[serde(default)]
     pub usage: BTreeMap<Name, ReplicaUsage>,
     /// The workloads for which the node should accept connections but cannot.
     #[serde(default)]
     pub closed: BTreeMap<Name, ClosedIngress>,
-    /// The workloads whose only replica runs there, and has not passed its health check.
+    /// The workloads whose only replica runs on this node but has not passed its health check.
     #[serde(default)]
     pub unready: BTreeSet<Name>,
-    /// The health and the last failure of its replicas, with and without a lease.
+    /// The health and last failure of the node's replicas, with or without a lease.
     #[serde(default)]
     pub conditions: BTreeMap<Name, ReplicaCondition>,
-    /// The host's container engine, if its configuration names one.
+    /// The host's container engine, if one is configured.
     #[serde(default)]
     pub engine: Option<EngineReport>,
     #[serde(default)]
     pub preparations: BTreeMap<Name, PreparationReport>,
     #[serde(default)]
     pub originals: BTreeMap<Name, OriginalReport>,
-    /// The workloads whose containers cannot reach one of their links there, each with the reason.
+    /// The workloads whose containers on this node cannot reach one of their links, each with the reason.
     #[serde(default)]
     pub unlinked: BTreeMap<Name, String>,
-    /// How replicas on trial have answered its ingress, where that was with errors.
+    /// The ingress's response counts for replicas on trial, for trials that had errors.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub trials: BTreeMap<Name, TrialReport>,
-    /// When the node's process has started, if its host runs workloads.
+    /// The start time of the node's process, if its host runs workloads.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub started: WallTime,
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub commands: BTreeMap<Name, CommandReport>,
-    /// What its host has and uses, if that runs workloads.
+    /// The host's capacity and usage, if it runs workloads.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub capacity: Option<Capacity>,
-    /// The workloads for which the node is a spare, and has stepped in.
+    /// The workloads for which the node is a spare that has taken over.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub stand_ins: BTreeSet<Name>,
-    /// The spares for which its relay has voted.
+    /// The spares that the node's relay has voted for.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub spare_votes: BTreeMap<Name, SpareVotes>,
-    /// The new leases that this node confirms, each with its revision: they admit no other node, and no replica here
-    /// can outlast them.
+    /// The new leases that this node confirms, each with its revision. Confirming means that the lease admits no other
+    /// node, and that no replica on this node can outlive it.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub confirmed: BTreeMap<Name, u64>,
@@ -99,21 +99,21 @@ pub struct WorkloadReport {
     pub archivists: BTreeMap<Name, ArchivistReport>,
 }
 
-/// Why a node accepts nothing for a workload.
+/// Why a node accepts no connections for a workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosedIngress {
-    /// What its host says.
+    /// The error that the host reported.
     pub reason: String,
 }
 
 /// One of several replicas, as its node reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementReport {
-    /// The revision that the node has heard of.
+    /// The latest revision that the node has received.
     pub revision: u64,
     /// Log index of the program that this replica runs.
     pub version: Version,
-    /// Whether it gets connections.
+    /// Whether the replica receives connections.
     pub serves: bool,
     /// Whether the replica is draining: it gets no new connections and still serves the open ones.
     pub drains: bool,
@@ -121,10 +121,10 @@ pub struct PlacementReport {
     pub is_empty: bool,
 }
 
-/// A node's part in a workload.
+/// A node's status for one workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// Its replica, if one runs there.
+    /// The replica, if one is running on the node.
     pub running: Option<RunningReport>,
     /// When and why the last replica stopped, unless it was a clean, planned stop.
     pub failure: Option<(WallTime, String)>,
@@ -137,19 +137,19 @@ impl ReplicaReport {
         self.failure.as_ref().filter(|(_, why)| KillReason::is_written_as(why))
     }
 
-    /// When and why a replica has failed, which the next one on this node may do too.
+    /// When and why a replica failed. The next replica on this node may fail in the same way.
     #[must_use]
     pub fn fault(&self) -> Option<&(WallTime, String)> {
         self.failure.as_ref().filter(|_| self.kill().is_none())
     }
 }
 
-/// A replica that runs.
+/// A running replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningReport {
     pub epoch: Epoch,
     pub since: WallTime,
-    /// Which guarantee of strict mode the host cannot give, as a sentence; `None` if it gives all of them.
+    /// A description of the strict mode guarantee that the host cannot provide, or `None` if it provides all of them.
     pub gap: Option<String>,
 }
 
@@ -158,14 +158,14 @@ pub struct RunningReport {
 pub struct VoteReport {
     /// The revision of the policy that it has on disk.
     pub revision: u64,
-    /// Who has its promise, or had it last.
+    /// The node that has the relay's promise, or had it last.
     pub holder: Option<NodeId>,
     /// How much of the promise was left at the time of the report.
     pub left: Duration,
 }
 
 impl WorkloadReport {
-    /// Why this host is of no use for a program, whatever it prepares and however long one waits.
+    /// Why this host can never run a program, regardless of preparation or waiting.
     #[must_use]
     pub fn obstacle(&self, program: &ProgramSpec) -> Option<&'static str> {
         if !self.is_host {
@@ -177,26 +177,26 @@ impl WorkloadReport {
         (!fits).then_some("an image was built for another platform, and no registry has it")
     }
 
-    /// What the node says of one revision of a workload of containers.
+    /// The node's preparation state for one revision of a container workload.
     #[must_use]
     pub fn prepared(&self, name: &Name, record: &WorkloadRecord, revision: u32) -> Option<&Prepared> {
         self.preparations.get(name).filter(|report| report.added == record.added)?.revisions.get(&revision)
     }
 
-    /// Why no container can start on this host for now.
+    /// Why containers currently cannot start on this host.
     #[must_use]
     pub fn engine_problem(&self) -> Option<&str> {
         self.engine.as_ref()?.problem.as_deref()
     }
 
-    /// Whether the node could start a replica of this revision at once.
+    /// Whether the node could start a replica of this revision immediately.
     #[must_use]
     pub fn can_start(&self, name: &Name, record: &WorkloadRecord, revision: u32) -> bool {
         let is_ready = || self.prepared(name, record, revision) == Some(&Prepared::Ready);
         self.is_host && (!record.needs_preparation() || is_ready() && self.engine_problem().is_none())
     }
 
-    /// What the node says of a workload's original. Only the original's own node is to be asked.
+    /// The node's report on a workload's original. Call this only on the report from the original's own node.
     #[must_use]
     pub fn original(&self, name: &Name, record: &WorkloadRecord) -> Option<&OriginalReport> {
         self.originals.get(name).filter(|report| report.added == record.added)

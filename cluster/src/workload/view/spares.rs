@@ -1,4 +1,4 @@
-//! Which spares of a workload may step in, with which revision, and what nodes see of that.
+//! Determines which of a workload's spares may take over and with which revision, and builds the nodes' views of them.
 
 use postroad_core::collect::Collect;
 
@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl WorkloadRecord {
-    /// Whether a second replica may start without a leader. Data keeps a workload on one node, so it has none.
+    /// Whether a second replica may start without a leader. A workload with data has no spares, because the data ties
+    /// it to one node.
     pub(crate) fn may_have_spares(&self) -> bool {
         self.is_wanted()
             && self.spec.policy.mode().allows_overlap()
@@ -28,8 +29,8 @@ impl WorkloadRecord {
         !spare.is_leaving && is_listed && self.may_have_spares()
     }
 
-    /// The revision that a spare is to start. No leader could roll it back, so it is the last proven one for as long as
-    /// a replica runs that.
+    /// The revision that a spare starts with. No leader would be available to roll it back, so this is the last proven
+    /// revision as long as a replica is running it.
     pub(crate) fn spare_revision(&self) -> u32 {
         let runs = |number: &u32| {
             self.placements.values().any(|placement| !placement.is_leaving && placement.revision == *number)
@@ -60,13 +61,13 @@ impl WorkloadRecord {
     }
 }
 
-/// What a voter or a consumer sees.
+/// The view for a voter or a consumer.
 pub(super) fn all(record: &WorkloadRecord, node: NodeId, connects: bool) -> Option<SparesView> {
     let sees = !record.spares.nodes.is_empty() && (connects || record.spares.voters.contains(&node));
     sees.then(|| record.spares_view())
 }
 
-/// What a node sees that may step in.
+/// The view for a node that may take over.
 pub(super) fn own(record: &WorkloadRecord, node: NodeId) -> Option<SpareView> {
     let spare = record.spare(node).filter(|spare| record.may_step_in(spare))?;
     Some(SpareView { node, named: spare.named, all: record.spares_view() })

@@ -52,7 +52,7 @@ impl Claimant {
         self.give_lease_back(now, epoch, wait, effects);
     }
 
-    /// Restarts a failed replica after `wait`, or lets another node try. `never_healthy` says that the replica has not
+    /// Restarts a failed replica after `wait`, or lets another node try. `never_healthy` means that the replica has not
     /// passed its check since it started.
     pub(super) fn on_replica_failed(
         &mut self,

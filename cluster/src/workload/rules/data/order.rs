@@ -1,5 +1,4 @@
-//! An operator's orders for a workload's data: to move it, to promote a node, to cancel either, to restore it, or to
-//! discard a node's data.
+//! Applies an operator's orders for a workload's data: move, promote, cancel, restore and discard.
 
 use std::collections::BTreeSet;
 
@@ -114,7 +113,7 @@ fn check_promotion(
     if !known.spec.on.contains(&node) {
         return Err(not_listed(name, node, cluster));
     }
-    // The placement of an owner that was declared off is forgotten.
+    // The placement of an owner that was declared off has been removed.
     let is_owner_off = cluster.is_vacant(ownership.owner) && known.placements.is_empty();
     let may_run_unleased = !known.has_lease() && !is_owner_off;
     let may_outlast = known.stopped.is_none() && (may_run_unleased || known.unconfirmed().is_some());
@@ -131,7 +130,7 @@ fn check_promotion(
     Ok(())
 }
 
-/// Refuses what needs an owner that certainly has the data.
+/// Rejects an operation unless the owner is known to have the data.
 fn check_certain(name: &Name, known: &WorkloadRecord, ownership: &Ownership) -> Result<(), Refusal> {
     let (found, hint) = if ownership.is_doubted {
         let found = format!("the cluster was restored, and the hosts have not shown yet who owns the data of {name}");
@@ -172,8 +171,8 @@ fn check_discard(
     Ok(())
 }
 
-/// Orders a node to delete its data. It gets no copy until it has reported the deletion, so a late order cannot delete
-/// a newer copy.
+/// Orders a node to delete its data. The node receives no copies until it has reported the deletion, so a late order
+/// cannot delete a newer copy.
 fn discard(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     let Some(ownership) = &mut known.ownership else { return };
     let [standby, next] =
@@ -183,7 +182,7 @@ fn discard(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     ownership.revision = entry.version.0;
 }
 
-/// Begins to move a workload with its data, whether it runs or not.
+/// Starts moving a workload with its data, whether or not it is running.
 pub(crate) fn begin_move(
     known: &mut WorkloadRecord,
     drained: &BTreeSet<NodeId>,
@@ -218,7 +217,7 @@ pub(crate) fn begin_move(
     Ok(Applied::audited(format!("workload {name} is to move to {to} with its data")))
 }
 
-/// Refuses to give an original back whose host does not have the latest data.
+/// Rejects giving an original back if its host does not have the latest data.
 pub(crate) fn check_give_back(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     let Some(ownership) = known.ownership.as_deref() else { return Ok(()) };
     let Some(adoption) = &known.adoption else { return Ok(()) };

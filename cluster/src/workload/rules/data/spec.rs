@@ -1,4 +1,4 @@
-//! What a workload with data may be, and which changes would part it from that data.
+//! Validates the specs of workloads with data, and rejects changes that would separate a workload from its data.
 
 use super::{
     super::refusals::{invalid, name_of},
@@ -22,14 +22,14 @@ use crate::{
     },
 };
 
-/// No root may contain one of these. A copy would replace another host's own files.
+/// No data root may contain one of these paths, because a copy would replace another host's own files.
 const SYSTEM: &str = "/bin /etc /home /lib /lib64 /opt /root /sbin /srv /tmp /usr/bin /usr/lib /usr/local /usr/sbin \
                       /usr/share /var/cache /var/lib/docker/volumes /var/lib/postroad /var/log /var/tmp";
 
-/// Nor may a root lie inside one of these.
+/// No data root may contain or be inside one of these paths.
 const SYSTEM_TREES: &str = "/boot /dev /proc /run /sys /var/run";
 
-/// Refuses settings of data that cannot be met, whatever else there is.
+/// Rejects data settings that are invalid regardless of other workloads.
 pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let DataSpec {
         directories,
@@ -86,8 +86,8 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
             format!("a promotion after {after} s would let a reboot cost {name} its latest data"),
             format!("Choose at least {PROMOTE_AFTER_SECONDS_MIN} seconds: --promote-after 600"),
         ),
-        // A limit below the length of the lease is accepted, as earlier releases do, although no copy can meet it after
-        // a running owner is lost. The survival verdict says that such a workload needs an operator.
+        // A limit below the lease duration is accepted, as in earlier releases, although no copy can meet it after a
+        // running owner is lost. The survival verdict reports that such a workload needs an operator.
         (_, Some(loss)) if u64::from(loss) < every => invalid(
             format!("{name} is copied every {every} s, so a promotion could rarely keep to a loss of {loss} s"),
             format!("Allow more, or copy more often: --max-loss {}", advised_loss_seconds(every, spec.failover)),
@@ -96,14 +96,14 @@ pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     }
 }
 
-/// A `--max-loss` that leaves room for a late copy. The leader counts the loss up to the end of the owner's lease, which
-/// matters where copies are frequent.
+/// A `--max-loss` value that allows for a late copy. The leader counts the loss up to the end of the owner's lease,
+/// which matters if copies are frequent.
 fn advised_loss_seconds(every: u64, failover: FailoverSpeed) -> u64 {
     let after_last_copy = failover.terms().duration + REPORT_INTERVAL;
     2 * every + every.max(after_last_copy.as_secs())
 }
 
-/// Refuses what would let a workload run without its data, or let a copy harm other files.
+/// Rejects a spec that would let a workload run without its data, or let a copy damage other files.
 pub(crate) fn check_with_others(
     records: &WorkloadRecords,
     name: &Name,
@@ -159,7 +159,7 @@ fn check_owned(
     }
     let Some(change) = &ownership.change else { return Ok(()) };
     let roots = known.data_roots();
-    // The copy that is under way would lack a new root.
+    // The copy in progress would be missing a new root.
     let has_more = spec.data_roots().iter().any(|new| !roots.iter().any(|root| root.contains(new)));
     let is_other = Template::of(spec) != Template::of(&known.spec) || spec.data_roots() != known.spec.data_roots();
     if has_more || is_other && ownership.is_closed() { Err(in_progress(name, change, cluster)) } else { Ok(()) }
@@ -180,7 +180,7 @@ fn check_policy(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     Err(Refusal::new(code::AVAILABILITY_HAS_MOUNTS, format!("{name} has one owner of its data, so it {limit}"), hint))
 }
 
-/// A workload on one node may mount anything, unless another one's copies go there.
+/// A single-node workload may mount anything, unless another workload's copies are written there.
 fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, roots: &[DataRoot]) -> Result<(), Refusal> {
     let is_copied = spec.on.len() > 1;
     let is_system = |root: &&DataRoot| {
@@ -222,7 +222,7 @@ fn overlap(one: &DataRoot, other: &DataRoot) -> bool {
     one.contains(other) || other.contains(one)
 }
 
-/// Whether a revision would find all its data where the workload runs now.
+/// Whether a revision would find all of its data on the node where the workload runs now.
 pub(crate) fn has_data_of(known: &WorkloadRecord, number: u32) -> bool {
     match &known.ownership {
         Some(ownership) => !ownership.stale_revisions.contains(&number),
@@ -236,7 +236,7 @@ pub(crate) fn has_data_of(known: &WorkloadRecord, number: u32) -> bool {
     }
 }
 
-/// Refuses a rollback to a revision whose data has not come along.
+/// Rejects a rollback to a revision whose data was left on a former owner.
 pub(crate) fn check_rollback(name: &Name, known: &WorkloadRecord, number: u32) -> Result<(), Refusal> {
     if known.ownership.is_none() || has_data_of(known, number) {
         return Ok(());

@@ -18,8 +18,8 @@ use crate::{
     },
 };
 
-/// Takes a step that was planned for the present ownership, and returns what the audit says of the workload. The
-/// lease's revision stays unless the lease changes, so that no step delays the start of a new owner.
+/// Applies a step that was planned for the current ownership, and returns the audit message for the workload. The
+/// lease's revision changes only if the lease changes, so that no step delays the start of a new owner.
 pub(crate) fn advance(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -111,7 +111,7 @@ pub(crate) fn advance(
     None
 }
 
-/// Makes the node of the change the owner. No replica runs, and none can start under an earlier revision.
+/// Makes the change's destination the owner. No replica is running, and none can start under an earlier revision.
 fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dyn ClusterInfo) -> Option<()> {
     let roots = known.data_roots();
     let has_come = |root: &DataRoot| roots.iter().any(|outer| outer.contains(root));
@@ -123,7 +123,8 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dy
     let standby = if matches!(origin, Origin::Moved(_)) {
         Some(old)
     } else {
-        // An owner that is not listed was removed from the cluster, and one that waits for a host has no files.
+        // An owner that is not listed has been removed from the cluster, and an owner that is waiting for a host has no
+        // files.
         if known.spec.on.contains(&old) && !cluster.is_vacant(old) {
             ownership.replaced.insert(old, entry.at);
         }
@@ -151,7 +152,7 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dy
     Some(())
 }
 
-/// Ends the doubt after a restore, in a term that no host knows yet.
+/// Resolves the uncertain owner after a restore, in a term that no host knows yet.
 fn resolve(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, since: u64, replaced: &[NodeId]) {
     let Some(ownership) = known.ownership.as_deref_mut() else { return };
     let old = ownership.owner;

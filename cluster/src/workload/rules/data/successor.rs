@@ -1,4 +1,4 @@
-//! Lets a workload that is added under the name of a removed one go on with that one's newest data.
+//! Lets a new workload inherit the latest data of a removed workload with the same name.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Remembers where the data of a workload that was just removed has stayed.
+/// Records where the data of a just-removed workload remains.
 pub(crate) fn remember(
     records: &mut WorkloadRecords,
     name: &Name,
@@ -29,7 +29,7 @@ pub(crate) fn remember(
     let Some(node) = removed.data_host() else { return };
     let mut outdated: BTreeSet<NodeId> = removed.data_nodes();
     let mut added = removed.added;
-    // A workload without a standby has left the copies of its predecessor as they were.
+    // A workload without a standby left its predecessor's copies unchanged.
     if removed.ownership.is_none()
         && let Some(earlier) = records.last_owners.get(name)
     {
@@ -44,10 +44,11 @@ pub(crate) fn remember(
     }
 }
 
-/// The last owner of the removed workload of this name, if the new one has some of its data and lists that node.
+/// The last owner of the removed workload with this name, if the new workload shares some of its data and lists that
+/// node.
 ///
 /// # Errors
-/// If the workload would begin on a node that may have an outdated copy of that data.
+/// Fails if the workload would start on a node that may have an outdated copy of that data.
 pub(crate) fn last_owner<'a>(
     records: &'a WorkloadRecords,
     name: &Name,

@@ -1,4 +1,5 @@
-//! The data of hosts that an operator has declared off. Nothing starts on the empty disk of a successor.
+//! Handles the data of hosts that an operator has declared off, so that nothing starts on a replacement host's empty
+//! disk.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::{
     },
 };
 
-/// Notes that these nodes have none of the files that their predecessors had.
+/// Records that these nodes have none of their predecessors' files.
 pub(crate) fn note_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty: &BTreeSet<NodeId>) {
     let data_nodes = known.data_nodes();
     let Some(ownership) = known.ownership.as_deref_mut() else {
@@ -33,7 +34,7 @@ pub(crate) fn note_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty: &
     ownership.discarding.retain(|node| !empty.contains(node));
     let is_owner_lost = empty.contains(&ownership.owner);
     if is_owner_lost {
-        // Otherwise the new host would take its empty disk for the data, and send that to the standby.
+        // Otherwise, the new host would treat its empty disk as the data, and send it to the standby.
         ownership.is_recorded = true;
     }
     if data_nodes.is_subset(empty) {
@@ -46,8 +47,8 @@ pub(crate) fn note_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty: &
     }
 }
 
-/// Gives the place of an owner that has no host to a listed node. That node then counts as having lost the data, so
-/// nothing starts before a restore.
+/// Replaces an owner that has no host with a listed node. That node then counts as having lost the data, so nothing
+/// starts before a restore.
 pub(crate) fn choose_host(
     known: &mut WorkloadRecord,
     entry: Entry,
@@ -87,7 +88,7 @@ pub(crate) fn choose_host(
     ownership.since = entry.version.0;
     ownership.revision = entry.version.0;
     ownership.origin = Origin::Own;
-    // A host that has been a standby owns its restored files only if a change of owner has chosen it.
+    // A former standby becomes the owner of its restored files only if an owner change selected it.
     let change = OwnerChange {
         id: entry.version,
         began: entry.at,

@@ -1,4 +1,4 @@
-//! What the command before a rollout may be.
+//! Validates the `--before-rollout` command.
 
 use super::super::refusals::invalid;
 use crate::{

@@ -1,4 +1,4 @@
-//! What the addresses and the secrets of a workload may say of its services and ports.
+//! Validates the services and ports that a workload's addresses and secrets refer to.
 
 use postroad_core::level::Level;
 
@@ -10,13 +10,13 @@ use crate::{
     workload::{record::WorkloadSpec, rules::refusals::invalid},
 };
 
-/// Refuses services and ports that the cluster's level or the kind of the workload does not have, and a secret for a
-/// service that is not there.
+/// Rejects services and ports that the cluster's format level or the workload's kind does not support, and secrets for
+/// a service that does not exist.
 pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     if !spec.names_services() {
         return Ok(());
     }
-    // Control nodes of earlier releases refuse this entry too.
+    // Control nodes from earlier releases also reject this entry.
     cluster.check_level(Level(4))?;
     if !spec.program.workload_kind().needs_engine() {
         let found = format!("{name} is a process, which has no services and only one port");
@@ -33,8 +33,8 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     Ok(())
 }
 
-/// Refuses a change after which an address leads to a service that is not there. An automatic rollback can leave such
-/// an address, and that one holds up no later change.
+/// Rejects a change that makes an address point to a nonexistent service. An automatic rollback can leave such an
+/// address behind, and that address does not block later changes.
 pub(super) fn check_addresses(name: &Name, before: Option<&WorkloadSpec>, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let known = before.map(absent_services).unwrap_or_default();
     match absent_services(spec).into_iter().find(|service| !known.contains(service)) {
@@ -46,7 +46,7 @@ pub(super) fn check_addresses(name: &Name, before: Option<&WorkloadSpec>, spec: 
     }
 }
 
-/// The services that addresses name, and that the workload lacks.
+/// The services that addresses refer to but that the workload does not have.
 fn absent_services(spec: &WorkloadSpec) -> Vec<String> {
     let named = spec.backends().into_iter().map(|backend| backend.service);
     named.filter(|service| !service.is_empty() && !has_service(spec, service)).collect()
