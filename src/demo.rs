@@ -1,20 +1,25 @@
-//! `postroad demo`: a whole cluster of real processes on loopback, which shows each capability and how it is built.
+//! `postroad demo`: runs a complete cluster of real processes on loopback, and shows how each capability works.
 //!
-//! | heading | steps |
+//! | Section | Steps |
 //! |---|---|
-//! | the cluster | [`setup`] creates it, and `election` kills its leader |
-//! | links | [`scenario`] kills relays, [`drain`] drains one, and `reload` reloads both ends |
-//! | health | `block` cuts a zone off from a server |
-//! | workloads | [`takeover`] kills a workload's node, and `bad_deploy` deploys a broken version |
-//! | the database balancer | `database` promotes a new primary |
-//! | the media balancer | `media::new_table` publishes a new version of the table |
-//! | actors | `supervision` makes an actor fail |
+//! | Cluster | [`setup`] creates the cluster, and `election` kills its leader |
+//! | Links | [`scenario`] kills relays, [`drain`] drains a relay, and `reload` reloads both ends |
+//! | Health | `block` blocks one zone from reaching a server |
+//! | Workloads | [`takeover`] kills a workload's node, and `bad_deploy` deploys a broken version |
+//! | Database balancer | `database` promotes a new primary |
+//! | Media balancer | `media::new_table` publishes a new version of the table |
+//! | Actors | `supervision` makes an actor fail |
 //!
-//! [`fleet`] has the processes ([`child`] one of them, [`ports`] their ports, `delay_proxy` delayed packets), and
-//! [`status`] what they report. [`traffic`] and [`target`] are the applications at both ends of the link ([`test_data`]
-//! their data, [`stall_meter`] their stalls). `story` prints the lines, and `waits` waits while traffic runs.
-//! `timeouts` and `deadline` bound the waits, `configuration` changes a node's file, [`report`] has the results, and
-//! [`interactive`] the time afterwards. [`media`] is also a demonstration of its own; `lifetime` begins and ends both.
+//! The other modules support these steps:
+//!
+//! - [`fleet`] manages the processes, using [`child`], [`ports`] and `delay_proxy`. [`status`] queries their state, and
+//!   `configuration` changes a node's file.
+//! - [`traffic`] and [`target`] are the applications at the two ends of the link. [`test_data`] generates their data,
+//!   and [`stall_meter`] measures their stalls.
+//! - `story` prints the narration, and [`report`] holds the results.
+//! - `waits` waits while traffic runs, and `timeouts` and `deadline` limit all waits.
+//! - [`interactive`] keeps the cluster running after the last step.
+//! - [`media`] is also a separate demo. `lifetime` starts and stops both demos.
 
 mod bad_deploy;
 mod block;
@@ -61,17 +66,17 @@ use fleet::Fleet;
 use media::new_table::{self, MediaRelays};
 use report::{Report, STALL_MAX, milliseconds};
 
-/// Whether this is a build for development, as `cargo run` makes it, which is many times slower than a release.
+/// Whether this is a debug build, such as `cargo run` produces, which is many times slower than a release build.
 pub(crate) const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 
 /// The options of the demonstration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// End after these steps instead of running on.
+    /// Exit after the last step instead of leaving the cluster running.
     pub once: bool,
     /// Keep the directory.
     pub keep: bool,
-    /// Allow the forms of the page Act in the consoles.
+    /// Enable the forms on the consoles' Act page.
     pub act: bool,
     /// The size of the transfer, each way.
     pub transfer_bytes: u64,
@@ -87,19 +92,19 @@ pub struct Options {
     pub blocks: u32,
     /// How many times the node of a workload is killed.
     pub takeovers: u32,
-    /// The least round trip time between two nodes.
+    /// The minimum round-trip time between two nodes.
     pub round_trip: Duration,
 }
 
 impl Options {
-    /// Whether no step is turned off. A run that turns one off measures or tests the others, so it also leaves out the
-    /// steps that have no option: the election, the balancers and the actor.
+    /// Whether all steps are enabled. A run that disables a step is meant to measure or test the others, so it also
+    /// skips the steps that have no option: the election, the balancers and the actor restart.
     const fn is_whole(&self) -> bool {
         self.deaths > 0 && self.drains > 0 && self.reloads > 0 && self.blocks > 0 && self.takeovers > 0
     }
 }
 
-/// What the steps outside the [`Report`] have observed, for scripts. Each is null if its step was left out.
+/// The JSON results of the steps that are not part of the [`Report`]. Each is null if its step was skipped.
 #[derive(Default)]
 struct Observations {
     election: Value,
@@ -109,19 +114,19 @@ struct Observations {
     actor: Value,
 }
 
-/// What is left after the last step.
+/// The results and resources that remain after the last step.
 struct Shown {
     report: Report,
     observations: Observations,
-    /// The servers behind the balancers run on, so that the console shows them.
+    /// The servers behind the balancers keep running, so that the console shows them.
     _backends: Option<(Database, MediaRelays)>,
 }
 
-/// Runs the demonstration from start to end.
+/// Runs the demo. All of its processes have exited by the time this returns.
 ///
 /// # Errors
-/// What stopped it, or what was wrong: `DEMO_BYTES_WRONG`, `DEMO_ENDINGS_WRONG`, and with [`Options::once`]
-/// `DEMO_STALLED` after the last step. All its processes have ended then.
+/// Fails if a step fails, or with `DEMO_BYTES_WRONG` or `DEMO_ENDINGS_WRONG` if the traffic was damaged. With
+/// [`Options::once`], also returns `DEMO_STALLED` after the last step if a flow stalled for too long.
 pub fn run(options: &Options, progress: &ProgressOutput) -> Result<Output, Failure> {
     lifetime::run(Fleet::make(options.keep)?, progress, async |fleet| {
         if options.act {
@@ -163,7 +168,7 @@ async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressO
     Ok(lifetime::stopped(data, progress))
 }
 
-/// The listener of the link's target, and its port.
+/// Binds the listener for the link's target, and returns it with its port.
 async fn listen_as_target() -> Result<(Arc<TcpListener>, u16), Failure> {
     let failed = |error| {
         Failure::failed("DEMO_NO_PORTS", format!("could not listen for the link's target on 127.0.0.1: {error}"))
@@ -173,7 +178,7 @@ async fn listen_as_target() -> Result<(Arc<TcpListener>, u16), Failure> {
     Ok((Arc::new(listener), port))
 }
 
-/// All steps of the demonstration. `listener` is the link's target, on `port`.
+/// Runs all steps. `listener` is the link's target, on `port`.
 async fn show_all(
     fleet: &mut Fleet,
     options: &Options,
@@ -217,7 +222,7 @@ async fn show_all(
         if let Some((takeover, ingress)) = takeover::show(fleet, progress).await? {
             report.takeover = Some(takeover);
             observations.rollback = bad_deploy::show(fleet, progress, ingress).await?;
-            // A replica outlives its node for some seconds, and nothing is to be left.
+            // A replica outlives its node by a few seconds, and the demo must leave nothing running.
             fleet.step(setup::FIRST, &["workload", "stop", takeover::SERVICE], None)?.run().await?;
             story::note(
                 progress,
@@ -247,7 +252,7 @@ async fn show_all(
     Ok(Shown { report, observations, _backends: backends })
 }
 
-/// Opens the link, and answers its probes meanwhile.
+/// Opens the link, and responds to its probes in the meantime.
 async fn open_link(
     fleet: &mut Fleet,
     progress: &ProgressOutput,
@@ -261,7 +266,7 @@ async fn open_link(
     Ok(())
 }
 
-/// Says that everything has arrived, and whether a flow stalled for too long.
+/// Prints that all data arrived, and warns if a flow stalled for too long.
 fn tell_delivery(report: &Report, progress: &ProgressOutput) {
     let bytes = format::bytes(report.upload.bytes);
     let took = story::seconds(report.transfer_took);

@@ -1,4 +1,4 @@
-//! A version of the web server that cannot start is deployed, while a client asks ten times a second.
+//! Demo step: deploys a version of the web server that cannot start, while a client sends ten requests per second.
 
 use std::{
     sync::{
@@ -24,7 +24,7 @@ use super::{
     takeover::{ASK_EVERY, BROKEN, SERVICE, ask, describe_requests, status},
 };
 
-/// Stops the client when it is dropped, also by Ctrl-C.
+/// Stops the client when dropped, including on Ctrl-C.
 struct Asking(Arc<AtomicBool>);
 
 impl Drop for Asking {
@@ -33,10 +33,10 @@ impl Drop for Asking {
     }
 }
 
-/// Deploys the broken version, and returns what happened, for scripts. Clients reach the workload at `ingress`.
+/// Deploys the broken version and returns the results as JSON. Clients reach the workload on the port `ingress`.
 ///
 /// # Errors
-/// A command that failed, or that the earlier version did not return.
+/// Fails if a command fails or the workload is not rolled back.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: u16) -> Result<Value, Failure> {
     let asking = Asking(Arc::new(AtomicBool::new(true)));
     let goes_on = Arc::clone(&asking.0);
@@ -63,7 +63,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
     }))
 }
 
-/// The longest answer, and how many there were and were not.
+/// Sends requests until told to stop. Returns the longest response time, and the numbers of successes and failures.
 fn client(port: u16, goes_on: &AtomicBool) -> (Duration, u64, u64) {
     let mut longest = Duration::ZERO;
     let mut answers = 0;

@@ -1,4 +1,4 @@
-//! A server that one zone does not reach any more: its nodes notice, and the cluster's verdict names the zone.
+//! Demo step: one zone loses access to a server. Its nodes notice, and the cluster's verdict names the zone.
 
 use std::{
     collections::BTreeMap,
@@ -36,12 +36,12 @@ use super::{
 
 /// The server, and the route that it serves.
 const SERVER: &str = "shop";
-/// The least time between two probes that the cluster allows.
+/// The shortest probe interval that the cluster allows.
 const PROBE_SECONDS: &str = "10";
-/// The part of a request that is read; a probe has less.
+/// How much of a request is read. A probe is shorter than this.
 const REQUEST_BYTES_MAX: usize = 4_096;
 
-/// A web server in front of which a firewall can appear. It ends when this is dropped.
+/// A web server with a simulated firewall that can be turned on. It stops when dropped.
 struct Shop {
     port: u16,
     blocks: Arc<AtomicBool>,
@@ -62,7 +62,7 @@ impl Shop {
         let firewall = Arc::clone(&blocks);
         let serving = tokio::spawn(async move {
             while let Ok((stream, from)) = listener.accept().await {
-                // What a firewall drops gets no answer.
+                // Requests that the firewall drops get no response.
                 let dropped = firewall.load(Ordering::Relaxed) && from.ip() == IpAddr::V4(BLOCKED_SOURCE);
                 tokio::spawn(answer(stream, dropped));
             }
@@ -73,7 +73,7 @@ impl Shop {
 
 async fn answer(mut stream: TcpStream, dropped: bool) {
     let mut request = [0; REQUEST_BYTES_MAX];
-    // A client that is gone needs no answer.
+    // A client that has disconnected needs no response.
     if let Ok(1..) = stream.read(&mut request).await {
         if dropped {
             return sleep(WAIT_TIMEOUT).await;
@@ -82,10 +82,10 @@ async fn answer(mut stream: TcpStream, dropped: bool) {
     }
 }
 
-/// Adds the server, blocks it from one zone, and waits for the verdict. Returns how long that took.
+/// Adds the server, blocks it from one zone, and waits for the verdict. Returns how long the verdict took.
 ///
 /// # Errors
-/// A command that failed, or that there is no verdict in time.
+/// Fails if a command fails or there is no verdict in time.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<Duration, Failure> {
     let shop = Shop::open().await.map_err(|error| {
         Failure::failed("DEMO_NO_PORTS", format!("could not listen for the web server on 127.0.0.1: {error}"))
@@ -114,7 +114,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let evidence = server.evidence.unwrap_or_default();
     story::observed(progress, &format!("after {}, the vote finds {SERVER} unreachable", format::duration(took)));
     story::note(progress, &format!("its evidence: {evidence}"));
-    // The web server ends here, and the cluster would be failing for as long as the demonstration goes on.
+    // The web server stops here. Remove it, or the cluster would show as failing for the rest of the demo.
     fleet.step(FIRST, &["health", "server", "remove", SERVER, "--yes"], None)?.run().await?;
     Ok(took)
 }

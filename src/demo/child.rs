@@ -1,4 +1,4 @@
-//! A child process with a log file, which ends with this process, and is killed and reaped when it is dropped.
+//! A child process with a log file. It exits along with this process, and is killed and reaped when dropped.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,29 +13,29 @@ use postroad_host::system::parent_watch;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-/// How often a child is checked while its end is awaited.
+/// How often a child is polled while waiting for it to exit.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest part of a log that is shown or parsed, in bytes.
 const TAIL_BYTES: u64 = 16 << 10;
-/// The longest answer of a command, in bytes.
+/// The maximum size of a command's output, in bytes.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
 /// A child process.
 #[derive(Debug)]
 pub struct Child {
     process: Process,
-    /// The other end of its standard input, which closes when this process ends, however it ends.
+    /// The write end of the child's standard input, which closes when this process exits for any reason.
     stdin: Option<ChildStdin>,
 }
 
 impl Child {
-    /// Starts `command` in its own process group, so that Ctrl-C reaches only this process; its output is appended to
-    /// `stdout` and `stderr`.
+    /// Starts `command` in its own process group, so that Ctrl-C reaches only this process. Its output is appended to
+    /// the files `stdout` and `stderr`.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Fails if a file cannot be opened or the process cannot be spawned.
     pub fn start(command: &mut Command, stdout: &Path, stderr: &Path) -> io::Result<Self> {
-        // The user's own settings are not meant for these nodes.
+        // The user's own Postroad settings must not apply to the demo's nodes.
         let ours = std::env::vars_os().map(|(name, _)| name);
         for name in ours.filter(|name| name.to_string_lossy().starts_with("POSTROAD_")) {
             if command.get_envs().all(|(given, value)| given != name || value.is_none()) {
@@ -53,7 +53,7 @@ impl Child {
         self.process.id()
     }
 
-    /// Its exit status, if it has ended; it is reaped then.
+    /// Reaps the process and returns its exit status, if it has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().ok().flatten()
     }
@@ -65,17 +65,17 @@ impl Child {
         let _ = self.process.wait();
     }
 
-    /// Asks it to stop, by SIGTERM.
+    /// Sends SIGTERM to the process.
     pub fn terminate(&mut self) {
         if self.ended().is_none()
             && let Some(pid) = Pid::from_raw(self.pid().cast_signed())
         {
-            // It may end at this moment.
+            // It may have just exited.
             let _ = kill_process(pid, Signal::TERM);
         }
     }
 
-    /// Waits for its end, up to a timeout.
+    /// Waits for the process to exit, up to a timeout.
     pub async fn end_within(&mut self, limit: Duration) -> Option<ExitStatus> {
         let until = Instant::now() + limit;
         loop {
@@ -93,7 +93,7 @@ impl Drop for Child {
     }
 }
 
-/// The worker of the supervisor with this process id. During a reload, it is the older of the two.
+/// Returns the PID of a supervisor's worker. During a reload, this is the older of the two workers.
 pub fn worker_of(supervisor: u32) -> Option<u32> {
     let children = fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;
     let is_worker = |pid: &u32| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"postroad-worker\n");
@@ -107,7 +107,7 @@ fn append(path: &Path) -> io::Result<File> {
 /// The result of a command.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Its exit status; nothing if it timed out and was killed.
+    /// The exit status, or `None` if the command timed out and was killed.
     pub status: Option<ExitStatus>,
     /// Its standard output.
     pub stdout: String,
@@ -115,10 +115,10 @@ pub struct Answer {
     pub stderr: String,
 }
 
-/// Runs a command to its end, up to a timeout. Its output is in `place` meanwhile, which is removed afterwards.
+/// Runs a command to completion, up to a timeout. Its output goes to temporary files that are named after `place`.
 ///
 /// # Errors
-/// Those of the system.
+/// Fails if the command cannot be spawned or its output files cannot be used.
 pub async fn run(mut command: Command, place: PathBuf, limit: Duration) -> io::Result<Answer> {
     let out = place.with_extension("out");
     let err = place.with_extension("err");

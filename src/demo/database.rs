@@ -1,6 +1,6 @@
-//! The primary of a database stops, its replica is promoted, and the balancer's write port follows.
+//! Demo step: a database's primary stops, its replica is promoted, and the balancer's write port follows.
 //!
-//! The balancer is the real one. The database nodes are those of [`stand_in`], which speak [`wire`].
+//! The balancer is real. The database nodes are fakes from [`stand_in`], which speak the protocol in [`wire`].
 
 mod stand_in;
 mod wire;
@@ -28,7 +28,7 @@ use super::{
 
 /// The name of the balancer.
 const BALANCER: &str = "orders";
-/// The database node that is the primary at first.
+/// The initial primary.
 const OLD_PRIMARY: &str = "orders-1";
 /// The database node that is promoted.
 const NEW_PRIMARY: &str = "orders-2";
@@ -38,11 +38,11 @@ pub(super) struct Database {
     _nodes: [StandIn; 2],
 }
 
-/// Adds the balancer, fails the database over, and writes before and after. Returns the database, which the balancer
-/// goes on probing, and what happened, for scripts.
+/// Adds the balancer, fails over the database, and writes before and after the failover. Returns the database, which
+/// the balancer keeps probing, and the results as JSON.
 ///
 /// # Errors
-/// A command that failed, or that no write reached the primary.
+/// Fails if a command fails or no write reaches the primary.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<(Database, Value), Failure> {
     let [write_address, admin_address, old_address, new_address] = free_addresses(fleet)?;
     let old = start(OLD_PRIMARY, old_address, Role::Primary { replica: NEW_PRIMARY }, 1)?;
@@ -76,7 +76,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
         &format!("after {}, a write to the same port arrives at the new primary {NEW_PRIMARY}", story::seconds(took)),
     );
 
-    // Without it, the console would show a failing database node for as long as the demonstration goes on.
+    // Restart the old primary as a replica, or the console would show a failing node for the rest of the demo.
     let returned = start(OLD_PRIMARY, old_address, Role::Replica, new.epoch())?;
     let result = json!({
         "balancer": BALANCER,
@@ -113,8 +113,8 @@ async fn configure(fleet: &Fleet, write_address: SocketAddr, admin_address: Sock
     configuration::add_section(fleet, CONSUMER, &format!("\n[balancers]\n{BALANCER} = \"{file}\"\n")).await
 }
 
-/// Writes through the balancer as an application would, until a write is confirmed and `primary` has it. Returns how
-/// many writes failed before.
+/// Writes through the balancer like an application, until a write is confirmed and has reached `primary`. Returns the
+/// number of failed writes.
 async fn write_until_it_arrives(fleet: &mut Fleet, balancer: SocketAddr, primary: &StandIn) -> Result<u64, Failure> {
     let deadline = Deadline::new("a write arrives at the primary", CONSUMER);
     let mut failed_writes = 0;

@@ -1,4 +1,4 @@
-//! Ends a loop of the demonstration that has looked for something for too long.
+//! A timeout for the demo's polling loops.
 
 use std::time::{Duration, Instant};
 
@@ -7,10 +7,10 @@ use tokio::time::sleep;
 
 use super::{fleet::Fleet, timeouts::WAIT_TIMEOUT};
 
-/// The time between two looks. Most looks start a process.
+/// The polling interval. Most polls start a process.
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The end of a loop that looks for something again and again.
+/// The deadline of a polling loop.
 pub(super) struct Deadline<'a> {
     what: &'a str,
     node: &'a str,
@@ -18,15 +18,15 @@ pub(super) struct Deadline<'a> {
 }
 
 impl<'a> Deadline<'a> {
-    /// Begins to wait until `what`. A failure shows the log of `node`.
+    /// Starts the timeout. `what` describes the awaited condition, and a failure shows the log of `node`.
     pub(super) fn new(what: &'a str, node: &'a str) -> Self {
         Self { what, node, until: Instant::now() + WAIT_TIMEOUT }
     }
 
-    /// Pauses before the next look.
+    /// Sleeps until the next poll.
     ///
     /// # Errors
-    /// That the time is up, or that a node has ended.
+    /// Fails if the deadline has passed or a node has exited.
     pub(super) async fn pause(&self, fleet: &mut Fleet) -> Result<(), Failure> {
         fleet.check_alive()?;
         if Instant::now() > self.until {

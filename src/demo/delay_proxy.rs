@@ -1,5 +1,5 @@
-//! A proxy that delays packets: it forwards those between nodes and a relay some milliseconds late. For measurements
-//! with a round trip where the kernel has no netem.
+//! A UDP proxy that delays the packets between nodes and a relay by a few milliseconds. It adds a round-trip time for
+//! measurements on kernels without netem.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,10 +20,10 @@ use tokio::{
 
 /// The largest buffer that one receive fills.
 const BUFFER_BYTES: usize = 64 << 10;
-/// The maximum number of delayed bytes in one direction; more are lost, as in a router.
+/// The maximum number of queued bytes per direction. Any excess is dropped, as in a router.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// The maximum number of nodes of one proxy. Each start of a node counts as another, so the one that was silent longest
-/// is dropped.
+/// The maximum number of nodes per proxy. Each restart of a node counts as a new node, so the least recently active
+/// node is evicted.
 const NODES_MAX: usize = 64;
 
 type Socket = Arc<dyn UdpSocket>;
@@ -43,10 +43,10 @@ impl Drop for DelayProxy {
 }
 
 impl DelayProxy {
-    /// A proxy for the relay at `to`, with a delay in each direction.
+    /// Starts a proxy for the relay at `to`, with the given delay in each direction.
     ///
     /// # Errors
-    /// If the system provides no port.
+    /// Fails if no port can be bound.
     pub(crate) fn start(to: SocketAddr, duration: Duration) -> io::Result<Self> {
         let network = SystemNetwork::default();
         let listener = network.udp_bind((Ipv4Addr::LOCALHOST, 0).into())?;
@@ -55,14 +55,14 @@ impl DelayProxy {
     }
 }
 
-/// A node that uses the proxy, with the socket for its answers.
+/// A node that uses the proxy, with the socket that receives its replies.
 struct Node {
     socket: Socket,
     heard: Instant,
     back: AbortHandle,
 }
 
-/// Forwards what nodes send to `listener`, each by its own socket, so that answers find their node.
+/// Forwards what nodes send to `listener`. Each node gets its own socket, so that replies can be routed back to it.
 async fn carry(network: SystemNetwork, listener: Socket, to: SocketAddr, duration: Duration) {
     let mut back = JoinSet::new();
     let mut known: BTreeMap<SocketAddr, Node> = BTreeMap::new();
@@ -86,7 +86,7 @@ async fn carry(network: SystemNetwork, listener: Socket, to: SocketAddr, duratio
     pass(&listener, duration, there).await;
 }
 
-/// Datagrams of one receive, which are sent together again.
+/// The datagrams from one receive call, which are sent on together.
 struct Parcel {
     due: Instant,
     by: Socket,
@@ -106,7 +106,7 @@ async fn pass(from: &Socket, duration: Duration, mut route: impl FnMut(SocketAdd
         let count = tokio::select! {
             biased;
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => 0,
-            // An error means that a node's port is closed by now.
+            // An error means that a node's port has been closed.
             count = receive(from, &mut buffers, &mut meta) => count.unwrap_or(0),
         };
         let now = Instant::now();
@@ -125,7 +125,7 @@ async fn pass(from: &Socket, duration: Duration, mut route: impl FnMut(SocketAdd
             let destination = parcel.to;
             let contents = &parcel.bytes;
             let ecn = parcel.meta.ecn;
-            // Packets are lost if the socket is full, as everywhere.
+            // If the socket's buffer is full, the packets are dropped.
             let _ = parcel.by.try_send(&Transmit { destination, ecn, contents, segment_size, src_ip: None });
         }
     }

@@ -1,4 +1,4 @@
-//! The demonstration's drain: the relay in use is taken out of service under load, and back.
+//! Demo step: drains the active relay under load, and then resumes it.
 
 use std::time::{Duration, Instant};
 
@@ -15,16 +15,16 @@ use super::{
     waits::{let_traffic_run, next_relay},
 };
 
-/// The control node that gets the commands.
+/// The control node that receives the commands.
 const ASKED: &str = "control-1";
 
-/// Traffic after the drain, so that a late stall counts too.
+/// How long traffic continues after the drain, so that a late stall is measured too.
 const AFTER: Duration = Duration::from_millis(500);
 
 /// Drains the relay that carries the flows, and resumes it.
 ///
 /// # Errors
-/// If a command fails, a flow breaks or a node ends.
+/// Fails if a command fails, a flow breaks or a node exits.
 pub(super) async fn drain(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Drained, Failure> {
     let what = "a relay carries the flows, and another one could";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();

@@ -1,4 +1,4 @@
-//! The leader of the control nodes is killed, and the others elect a new one.
+//! Demo step: kills the leader, and waits for the other control nodes to elect a new leader.
 
 use std::time::Instant;
 
@@ -14,10 +14,10 @@ use super::{
     timeouts::WAIT_TIMEOUT,
 };
 
-/// Kills the leader, waits for the next one, and starts the killed node again. Returns what happened, for scripts.
+/// Kills the leader, waits for a new leader, and restarts the killed node. Returns the results as JSON.
 ///
 /// # Errors
-/// That nobody was elected, or that the killed node did not return.
+/// Fails if no leader is elected or the killed node does not rejoin.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<Value, Failure> {
     let before = fleet.wait_until(FIRST, "a control node leads", WAIT_TIMEOUT, |seen| seen.leader().is_some()).await?;
     let killed = before.leader().unwrap_or_default();

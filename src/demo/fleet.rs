@@ -1,4 +1,4 @@
-//! The cluster of the demonstration: its directory, its nodes as child processes, and the commands that set them up.
+//! The demo's cluster: its directory, its nodes as child processes, and the commands that set them up.
 
 use std::{
     fs::{self, DirBuilder, OpenOptions},
@@ -25,9 +25,9 @@ use super::{
     timeouts::WAIT_TIMEOUT,
 };
 
-/// A Unix socket's path has at most 107 bytes; this leaves room for the node's directory and the socket's name.
+/// A Unix socket path has at most 107 bytes. This limit leaves space for the node's directory and the socket's name.
 const DIRECTORY_BYTES_MAX: usize = 80;
-/// How long nodes may take to stop by themselves.
+/// How long nodes may take to stop gracefully.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// The time between two checks of a node's status.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,19 +65,19 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// The demonstration's cluster, which runs this program.
+    /// Prepares the demo's cluster, whose nodes run this binary.
     ///
     /// # Errors
-    /// If the system provides no directory or no ports.
+    /// Fails if the directory cannot be created or there are not enough free ports.
     pub fn make(keep: bool) -> Result<Self, Failure> {
         Self::of(this_program()?, &NODES, keep)
     }
 
     /// Creates the directory, finds ports, and writes each node's configuration, without starting any node.
-    /// `executable` is the program that the nodes run.
+    /// `executable` is the binary that the nodes run.
     ///
     /// # Errors
-    /// If the system provides no directory or no ports.
+    /// Fails if the directory cannot be created or there are not enough free ports.
     pub fn of(executable: PathBuf, nodes: &[Planned], keep: bool) -> Result<Self, Failure> {
         let ports = ports::free(1 + 2 * nodes.len(), std::process::id()).map_err(|error| {
             Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the nodes: {error}")).hint(
@@ -86,7 +86,7 @@ impl Fleet {
             )
         })?;
         let directory = make_directory()?;
-        // From here on a failure drops the cluster, and so the directory.
+        // From here on, a failure drops the fleet, which removes the directory.
         let mut fleet =
             Self { directory, link_port: 0, keep, executable, members: Vec::new(), steps: AtomicU64::new(0) };
         let mut ports = ports.into_iter();
@@ -122,11 +122,11 @@ impl Fleet {
         Ok(())
     }
 
-    /// Delays every packet to and from relays, so that the round trip between two nodes takes this long. To be called
-    /// before the first start.
+    /// Delays every packet to and from the relays, so that a round trip between two nodes takes this long. Call it
+    /// before starting any node.
     ///
     /// # Errors
-    /// If the system provides no ports, or the configurations cannot be written.
+    /// Fails if no ports are available or the configurations cannot be written.
     pub fn delay(&mut self, round_trip: Duration) -> Result<(), Failure> {
         for member in self.members.iter_mut().filter(|member| member.port.is_some()) {
             // A packet passes a proxy twice in each direction.
@@ -147,7 +147,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// The program that the nodes run.
+    /// The binary that the nodes run.
     pub(super) fn executable(&self) -> &Path {
         &self.executable
     }
@@ -195,20 +195,20 @@ impl Fleet {
         Ok(())
     }
 
-    /// Kills a node by SIGKILL; its process id.
+    /// Kills a node with SIGKILL, and returns its process ID.
     ///
     /// # Errors
-    /// If there is no such node or it does not run.
+    /// Fails if the node does not exist or is not running.
     pub fn kill(&mut self, name: &str) -> Result<u32, Failure> {
         let mut process = self.member_mut(name)?.process.take().ok_or_else(|| unknown(name))?;
         process.kill();
         Ok(process.pid())
     }
 
-    /// A command for a node, ready to run beside others.
+    /// Prepares a command for a node. It can run concurrently with other commands.
     ///
     /// # Errors
-    /// If there is no such node.
+    /// Fails if the node does not exist.
     pub fn step(&self, name: &str, arguments: &[&str], secret: Option<&str>) -> Result<Step, Failure> {
         let member = self.member(name)?;
         let mut command = self.command(member);
@@ -222,10 +222,10 @@ impl Fleet {
         Ok(Step { name: member.name, words, command, place, log: member.log.clone() })
     }
 
-    /// The status of a node.
+    /// Fetches a node's status.
     ///
     /// # Errors
-    /// If it does not answer.
+    /// Fails if the node does not respond.
     pub async fn status(&self, name: &str) -> Result<NodeStatus, Failure> {
         let data = self.step(name, &["status"], None)?.run().await?;
         tolerant::known(&data).map_err(|error| {
@@ -233,10 +233,10 @@ impl Fleet {
         })
     }
 
-    /// Waits until a node's status fulfils `wanted`; fails at once when a process has ended.
+    /// Waits until a node's status satisfies `wanted`.
     ///
     /// # Errors
-    /// If it does not within `limit`, with the end of that node's log.
+    /// Fails immediately if any node exits, and otherwise after `limit`. The error includes the end of the node's log.
     pub async fn wait_until(
         &mut self,
         name: &str,
@@ -263,7 +263,7 @@ impl Fleet {
         }
     }
 
-    /// Nodes whose process has ended, but not by this program.
+    /// Returns the nodes that exited without being stopped by the demo.
     pub fn ended(&mut self) -> Vec<(&'static str, String)> {
         let mut ended = Vec::new();
         for member in &mut self.members {
@@ -275,10 +275,10 @@ impl Fleet {
         ended
     }
 
-    /// Fails when a node has ended unexpectedly.
+    /// Checks that no node has exited unexpectedly.
     ///
     /// # Errors
-    /// With the end of its log.
+    /// The error includes the end of that node's log.
     pub fn check_alive(&mut self) -> Result<(), Failure> {
         match self.ended().first() {
             None => Ok(()),
@@ -289,7 +289,7 @@ impl Fleet {
         }
     }
 
-    /// Adds the node's log and its last lines to a failure. The directory is kept then.
+    /// Adds the path and last lines of a node's log to a failure, and marks the directory to be kept.
     pub fn with_log(&mut self, failure: Failure, name: &str) -> Failure {
         self.keep = true;
         let Ok(member) = self.member(name) else { return failure };
@@ -298,7 +298,7 @@ impl Fleet {
         failure.hint(format!("Read {}; it ends with:\n{lines}", member.log.display()))
     }
 
-    /// Stops every node: by SIGTERM first, by SIGKILL after a timeout.
+    /// Stops every node with SIGTERM, followed by SIGKILL after a timeout.
     pub async fn stop(&mut self) {
         for process in self.members.iter_mut().filter_map(|member| member.process.as_mut()) {
             process.terminate();
@@ -314,7 +314,7 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        // Processes first, so that none writes into the directory while it is removed.
+        // Kill the processes first, so that none writes to the directory while it is being removed.
         self.members.clear();
         if !self.keep {
             // What cannot be removed is left among the system's temporary files.
@@ -334,10 +334,10 @@ pub struct Step {
 }
 
 impl Step {
-    /// Runs it and returns the data of its answer.
+    /// Runs the command and returns the data from its JSON output.
     ///
     /// # Errors
-    /// The command's error, as a failure of this step.
+    /// Fails if the command fails or times out.
     pub async fn run(self) -> Result<Value, Failure> {
         let what = format!("`postroad {}` of {}", self.words, self.name);
         let failed = |said: String| {
@@ -350,7 +350,7 @@ impl Step {
             return Err(failed(format!("has not ended after {} s", WAIT_TIMEOUT.as_secs())));
         };
         let envelope: Value = serde_json::from_str(&answer.stdout).unwrap_or_default();
-        // A status of a fleet with a problem is an answer too.
+        // `status` exits with an error if the fleet has a problem, but still returns data.
         if envelope.get("data").is_some() {
             return Ok(envelope["data"].clone());
         }
@@ -363,7 +363,7 @@ impl Step {
     }
 }
 
-/// The file of this program.
+/// Returns the path of this binary.
 pub(super) fn this_program() -> Result<PathBuf, Failure> {
     std::env::current_exe()
         .map_err(|error| Failure::failed("DEMO_NO_PROGRAM", format!("could not find this program's own file: {error}")))
@@ -387,7 +387,7 @@ fn indent(text: &str) -> String {
     text.lines().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n")
 }
 
-/// A directory that only this user can enter, with a short path.
+/// Creates a private directory with a short path.
 fn make_directory() -> Result<PathBuf, Failure> {
     let usual = std::env::temp_dir();
     let base = if usual.as_os_str().len() > DIRECTORY_BYTES_MAX - 24 { PathBuf::from("/tmp") } else { usual };
@@ -428,7 +428,7 @@ mod tests {
             let loaded = config::load(&sources).unwrap().config;
             assert_eq!(loaded.node.data, member.data);
             assert!(loaded.api.socket.as_os_str().len() < 108);
-            // Without a host of its own, a second relay behind one address would be refused.
+            // Without its own `domain.host`, a second relay behind the same address would be rejected.
             assert_eq!(loaded.domain.host.is_some(), member.role != Role::Node);
             ports.extend(member.port);
         }

@@ -1,4 +1,4 @@
-//! After the last step everything keeps running, and the user can kill nodes and see the effect.
+//! The interactive phase after the last step. The cluster keeps running, and the user can kill nodes to see the effect.
 
 use std::{
     net::Ipv4Addr,
@@ -31,13 +31,13 @@ use super::{
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a killed node stays down.
 const AWAY: Duration = Duration::from_secs(2);
-/// How long the end waits for the workload to stop. Whoever has pressed Ctrl-C is waiting too.
+/// How long shutdown waits for the workload to stop. It is short, because the user who pressed Ctrl-C is waiting.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps flows of small messages running and restarts killed nodes, until it is dropped.
+/// Keeps flows of small messages running and restarts killed nodes, until the future is dropped.
 ///
 /// # Errors
-/// When a node does not restart.
+/// Fails if a node does not restart.
 pub async fn stay(
     fleet: &mut Fleet,
     progress: &ProgressOutput,
@@ -69,7 +69,7 @@ pub async fn stay(
     }
 }
 
-/// Waits until the link carries bytes; restarts nodes that end meanwhile.
+/// Waits until the link carries data again, and restarts any node that exits in the meantime.
 async fn link_again(fleet: &mut Fleet, progress: &ProgressOutput, listener: &Arc<TcpListener>) -> Result<(), Failure> {
     let nothing = Traffic::new(0, 0);
     let serving = tokio::spawn(target::serve(Arc::clone(listener), Arc::clone(&nothing)));
@@ -106,7 +106,7 @@ async fn back(
     for (name, _) in &ended {
         fleet.start(name)?;
         if fleet.member(name)?.role == Role::Node {
-            // The link shows whether it works again.
+            // Probing the link will show whether this node works again.
             progress.line(format!("  {} {name} is restarted", style.good("✓")));
             continue;
         }
@@ -121,7 +121,7 @@ async fn back(
     Ok(())
 }
 
-/// What to try while it runs.
+/// Prints suggestions for what to try while the cluster is running.
 pub async fn suggest(fleet: &Fleet, progress: &ProgressOutput) {
     let program = std::env::current_exe().unwrap_or_else(|_| Path::new("postroad").to_path_buf());
     let program = program.display();
@@ -140,7 +140,8 @@ pub async fn suggest(fleet: &Fleet, progress: &ProgressOutput) {
     suggest_replay(progress);
 }
 
-/// The address has a token and not the key of a session, which would end when the user kills this node.
+/// Prints the console's URL. It contains a token instead of a session key, which would become invalid if the user
+/// killed this node.
 fn suggest_console(member: &Member, progress: &ProgressOutput) {
     let url = format!("http://127.0.0.1:{}", member.console);
     let name = "demo".parse().expect("this is a name");
@@ -156,7 +157,7 @@ fn suggest_console(member: &Member, progress: &ProgressOutput) {
     }
 }
 
-/// Stops the workload before the end. The user may have started it again, and a replica outlives its node.
+/// Stops the workload before exiting. The user may have restarted it, and a replica outlives its node.
 pub(super) async fn stop_workload(fleet: &Fleet, progress: &ProgressOutput) -> Result<(), Failure> {
     let step = fleet.step(FIRST, &["workload", "stop", takeover::SERVICE], None)?;
     if !matches!(timeout(STOP_TIMEOUT, step.run()).await, Ok(Ok(_))) {
@@ -165,7 +166,7 @@ pub(super) async fn stop_workload(fleet: &Fleet, progress: &ProgressOutput) -> R
     Ok(())
 }
 
-/// What to try when the cluster ends with the last step.
+/// Prints suggestions for a run that exits after the last step.
 pub(super) fn suggest_after_end(progress: &ProgressOutput) {
     next(progress);
     story::note(progress, "The console shows every node, with its actors and their messages. It ends with this run;");
@@ -178,7 +179,7 @@ fn suggest_replay(progress: &ProgressOutput) {
     story::to_copy(progress, "cargo run --bin simulations -- replay 17");
 }
 
-/// The next step after the demonstration.
+/// Prints what to do after the demo.
 pub fn next(progress: &ProgressOutput) {
     story::heading(progress, "Next");
     story::note(progress, "Set up your own servers with postroad setup; see docs/getting-started.md.");

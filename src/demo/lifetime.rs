@@ -1,4 +1,4 @@
-//! How a demonstration begins and ends: its runtime, the signals that stop it, and what is left of it.
+//! Startup and shutdown of a demo: its runtime, the signals that stop it, and cleanup.
 
 use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
 use serde_json::Value;
@@ -9,14 +9,14 @@ use tokio::{
 
 use super::fleet::Fleet;
 
-/// It has two threads: checking nodes must not delay the flows whose stalls are measured.
+/// Creates the runtime. It has two threads, so that checking nodes does not delay the flows whose stalls are measured.
 pub(super) fn runtime() -> Result<Runtime, Failure> {
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime
         .map_err(|error| Failure::failed("NO_RUNTIME", format!("could not start the demonstration's runtime: {error}")))
 }
 
-/// Runs the steps, and stops the fleet however they end.
+/// Runs the steps, and then stops the fleet whether or not they succeeded.
 pub(super) fn run(
     mut fleet: Fleet,
     progress: &ProgressOutput,
@@ -25,7 +25,7 @@ pub(super) fn run(
     runtime()?.block_on(async move {
         let outcome = steps(&mut fleet).await;
         fleet.stop().await;
-        // A failure may name a log in it.
+        // Keep the directory after a failure, because the error may refer to a log in it.
         let interrupted = outcome.as_ref().is_err_and(|failure| failure.code == "DEMO_INTERRUPTED");
         fleet.keep |= outcome.is_err() && !interrupted;
         if fleet.keep {
@@ -35,7 +35,7 @@ pub(super) fn run(
     })
 }
 
-/// Completes on a signal to stop, with its name.
+/// Returns a future that completes with the name of the first stop signal.
 pub(super) fn signals() -> Result<impl Future<Output = &'static str>, Failure> {
     let listen = |kind| {
         signal(kind).map_err(|error| Failure::failed("NO_SIGNALS", format!("could not wait for Ctrl-C: {error}")))
@@ -53,12 +53,12 @@ pub(super) fn signals() -> Result<impl Future<Output = &'static str>, Failure> {
     })
 }
 
-/// The end of one that a signal has cut short.
+/// The error for a demo that a signal interrupted.
 pub(super) fn interrupted(signal: &str) -> Failure {
     Failure::failed("DEMO_INTERRUPTED", format!("the demonstration was stopped by {signal} before its end"))
 }
 
-/// The end of one that was to run until a signal.
+/// The output of a demo that was meant to run until a signal.
 pub(super) fn stopped(data: Value, progress: &ProgressOutput) -> Output {
     progress.line("");
     progress.line("Stopped; nothing is left running.");

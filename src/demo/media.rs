@@ -1,9 +1,10 @@
-//! `postroad demo media`: a test card goes from a publisher through a balancer and a relay to a browser, and the relay is
-//! killed.
+//! `postroad demo media`: streams a test card from a publisher through a balancer and a media relay to a browser, and
+//! then kills the relay.
 //!
-//! [`cluster`] has the processes and [`certificate`] their certificate, `card` the picture and `page` the page that plays
-//! it. `relay` and [`client`] speak Media over QUIC by `peer` and [`track`]. `new_table` uses the same parts for a step
-//! of `postroad demo`.
+//! - [`cluster`] runs the processes, and [`certificate`] creates their certificate.
+//! - `card` draws the picture, and `page` serves the web page that plays it.
+//! - `relay` and [`client`] speak Media over QUIC, using `peer` and [`track`].
+//! - `new_table` reuses these parts for a step of `postroad demo`.
 
 mod card;
 pub mod certificate;
@@ -41,17 +42,17 @@ use super::{
     timeouts::WAIT_TIMEOUT,
 };
 
-/// How often the agent is asked, and the page's button is looked at.
+/// How often the agent's status and the page's button are polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a relay stays dead, so that people see it.
+/// How long a relay stays down, so that the user can see it.
 const DEAD_FOR: Duration = Duration::from_secs(3);
 /// A relay is killed after this time if nobody has pressed the button.
 const KILL_AFTER: Duration = Duration::from_secs(30);
 
-/// Runs the demonstration: until one relay was killed, or until Ctrl-C.
+/// Runs the demo until Ctrl-C or, with `once`, until one relay has been killed.
 ///
 /// # Errors
-/// What stopped it. All its processes have ended then.
+/// Fails if a step fails. All of the demo's processes have exited by then.
 pub fn run(once: bool, keep: bool, progress: &ProgressOutput) -> Result<Output, Failure> {
     let fleet = Fleet::of(fleet::this_program()?, &[(FIRST, Role::Control, "1")], keep)?;
     lifetime::run(fleet, progress, async |fleet| {
@@ -80,15 +81,16 @@ pub fn run(once: bool, keep: bool, progress: &ProgressOutput) -> Result<Output, 
     })
 }
 
-/// Runs this process as one of the demonstration's media relays.
+/// Runs this process as one of the demo's media relays.
 ///
 /// # Errors
-/// That the port is taken, or `directory` has no certificate.
+/// Fails if the port is in use or `directory` has no certificate.
 pub fn run_relay(port: u16, directory: &Path) -> Result<Output, Failure> {
     lifetime::runtime()?.block_on(relay::serve(port, directory)).map(|()| Output::default())
 }
 
-/// Publishes the test card as `track` at the balancer on `port`, and lets `viewer` watch. A client that ends says why.
+/// Publishes the test card as `track` through the balancer on `port`, and starts `viewer`. A client that exits returns
+/// the reason.
 fn start_clients(port: u16, fingerprint: &str, track: &Arc<Track>, viewer: &Arc<Viewer>) -> JoinSet<String> {
     let mut clients = JoinSet::new();
     let balancer = client::server(port, fingerprint);
@@ -114,12 +116,12 @@ struct Demo<'a> {
     page: Arc<Page>,
     track: Arc<Track>,
     viewer: Arc<Viewer>,
-    /// Publisher and viewer. One that ends says why.
+    /// The publisher and the viewer. A client that exits returns the reason.
     clients: JoinSet<String>,
 }
 
 impl<'a> Demo<'a> {
-    /// Starts everything, until the built-in viewer has the picture.
+    /// Starts everything, and waits until the built-in viewer receives the picture.
     async fn start(fleet: &'a mut Fleet, progress: &'a ProgressOutput) -> Result<Self, Failure> {
         let name = progress.style().heading("Postroad");
         let directory = fleet.directory.display();
@@ -152,7 +154,7 @@ impl<'a> Demo<'a> {
         Ok(())
     }
 
-    /// Brings dead relays back, and waits until the next one is to be killed.
+    /// Restarts dead relays, and waits until it is time for the next kill.
     async fn wait_for_turn(&mut self) -> Result<(), Failure> {
         let began = Instant::now();
         loop {
@@ -167,7 +169,7 @@ impl<'a> Demo<'a> {
         }
     }
 
-    /// Kills the relay in use, and waits until the viewer has a frame that was made after that.
+    /// Kills the active relay, and waits until the viewer receives a frame that was produced afterwards.
     async fn kill(&mut self) -> Result<Value, Failure> {
         let before = self.wait_until("both media relays are up", |_, status| status.is_ready).await?;
         let style = self.progress.style();
@@ -198,7 +200,7 @@ impl<'a> Demo<'a> {
         format!("{} ({})", self.progress.style().heading(status.relay.as_deref().unwrap_or("nothing")), status.reason)
     }
 
-    /// The status, which the page gets too. Fails when the node or a client has ended.
+    /// Fetches the status and passes it to the page. Fails if the node or a client has exited.
     async fn check(&mut self) -> Result<Status, Failure> {
         let status = self.cluster.status().await?;
         if let Some(ended) = self.clients.try_join_next() {

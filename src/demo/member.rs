@@ -1,4 +1,4 @@
-//! One node of the demonstration: its files, its ports and its process.
+//! One node of the demo, with its files, ports and process.
 
 use std::{
     fs,
@@ -10,7 +10,7 @@ use postroad_host::output::errors::Failure;
 
 use super::{child::Child, delay_proxy::DelayProxy};
 
-/// The zone that is cut off from a server in one step, and the address that its nodes dial from.
+/// The zone that is blocked from a server in one step, and the source address of its nodes.
 pub(super) const BLOCKED_ZONE: &str = "south";
 pub(super) const BLOCKED_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// The zone of the other nodes.
@@ -43,7 +43,7 @@ impl Role {
 pub struct Member {
     pub name: &'static str,
     pub role: Role,
-    /// The port of its relay; none on plain nodes.
+    /// The relay's port, or `None` on a plain node.
     pub port: Option<u16>,
     /// The proxy that delays its packets, if there is one.
     pub(super) delay: Option<DelayProxy>,

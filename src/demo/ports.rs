@@ -1,20 +1,19 @@
-//! Free ports on loopback, found by binding them.
+//! Finds free loopback ports by binding them.
 
 use std::{
     io,
     net::{Ipv4Addr, TcpListener, UdpSocket},
 };
 
-/// Below the range from which Linux chooses ports: a port that is free for a moment while its relay restarts is not
-/// given to another process.
+/// The range is below Linux's ephemeral ports, so that a port is not given to another process while its relay restarts.
 const FIRST: u16 = 20_000;
 const LAST: u16 = 31_999;
 
-/// Finds `count` ports that are unused for both TCP and UDP. `seed` chooses where the search begins, so that two
-/// demonstrations do not pick the same ports.
+/// Finds `count` ports that are free for both TCP and UDP. `seed` selects where the search starts, so that two demos do
+/// not pick the same ports.
 ///
 /// # Errors
-/// If there are fewer, which means that the host refuses loopback sockets.
+/// Fails if there are too few, which means that the host does not allow loopback sockets.
 pub fn free(count: usize, seed: u32) -> io::Result<Vec<u16>> {
     let duration = u32::from(LAST - FIRST) + 1;
     let first = seed.wrapping_mul(97) % duration;

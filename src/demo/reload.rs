@@ -1,4 +1,4 @@
-//! The demonstration's reload: both ends of the link replace their processes at once, under load.
+//! Demo step: both ends of the link replace their processes at the same time, under load.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,13 @@ use super::{
     waits::let_traffic_run,
 };
 
-/// Traffic after the reload, so that a late stall counts too.
+/// How long traffic continues after the reload, so that a late stall is measured too.
 const AFTER: Duration = Duration::from_millis(500);
 
 /// Reloads the consumer and the target.
 ///
 /// # Errors
-/// If a reload does not take place, a flow breaks or a node ends.
+/// Fails if a reload does not happen, a flow breaks or a node exits.
 pub(super) async fn reload(
     fleet: &mut Fleet,
     progress: &ProgressOutput,

@@ -1,4 +1,4 @@
-//! The results of the demonstration: numbers for people and scripts, and whether everything was right.
+//! The demo's measurements, their JSON form, and the check of whether the run passed.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -12,10 +12,10 @@ use super::{
 
 /// The longest stall that is allowed.
 pub const STALL_MAX: Duration = Duration::from_secs(5);
-/// The maximum number of faults that are shown; more have the same cause.
+/// The maximum number of faults that are shown. Any further faults have the same cause.
 const FAULTS_SHOWN: usize = 5;
 
-/// The death of a relay, and its effect.
+/// The killing of a relay, and its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The relay that was killed.
@@ -26,9 +26,9 @@ pub struct Event {
     pub flows: u64,
     /// The relay that took over.
     pub moved_to: Option<String>,
-    /// The longest pause of any flow from before its death until it was ready again.
+    /// The longest pause of any flow, from just before the kill until the relay was ready again.
     pub stall: Duration,
-    /// How long after its death it was ready again.
+    /// How long after the kill the relay was ready again.
     pub back_after: Duration,
 }
 
@@ -53,7 +53,7 @@ pub struct Direction {
     pub bytes: u64,
     /// Bytes that have arrived.
     pub received: u64,
-    /// The hash at the sender; nothing if it did not finish.
+    /// The hash at the sender, or `None` if the sender did not finish.
     pub sent_sha256: Option<String>,
     /// The hash at the receiver.
     pub received_sha256: Option<String>,
@@ -92,9 +92,9 @@ pub struct Drained {
     pub flows: u64,
     /// The relay that took over.
     pub moved_to: Option<String>,
-    /// The longest pause of any flow from before the drain until after its end, the time between two messages included.
+    /// The longest pause of any flow during and just after the drain, including the normal interval between messages.
     pub gap: Duration,
-    /// How long it took until nothing was left.
+    /// How long the drain took.
     pub took: Duration,
 }
 
@@ -115,9 +115,9 @@ impl Drained {
 pub struct Reloaded {
     /// The sockets that the new processes took over; each flow has two.
     pub kept: u64,
-    /// The sockets that ended with the old processes.
+    /// The sockets that were reset when the old processes exited.
     pub reset: u64,
-    /// The longest pause of any flow meanwhile, the time between two messages included.
+    /// The longest pause of any flow during the reload, including the normal interval between messages.
     pub gap: Duration,
     /// How long it took until both new processes were ready.
     pub took: Duration,
@@ -145,7 +145,7 @@ pub struct Report {
     pub transfer_took: Duration,
     /// The number of flows of small messages.
     pub chatty_flows: u64,
-    /// The number of their answered messages.
+    /// The number of replies on those flows.
     pub answers: u64,
     /// The number of all flows, including the transfers.
     pub flows: u64,
@@ -153,22 +153,22 @@ pub struct Report {
     pub clean_ends: u64,
     /// What went wrong.
     pub faults: Vec<Fault>,
-    /// The deaths.
+    /// The relay kills.
     pub events: Vec<Event>,
     pub drains: Vec<Drained>,
     pub reloads: Vec<Reloaded>,
-    /// How long the verdict on a server took that was blocked from one zone.
+    /// How long it took to reach a verdict on the server that was blocked from one zone.
     pub blocked: Option<Duration>,
     /// What the client of a workload noticed when its node was killed.
     pub takeover: Option<Takeover>,
-    /// The longest pause of any flow ever.
+    /// The longest pause of any flow during the whole run.
     pub longest_stall: Duration,
     /// How long everything took.
     pub took: Duration,
 }
 
 impl Report {
-    /// The results for scripts; `place` has the demonstration's directory and its nodes.
+    /// Returns the results as JSON. `place` describes the demo's directory and nodes.
     pub fn json(&self, place: &Value) -> Value {
         json!({
             "ok": self.verdict().is_ok(),
@@ -198,10 +198,10 @@ impl Report {
         })
     }
 
-    /// Whether bytes and endings were right and no flow stalled for too long.
+    /// Checks that all bytes arrived intact, all flows closed cleanly, and no flow stalled for too long.
     ///
     /// # Errors
-    /// What was wrong, the worst first.
+    /// Returns the most serious problem.
     pub fn verdict(&self) -> Result<(), Failure> {
         self.check_delivery()?;
         if self.longest_stall > STALL_MAX {
@@ -213,7 +213,8 @@ impl Report {
         Ok(())
     }
 
-    /// Whether bytes and endings were right. A busy machine explains a stall, but none of these faults.
+    /// Checks that all bytes arrived intact and all flows closed cleanly. A busy machine can cause a stall, but not
+    /// these faults.
     pub(super) fn check_delivery(&self) -> Result<(), Failure> {
         let of = |wanted: fn(&Fault) -> bool| {
             let said: Vec<&str> = self.faults.iter().filter(|fault| wanted(fault)).map(Fault::message).collect();

@@ -1,5 +1,5 @@
-//! The demonstration of links. While traffic runs through the link, the relay in use is killed, then a relay is
-//! drained, and then both ends are reloaded. [`Options`] says how often each step is done.
+//! The link steps of the demo. While traffic runs through the link, the active relay is killed, a relay is drained, and
+//! both ends are reloaded. [`Options`] sets how often each step runs.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -27,13 +27,13 @@ use super::{
     waits::{CHECK_INTERVAL, check_nodes_and_flows, let_traffic_run, next_relay},
 };
 
-/// Traffic before the first death and between two, for comparison.
+/// How long traffic runs undisturbed before each kill, as a baseline.
 const QUIET: Duration = Duration::from_secs(2);
 /// How long a killed relay stays down. A shorter stall shows that the flows have moved instead of waiting for the
 /// relay.
 const RELAY_DOWNTIME: Duration = Duration::from_secs(2);
 
-/// The running traffic; it ends when this is dropped.
+/// The running traffic, which stops when this is dropped.
 #[derive(Debug)]
 pub struct RunningTraffic {
     /// The state that both ends share.
@@ -214,11 +214,11 @@ async fn kill_and_restart_relay(
     Ok(Event { relay, pid, flows, moved_to: Some(moved_to), stall, back_after })
 }
 
-/// Waits until a restarted relay is usable: the link's two nodes have a session with it, and their circuit has a second
-/// relay that it could move to.
+/// Waits until a restarted relay is usable: both of the link's nodes have a session with it, and their circuit has a
+/// second relay to fail over to.
 ///
 /// # Errors
-/// If that takes too long.
+/// Fails on timeout.
 pub async fn ready_again(fleet: &mut Fleet, relay: &str, since: Instant) -> Result<Duration, Failure> {
     let what = format!("{relay} is ready again");
     if fleet.member(relay)?.role == Role::Control {

@@ -1,4 +1,4 @@
-//! Creates the demonstration's cluster, with the same commands that set up a real one.
+//! Creates the demo's cluster with the same commands that set up a real cluster.
 
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 use serde_json::Value;
@@ -22,16 +22,16 @@ pub const CONSUMER: &str = "web";
 /// The node that connects to its target.
 pub const TARGET: &str = "db";
 
-/// Sets everything up until the link carries bytes to `target_port`.
+/// Sets up the cluster and the link, and waits until the link carries data to `target_port`.
 ///
 /// # Errors
-/// The step that failed, with the log to read.
+/// Fails if a step fails. The error names the log to read.
 pub async fn set_up(fleet: &mut Fleet, progress: &ProgressOutput, target_port: u16) -> Result<(), Failure> {
     form_cluster(fleet, progress).await?;
     open_link(fleet, progress, target_port).await
 }
 
-/// Creates the cluster, and lets every other node join it.
+/// Creates the cluster and joins all other nodes to it.
 pub(super) async fn form_cluster(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<(), Failure> {
     let fingerprint = found(fleet).await?;
     let seed = fleet.member(FIRST)?.address();
@@ -61,7 +61,7 @@ pub(super) async fn open_link(fleet: &mut Fleet, progress: &ProgressOutput, targ
     Ok(())
 }
 
-/// A list of names for a sentence.
+/// Joins names into an English list, such as "a, b and c".
 fn listed(names: &[&str]) -> String {
     match names {
         [] => String::new(),
@@ -70,7 +70,7 @@ fn listed(names: &[&str]) -> String {
     }
 }
 
-/// A passphrase for an authority that is used for a minute; on real clusters the operator chooses it.
+/// Generates a passphrase for the demo's short-lived root CA. In a real cluster, the operator chooses it.
 fn passphrase() -> String {
     use postroad_core::time::Entropy as _;
     let mut bytes = [0; 16];
@@ -128,7 +128,7 @@ async fn relays_and_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<usize,
     Ok(count)
 }
 
-/// Lets nodes join in parallel: a token for each, then the node's own command.
+/// Joins nodes in parallel: creates a token for each node, and then runs `join` on each.
 async fn join(fleet: &Fleet, names: &[&str], seeds: &[String], fingerprint: &str) -> Result<(), Failure> {
     let token = |name: &&str| {
         let role = fleet.member(name)?.role.as_str();
@@ -146,7 +146,7 @@ async fn join(fleet: &Fleet, names: &[&str], seeds: &[String], fingerprint: &str
     all(joining).await.map(|_| ())
 }
 
-/// Runs steps in parallel; returns their answers in the order of the steps.
+/// Runs steps in parallel, and returns their results in order.
 async fn all(steps: impl Iterator<Item = Result<Step, Failure>>) -> Result<Vec<Value>, Failure> {
     let steps = steps.collect::<Result<Vec<_>, _>>()?;
     let mut answers = vec![Value::Null; steps.len()];

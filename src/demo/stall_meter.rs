@@ -16,7 +16,7 @@ pub struct StallMeter {
 }
 
 impl StallMeter {
-    /// A flow that begins now: the time until its first byte counts.
+    /// Creates a meter for a flow that starts now. The time until its first byte counts as a pause.
     pub fn new() -> Self {
         Self {
             born: Instant::now(),
@@ -27,18 +27,18 @@ impl StallMeter {
         }
     }
 
-    /// Data has arrived.
+    /// Records that data arrived.
     pub fn progress(&self) {
         self.progress_at(self.now());
     }
 
-    /// The flow has ended, so it can no longer stall.
+    /// Records that the flow has ended, so it can no longer stall.
     pub fn end(&self) {
         self.progress();
         self.ended.store(true, Ordering::Relaxed);
     }
 
-    /// Begins a new window. A current pause counts completely for the new one.
+    /// Starts a new window. A pause that is in progress counts in full toward the new window.
     pub fn begin_window(&self) {
         self.window_us.store(0, Ordering::Relaxed);
     }

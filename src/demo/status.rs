@@ -1,4 +1,4 @@
-//! The questions that the demonstration asks of a node's `status`.
+//! Queries on a node's `status` output, which the demo uses to wait for conditions.
 
 use postroad_api::status::{
     control::ControlView,
@@ -22,7 +22,7 @@ impl NodeStatus {
         self.0.flows.lanes.paths.first().map(|path| path.relay.as_str())
     }
 
-    /// Whether each circuit could move to every relay at once.
+    /// Whether each circuit could immediately move to any relay.
     pub fn can_use_all_relays(&self) -> bool {
         let candidates = |circuit: &Circuit| circuit.channels.iter().filter(|channel| channel.candidate).count();
         self.0.circuits.iter().all(|circuit| candidates(circuit) == self.0.sessions.len())
@@ -43,7 +43,7 @@ impl NodeStatus {
         self.0.sessions.iter().any(|session| session.name == relay && session.up)
     }
 
-    /// Whether there is a circuit, and each could move to another relay at once.
+    /// Whether there is a circuit, and each circuit could immediately move to another relay.
     pub fn has_spares(&self) -> bool {
         has_spares(&self.0.circuits)
     }
@@ -53,7 +53,7 @@ impl NodeStatus {
         self.0.links.iter().any(|link| link.listener.as_deref() == Some("open"))
     }
 
-    /// Relays that hold this node's endpoint.
+    /// How many relays hold a registration of this node's endpoint.
     pub fn registered_at(&self) -> usize {
         self.0.links.iter().map(|link| link.registered_at.len()).sum()
     }
@@ -75,12 +75,12 @@ impl NodeStatus {
         self.0.control.as_ref().map_or(0, |control| control.term)
     }
 
-    /// The number of one of this node's links.
+    /// Returns the ID of one of this node's links.
     pub(super) fn link_id(&self, name: &str) -> Option<u64> {
         self.0.links.iter().find(|link| link.name.as_str() == name).map(|link| link.id.0)
     }
 
-    /// Whether this node's media balancer takes requests, and places them by this version of the table or a later one.
+    /// Whether this node's media balancer accepts requests and uses this version of the table or a newer version.
     pub(super) fn has_media_table(&self, version: Version) -> bool {
         self.0.media.as_ref().is_some_and(|media| media.unavailable.is_none() && media.version >= Some(version))
     }
@@ -91,13 +91,13 @@ impl NodeStatus {
         media.relays.values().filter(|health| health.state == placement::RelayState::Up).count()
     }
 
-    /// Whether viewers have got media from `relay` through this node's media balancer.
+    /// Whether viewers have received media from `relay` through this node's media balancer.
     pub(super) fn passes_media_from(&self, relay: &str) -> bool {
         let Some(media) = &self.0.media else { return false };
         media.namespaces.iter().any(|load| load.relay.as_str() == relay && load.bytes > 0)
     }
 
-    /// Whether so many control nodes vote, all certified, and no change of them is pending.
+    /// Whether there is a leader and exactly `voters` certified voters, with no membership change pending.
     pub fn agrees_with(&self, voters: usize) -> bool {
         agrees_with(self.0.control.as_ref(), voters)
     }

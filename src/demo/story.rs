@@ -1,42 +1,42 @@
-//! The lines that the demonstration prints: headings, and below them what is done, what breaks and what was observed.
+//! Prints the demo's narration: headings, actions, injected failures and observed results.
 
 use std::time::Duration;
 
 use postroad_admin::console::prose::wrap;
 use postroad_host::output::progress::ProgressOutput;
 
-/// Begins a part.
+/// Prints the heading of a section.
 pub(super) fn heading(progress: &ProgressOutput, text: &str) {
     progress.line("");
     progress.line(progress.style().heading(text));
 }
 
-/// What is set up, or how it works.
+/// Prints an explanation.
 pub(super) fn note(progress: &ProgressOutput, text: &str) {
     print_wrapped(progress, "  ", text);
 }
 
-/// A failure that the demonstration causes.
+/// Prints a failure that the demo causes on purpose.
 pub(super) fn injected_failure(progress: &ProgressOutput, text: &str) {
     print_marked(progress, &progress.style().bad("✗"), text);
 }
 
-/// A planned change.
+/// Prints a planned change.
 pub(super) fn change(progress: &ProgressOutput, text: &str) {
     print_marked(progress, &progress.style().warning("→"), text);
 }
 
-/// A result. To be printed only after it was observed.
+/// Prints a result. Call it only after the result was actually observed.
 pub(super) fn observed(progress: &ProgressOutput, text: &str) {
     print_marked(progress, &progress.style().good("✓"), text);
 }
 
-/// Something that did not go as planned, and does not stop the demonstration.
+/// Prints an unexpected problem that does not stop the demo.
 pub(super) fn warning(progress: &ProgressOutput, text: &str) {
     print_marked(progress, &progress.style().warning("!"), text);
 }
 
-/// A command or an address. It is never wrapped, because people copy it.
+/// Prints a command or address without wrapping, so that the user can copy it.
 pub(super) fn to_copy(progress: &ProgressOutput, text: &str) {
     progress.line(format!("    {text}"));
 }

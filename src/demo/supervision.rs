@@ -1,4 +1,4 @@
-//! The actor that listens for the link fails, and its supervisor restarts it.
+//! Demo step: the actor that listens for the link fails, and its supervisor restarts it.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -26,11 +26,11 @@ use super::{
     traffic::{self, Traffic},
 };
 
-/// Makes the actor fail, and waits until it is restarted and does its work again. `listener` is the link's target.
-/// Returns what happened, for scripts.
+/// Makes the actor fail, and waits until it has restarted and works again. `listener` is the link's target. Returns the
+/// results as JSON.
 ///
 /// # Errors
-/// A request that failed, or that the actor did not return.
+/// Fails if a request fails or the actor does not recover.
 pub(super) async fn show(
     fleet: &mut Fleet,
     progress: &ProgressOutput,
@@ -82,7 +82,7 @@ async fn look_at(fleet: &Fleet, path: &str) -> Result<ActorView, Failure> {
     })
 }
 
-/// No command does this, so it sends the node the request that the console sends.
+/// Makes the actor fail by sending the same API request as the console, because no command does this.
 async fn make_fail(fleet: &mut Fleet, path: &str) -> Result<(), Failure> {
     let sources = Sources { file: Some(fleet.member(CONSUMER)?.config.clone()), ..Sources::default() };
     let socket = config::load(&sources)?.config.api.socket;
@@ -94,7 +94,7 @@ async fn make_fail(fleet: &mut Fleet, path: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until a new connection through the link is answered.
+/// Waits until a new connection through the link gets a reply.
 async fn wait_for_link(fleet: &mut Fleet, listener: &Arc<TcpListener>) -> Result<(), Failure> {
     let mut serving = JoinSet::new();
     serving.spawn(target::serve(Arc::clone(listener), Traffic::new(0, 0)));

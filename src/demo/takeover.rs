@@ -1,4 +1,4 @@
-//! The node that runs a small web server is killed while a client asks it ten times a second.
+//! Demo step: kills the node that runs a small web server, while a client sends ten requests per second.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -41,18 +41,18 @@ pub struct Takeover {
     pub from: String,
     /// The node that took over.
     pub to: String,
-    /// The longest answer.
+    /// The longest response time.
     pub longest: Duration,
-    /// How many requests were answered.
+    /// The number of successful requests.
     pub answers: u64,
-    /// How many were not.
+    /// The number of failed requests.
     pub lost: u64,
 }
 
-/// The web server: it answers with the epoch of its replica, until it is killed.
+/// Runs the web server, which responds with its replica's epoch until it is killed.
 ///
 /// # Errors
-/// That its port is taken, or that it is the broken version.
+/// Fails if the port is in use or this is the broken version.
 pub fn serve(port: u16) -> io::Result<()> {
     if std::env::var_os(BROKEN).is_some() {
         return Err(io::Error::other("this version is broken on purpose"));
@@ -60,10 +60,10 @@ pub fn serve(port: u16) -> io::Result<()> {
     let epoch = std::env::var("POSTROAD_EPOCH").unwrap_or_default();
     let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{epoch}", epoch.len());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
-    // This gives the console a log to show. The server needs no reader of it.
+    // This gives the console a log line to show. The server keeps running even if nothing reads it.
     let _ = writeln!(io::stdout(), "listening on port {port}, with epoch {epoch}");
     for client in listener.incoming() {
-        // A client that is gone needs no answer.
+        // A client that has disconnected needs no response.
         let _ = client.and_then(|mut client| {
             client.set_read_timeout(Some(Duration::from_secs(1)))?;
             if client.read(&mut [0; REQUEST_BYTES_MAX])? > 0 { client.write_all(answer.as_bytes()) } else { Ok(()) }
@@ -72,7 +72,7 @@ pub fn serve(port: u16) -> io::Result<()> {
     Ok(())
 }
 
-/// The epoch of the replica that answers.
+/// Sends one request, and returns the epoch of the replica that responded.
 pub(super) fn ask(port: u16) -> Option<u64> {
     let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
     server.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
@@ -82,8 +82,8 @@ pub(super) fn ask(port: u16) -> Option<u64> {
     answer.lines().last()?.parse().ok()
 }
 
-/// Asks until another replica than the first has answered for a while. Returns the longest answer, and how many there
-/// were and were not.
+/// Sends requests until a different replica has been responding for a while. Returns the longest response time, and the
+/// numbers of successes and failures.
 fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
     spawn(move || {
         let mut longest = Duration::ZERO;
@@ -110,17 +110,17 @@ fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
     })
 }
 
-/// Two ports on which nothing listens now.
+/// Returns two ports that are currently free.
 fn ports() -> io::Result<[u16; 2]> {
     let listeners = [TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?];
     Ok([listeners[0].local_addr()?.port(), listeners[1].local_addr()?.port()])
 }
 
-/// Runs the web server as a workload, and kills its node. The workload runs on, and clients reach it at the port that
-/// is returned. Returns `None` if the workload cannot run on this machine.
+/// Runs the web server as a workload, and kills its node. The workload keeps running afterwards, and clients can reach
+/// it on the returned port. Returns `None` if the workload cannot run on this machine.
 ///
 /// # Errors
-/// A command that failed, or that nobody took over.
+/// Fails if a command fails or no node takes over.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<Option<(Takeover, u16)>, Failure> {
     let [port, ingress] = ports().map_err(|error| {
         Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the web server on 127.0.0.1: {error}"))
@@ -149,7 +149,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
         progress,
         &format!("{node} is killed (SIGKILL to process {pid}), and its lease on {SERVICE} runs out"),
     );
-    // A blocking join would keep the runtime, and so Ctrl-C, waiting for the client.
+    // A blocking join would stall the runtime, and with it the handling of Ctrl-C.
     while !client.is_finished() {
         tokio::time::sleep(ASK_EVERY).await;
     }
@@ -160,7 +160,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     Ok(Some((Takeover { from: node, to, longest, answers, lost }, ingress)))
 }
 
-/// What a client has noticed, as part of a sentence.
+/// Summarizes a client's results, as part of a sentence.
 pub(super) fn describe_requests(longest: Duration, answers: u64, lost: u64) -> String {
     let requests = format::count(answers + lost);
     format!("{lost} of {requests} requests failed, and the slowest took {}", story::seconds(longest))

@@ -1,4 +1,4 @@
-//! The service behind the link: it answers messages, receives one transfer and sends the other.
+//! The service behind the demo's link. It echoes messages, receives one transfer and sends the other.
 
 use std::{
     net::SocketAddr,
@@ -13,8 +13,8 @@ use tokio::{
 
 use super::traffic::{Fault, HELLO_BYTES, Kind, Traffic, expect_end, read_message, trailer};
 
-/// Serves until it is dropped; its flows are reset then. After a failed accept it tries again at once, since a flow
-/// waits for each connection.
+/// Serves until the future is dropped, which resets its flows. A failed accept is retried almost immediately, because a
+/// flow is waiting for each connection.
 pub async fn serve(listener: Arc<TcpListener>, traffic: Arc<Traffic>) {
     let mut flows = JoinSet::new();
     loop {
@@ -44,16 +44,16 @@ async fn answer(stream: TcpStream, from: SocketAddr, traffic: Arc<Traffic>) {
     }
 }
 
-/// One flow from its hello to its end; `false` for a probe.
+/// Serves one flow from its hello to its end. Returns `false` for a probe.
 async fn flow(mut stream: TcpStream, from: SocketAddr, traffic: &Traffic) -> Result<bool, Fault> {
     let mut hello = [0; HELLO_BYTES];
     if stream.set_nodelay(true).is_err() || stream.read_exact(&mut hello).await.is_err() {
-        // This may be no flow of ours; the other end of one notices the error itself.
+        // This may not be one of our flows. If it is, its other end reports the error.
         return Ok(false);
     }
     match Kind::of_hello(hello) {
         Some((Kind::Probe, _)) => {
-            // A probe that was closed is no fault: the next one shows whether the link works.
+            // A closed probe is not a fault, because the next probe shows whether the link works.
             let _ = stream.write_all(&hello).await;
             Ok(false)
         }

@@ -1,5 +1,5 @@
-//! The data of the demonstration: pseudo-random bytes from a seed, so that no two places of a stream are alike, and
-//! messages with their flow and number.
+//! The demo's test data: seeded pseudo-random bytes, so that no two parts of a stream are alike, and messages that
+//! contain their flow and sequence number.
 
 /// The length of a message.
 pub const MESSAGE_BYTES: usize = 100;
@@ -16,7 +16,7 @@ impl Content {
 
     /// Fills `piece` with the next bytes.
     pub fn fill(&mut self, piece: &mut [u8]) {
-        // Whole words are assigned, since a build without optimization checks every copy of a slice at length.
+        // Assign whole words, because slice copies have expensive checks in an unoptimized build.
         let (words, rest) = piece.as_chunks_mut::<8>();
         for word in words {
             *word = self.next_word();

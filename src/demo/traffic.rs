@@ -1,6 +1,6 @@
-//! The applications of the demonstration: a transfer each way and many flows of messages, all checked byte by byte.
+//! The demo's traffic: a transfer in each direction and many flows of messages, all of which are verified.
 //!
-//! This file has the shared part and the consumer's end; [`super::target`] has the other end.
+//! This file contains the shared state and the consumer's end. [`super::target`] is the other end.
 
 use std::{
     io,
@@ -32,10 +32,10 @@ pub const CHAT_EVERY: Duration = Duration::from_millis(20);
 const PIECE_BYTES: usize = 64 << 10;
 /// The time between two pieces of a paced transfer.
 const PACE_EVERY: Duration = Duration::from_millis(10);
-/// The most that a paced transfer sends each time, in bytes. The least is one, so that it never seems to stall.
+/// The most that a paced transfer sends per tick, in bytes. It sends at least one byte, so it never appears to stall.
 const PACE_BYTES_MAX: u64 = 1 << 20;
-/// A paced transfer sends at the rate that would finish its remaining bytes in this time. So it keeps slowing down, and
-/// even 1 MiB lasts for two minutes.
+/// A paced transfer sends at the rate that would finish its remaining bytes in this time. It therefore keeps slowing
+/// down, and even 1 MiB lasts for two minutes.
 const PACE_DURATION: Duration = Duration::from_secs(16);
 /// The length of a flow's hello: its kind and a number.
 pub(super) const HELLO_BYTES: usize = 16;
@@ -47,7 +47,7 @@ pub(super) const TRAILER_BYTES: usize = 40;
 pub(super) enum Kind {
     /// Tests whether the link carries data.
     Probe,
-    /// Messages that are sent back; the number is the flow's.
+    /// Messages that the target echoes. The number identifies the flow.
     Chat,
     /// The consumer sends; the number is the count of bytes.
     Upload,
@@ -78,7 +78,7 @@ impl Kind {
 pub enum Fault {
     /// Bytes were lost, changed, repeated or out of order.
     Bytes(String),
-    /// A flow ended other than by its end of file, or was not opened.
+    /// A flow ended without a clean EOF, or could not be opened.
     Ending(String),
 }
 
@@ -89,7 +89,7 @@ impl Fault {
         if error.kind() == io::ErrorKind::UnexpectedEof { Self::Bytes(said) } else { Self::Ending(said) }
     }
 
-    /// What happened, for people.
+    /// Returns a human-readable description.
     pub fn message(&self) -> &str {
         match self {
             Self::Bytes(said) | Self::Ending(said) => said,
@@ -125,7 +125,7 @@ impl Transfer {
         self.sent_hash.get().is_some() && self.sent_hash.get() == self.received_hash.get()
     }
 
-    /// Sends all of it at its pace, and keeps the hash.
+    /// Sends the whole transfer at the given pace, and records its hash.
     pub(super) async fn send(&self, write: &mut (impl AsyncWrite + Unpin), pace: &Pace) -> io::Result<[u8; 32]> {
         let mut content = Content::new(self.seed);
         let mut hash = Sha256::new();
@@ -144,7 +144,7 @@ impl Transfer {
             }
         }
         let hash = hash.finish();
-        // Sent once, so it is not set yet.
+        // A transfer is sent only once, so the hash is not set yet.
         let _ = self.sent_hash.set(hash);
         Ok(hash)
     }
@@ -206,12 +206,11 @@ pub struct Traffic {
     pub upload: Transfer,
     /// From the target to the consumer.
     pub download: Transfer,
-    /// A stall meter for each "chat", which is a flow of small messages that the target echoes. It measures the
-    /// answers.
+    /// A stall meter for each "chat", which is a flow of small messages that the target echoes. It times the replies.
     pub chats: Vec<StallMeter>,
-    /// The number of correct answers.
+    /// The number of correct replies.
     pub answers: AtomicU64,
-    /// Flows that the target has seen end by an end of file, with everything in order before.
+    /// The number of flows that delivered everything correctly and then ended with EOF at the target.
     pub clean_ends: AtomicU64,
     /// The pace of the transfers.
     pub pace: Pace,
@@ -220,7 +219,8 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Traffic that begins now: transfers of so many bytes each way, none if 0, and so many flows of small messages.
+    /// Creates traffic that starts now, with a transfer of `bytes` in each direction (none if 0) and `flows` message
+    /// flows.
     pub fn new(bytes: u64, flows: u64) -> Arc<Self> {
         Arc::new(Self {
             upload: Transfer::new(bytes, 0x0075_706c_6f61_6400),
@@ -340,7 +340,7 @@ async fn upload(listener: SocketAddr, traffic: &Traffic) -> Result<(), Fault> {
     let (mut read, mut write) = connect(listener, FLOW, Kind::Upload, transfer.bytes).await?.into_split();
     let sent = transfer.send(&mut write, &traffic.pace).await.map_err(|error| Fault::of(FLOW, "sending", &error))?;
     write.shutdown().await.map_err(|error| Fault::of(FLOW, "ending", &error))?;
-    // The answer comes after this end was closed: a half-closed connection continues.
+    // The reply arrives after this end has shut down its write half, which tests half-closed connections.
     let (count, hash) = read_trailer(&mut read, FLOW).await?;
     expect_end(&mut read, FLOW).await?;
     check(FLOW, (transfer.bytes, sent), (count, hash))
@@ -350,7 +350,7 @@ async fn download(listener: SocketAddr, traffic: &Traffic) -> Result<(), Fault> 
     const FLOW: &str = "the transfer from the target";
     let transfer = &traffic.download;
     let (mut read, mut write) = connect(listener, FLOW, Kind::Download, transfer.bytes).await?.into_split();
-    // Closed from the beginning: everything arrives over a half-closed connection.
+    // Shut down the write half first, so that all data arrives over a half-closed connection.
     write.shutdown().await.map_err(|error| Fault::of(FLOW, "ending", &error))?;
     let received = transfer.receive(&mut read, transfer.bytes).await;
     let received = received.map_err(|error| Fault::of(FLOW, "receiving", &error))?;
@@ -428,7 +428,7 @@ async fn chat(listener: SocketAddr, number: usize, traffic: &Traffic) -> Result<
     Err(Fault::Bytes(format!("{name}: {sent} messages were sent and {heard} came back")))
 }
 
-/// Reads the message `sequence` of a flow; `false` at an end of file between two messages.
+/// Reads and verifies message `sequence` of a flow. Returns `false` on EOF between two messages.
 pub(super) async fn read_message(
     read: &mut (impl AsyncRead + Unpin),
     name: &str,

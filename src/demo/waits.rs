@@ -1,4 +1,4 @@
-//! What the steps of the demonstration wait for while traffic runs through the link.
+//! Helpers that wait for time to pass or for flows to move, while traffic runs through the link.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ pub(super) fn check_nodes_and_flows(fleet: &mut Fleet, traffic: &Traffic) -> Res
     Ok(())
 }
 
-/// Waits while traffic runs; fails at once when a flow breaks or a node ends.
+/// Lets traffic run for `time`. Fails immediately if a flow breaks or a node exits.
 pub(super) async fn let_traffic_run(fleet: &mut Fleet, traffic: &Traffic, time: Duration) -> Result<(), Failure> {
     let until = Instant::now() + time;
     loop {
@@ -38,7 +38,7 @@ pub(super) async fn let_traffic_run(fleet: &mut Fleet, traffic: &Traffic, time: 
     }
 }
 
-/// Waits until another relay than `former` carries the flows, and returns its name.
+/// Waits until a relay other than `former` carries the flows, and returns its name.
 pub(super) async fn next_relay(fleet: &mut Fleet, former: &str) -> Result<String, Failure> {
     let has_moved = |seen: &NodeStatus| seen.in_use().is_some_and(|relay| relay != former);
     let seen = fleet.wait_until(CONSUMER, "another relay carries the flows", WAIT_TIMEOUT, has_moved).await?;

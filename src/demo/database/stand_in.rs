@@ -1,5 +1,5 @@
-//! A stand-in for a database node, and a client for it. The stand-in reports its role to the balancer's probe. While it
-//! is the primary, it accepts writes and counts them.
+//! A fake database node (a stand-in) and a client for it. The node reports its role to the balancer's probe. While it
+//! is the primary, it accepts and counts writes.
 
 use std::{
     io,
@@ -81,7 +81,7 @@ impl StandIn {
         Ok(Self { state, serving })
     }
 
-    /// Returns once its port is closed.
+    /// Stops the node, and returns once its port is closed.
     pub(super) async fn stop(mut self) {
         self.serving.shutdown().await;
     }
@@ -131,7 +131,7 @@ async fn serve_session(mut stream: TcpStream, state: Arc<Mutex<State>>) -> io::R
 /// Connects, logs in, and writes once.
 ///
 /// # Errors
-/// That the write was not confirmed.
+/// Fails if the write is not confirmed.
 pub(super) async fn write(address: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(&wire::startup("shop")).await?;

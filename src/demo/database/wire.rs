@@ -1,4 +1,4 @@
-//! As much of PostgreSQL's protocol as a probe and a write need: a login without a password, and simple queries.
+//! The subset of the PostgreSQL protocol that a probe and a write need: passwordless login and simple queries.
 
 use std::io;
 
@@ -14,11 +14,11 @@ const DATA_ROW: u8 = b'D';
 
 /// Version 3.0 of the protocol.
 const PROTOCOL_VERSION: u32 = 3 << 16;
-/// The id of the type `text`.
+/// The OID of the type `text`.
 const TEXT_TYPE: u32 = 25;
 /// A message's length counts its own four bytes.
 const LENGTH_BYTES: usize = 4;
-/// The longest message that is read; those of the demonstration have about a hundred bytes.
+/// The maximum size of a message. The demo's messages have about a hundred bytes.
 const BODY_BYTES_MAX: usize = 4_096;
 
 /// Reads a message: its kind and its body.
@@ -70,7 +70,7 @@ pub(super) fn error_response(code: &str, text: &str) -> Vec<u8> {
     message(ERROR_RESPONSE, format!("SERROR\0C{code}\0M{text}\0\0").as_bytes())
 }
 
-/// The whole answer to a query that returns one row of texts, given as column and value.
+/// Builds the complete response to a query that returns one row of text, from pairs of column name and value.
 pub(super) fn one_row(columns: &[(&str, &str)]) -> Vec<u8> {
     let count = (columns.len() as u16).to_be_bytes();
     let mut description = count.to_vec();

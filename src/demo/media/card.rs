@@ -1,4 +1,4 @@
-//! The test card. A frame is its pixels row by row, in runs of four bytes: how many, then red, green and blue.
+//! Draws the test card. A frame is run-length encoded row by row, with four bytes per run: count, red, green and blue.
 
 use std::{f64::consts::TAU, time::Duration};
 
@@ -21,7 +21,7 @@ const AMBER: u32 = 0xf4_b8_60;
 const GLYPHS: [u16; 11] =
     [0o75557, 0o26227, 0o71747, 0o71717, 0o55711, 0o74717, 0o74757, 0o71111, 0o75757, 0o75717, 0o02020];
 
-/// Adds frames to a track for ever.
+/// Adds frames to a track forever.
 pub(super) async fn play(track: &Track) {
     let mut ticks = interval(Duration::from_millis(1_000 / FRAMES_PER_SECOND));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -1,4 +1,4 @@
-//! The one certificate of balancer and relays, which everybody accepts by its hash.
+//! The certificate that the balancer and the media relays share. Clients accept it by its fingerprint.
 
 use std::path::Path;
 
@@ -13,14 +13,14 @@ use crate::demo::fleet::write_private;
 
 const UNUSABLE: &str = "DEMO_CERTIFICATE";
 
-/// Its files in a directory.
+/// Returns the certificate's file paths in a directory.
 pub fn files(directory: &Path) -> CertificateFiles {
     let certificate = directory.join("certificate.pem");
     let key = directory.join("key.pem");
     CertificateFiles { section: "media", unusable: UNUSABLE, exposed: UNUSABLE, certificate, key }
 }
 
-/// Writes a new one, and returns its fingerprint.
+/// Writes a new certificate, and returns its fingerprint.
 pub fn create(files: &CertificateFiles) -> Result<String, Failure> {
     let made = browser_certificate(format::now());
     let (certificate, key) = made.map_err(|error| Failure::failed(UNUSABLE, error.to_string()))?;

@@ -1,5 +1,5 @@
-//! A publisher and a viewer. Neither repeats its request once objects flow, so any recovery from the death of a relay
-//! is the balancer's work.
+//! The demo's publisher and viewer. Neither retries its request once objects are flowing, so any recovery from a relay
+//! failure is due to the balancer.
 
 use std::{
     sync::{
@@ -24,9 +24,9 @@ use super::{
 };
 use crate::demo::stall_meter::StallMeter;
 
-/// Well within the silence after which a dialled session ends.
+/// Well below the idle timeout of an outgoing session.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a viewer that has come before the publisher tries again, and at which interval.
+/// How long a viewer keeps retrying if it starts before the publisher, and how long it pauses between attempts.
 const PUBLISHER_WITHIN: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -39,7 +39,7 @@ pub fn server(port: u16, fingerprint: &str) -> RelaySpec {
     }
 }
 
-/// Publishes a track. Returns why that has ended.
+/// Publishes a track, and returns the reason why publishing stopped.
 pub async fn publish(dialer: &Dialer, server: &RelaySpec, track: &Track) -> String {
     run(dialer, server, kind::PUBLISH_NAMESPACE, track, |_, _| {}).await
 }
@@ -47,7 +47,7 @@ pub async fn publish(dialer: &Dialer, server: &RelaySpec, track: &Track) -> Stri
 /// A viewer that only measures.
 #[derive(Debug, Default)]
 pub struct Viewer {
-    /// The pauses between objects. One that is repeated or late ends no pause.
+    /// Measures the gaps between objects. A duplicate or late object does not end a gap.
     pub silence: StallMeter,
     /// The bytes of all payloads.
     pub bytes: AtomicU64,
@@ -55,7 +55,7 @@ pub struct Viewer {
 }
 
 impl Viewer {
-    /// Watches the track. Returns why that has ended.
+    /// Subscribes to the track, and returns the reason why the subscription ended.
     pub async fn watch(&self, dialer: &Dialer, server: &RelaySpec) -> String {
         let on_object = |location, payload: Bytes| {
             self.bytes.fetch_add(payload.len() as u64, Relaxed);
@@ -75,7 +75,7 @@ impl Viewer {
         }
     }
 
-    /// The newest object that it has got.
+    /// Returns the newest object received.
     pub fn newest(&self) -> Option<Location> {
         *lock(&self.newest)
     }

@@ -1,4 +1,4 @@
-//! The processes: a cluster of one node that balances media, and two relays.
+//! The processes of the media demo: a one-node cluster with a media balancer, and two media relays.
 
 use std::{collections::BTreeMap, fmt::Write as _, path::Path, process::Command};
 
@@ -21,7 +21,7 @@ use crate::demo::{
 /// The names of the relays.
 pub(super) const RELAYS: [&str; 2] = ["ams", "fra"];
 
-/// A table with these relays on loopback, by name and port, in which the test card is pinned to the first.
+/// Builds a media table from the names and loopback ports of relays. The test card is pinned to the first relay.
 pub fn table(relays: &[(&str, u16)], fingerprint: &str) -> String {
     let mut text = format!("drafts = [{DRAFT}]\n");
     for (name, port) in relays {
@@ -62,11 +62,11 @@ pub(super) struct Status {
     pub(super) relays: BTreeMap<String, RelayState>,
     pub(super) relay: Option<String>,
     pub(super) reason: String,
-    /// Whether the balancer serves, and both relays run and are up: one of them may die.
+    /// Whether the balancer is serving and both relays are running and up, so that one of them can be killed.
     pub(super) is_ready: bool,
 }
 
-/// What runs. The relays are killed when it is dropped.
+/// The running processes. The relays are killed when this is dropped.
 pub(super) struct Cluster<'a> {
     pub(super) fleet: &'a mut Fleet,
     /// The balancer's port.
@@ -79,7 +79,7 @@ pub(super) struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     /// Starts everything, and publishes the table.
     pub(super) async fn start(fleet: &'a mut Fleet) -> Result<Self, Failure> {
-        // This cluster has no link that would need the port.
+        // This cluster has no link, so the link's port is free.
         let port = fleet.link_port;
         let (section, fingerprint) = prepare_balancer(&fleet.directory, port)?;
         fleet.append(&section)?;
@@ -98,7 +98,7 @@ impl<'a> Cluster<'a> {
         Ok(cluster)
     }
 
-    /// Starts the relays that do not run.
+    /// Starts the relays that are not running.
     pub(super) fn start_relays(&mut self) -> Result<(), Failure> {
         for (name, port) in &self.relays {
             if self.running.get_mut(name).is_some_and(|process| process.ended().is_none()) {
@@ -109,12 +109,13 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Kills a relay by SIGKILL, and returns its process id.
+    /// Kills a relay with SIGKILL, and returns its process ID.
     pub(super) fn kill(&mut self, relay: &str) -> Option<u32> {
         self.running.remove(relay).map(|process| process.pid())
     }
 
-    /// Asks the agent. The place follows from table and health; the balancer's report of it would be seconds behind.
+    /// Queries the agent. The placement is computed from the table and relay health, because the balancer's own report
+    /// would lag by seconds.
     pub(super) async fn status(&mut self) -> Result<Status, Failure> {
         self.fleet.check_alive()?;
         let answer = self.fleet.step(FIRST, &["media", "status"], None)?.run().await?;

@@ -30,11 +30,11 @@ pub(in crate::demo) struct MediaRelays {
     _processes: [Child; 2],
 }
 
-/// Plays the test card by one version of the table, and publishes another. Returns the media relays, which the balancer
-/// goes on using, and what happened, for scripts.
+/// Plays the test card with one version of the table, and then publishes another version. Returns the media relays,
+/// which the balancer keeps using, and the results as JSON.
 ///
 /// # Errors
-/// A command that failed, that a client has ended, or that the picture did not move.
+/// Fails if a command fails, a client exits, or the stream does not move to the new relay.
 pub(in crate::demo) async fn show(
     fleet: &mut Fleet,
     progress: &ProgressOutput,
@@ -104,7 +104,7 @@ async fn publish(fleet: &Fleet, relays: &[(&str, u16)], fingerprint: &str) -> Re
     })
 }
 
-/// Waits until the balancer has the table and reaches its media relays, since it would refuse a publisher before.
+/// Waits until the balancer has the table and can reach its media relays. Until then, it would reject a publisher.
 async fn wait_for_relays(fleet: &mut Fleet, version: Version) -> Result<(), Failure> {
     let deadline = Deadline::new("the balancer reaches both media relays", CONSUMER);
     loop {
@@ -116,7 +116,7 @@ async fn wait_for_relays(fleet: &mut Fleet, version: Version) -> Result<(), Fail
     }
 }
 
-/// The publisher and the viewer. They end when this is dropped.
+/// The publisher and the viewer. They stop when this is dropped.
 struct Broadcast {
     track: Arc<Track>,
     viewer: Arc<Viewer>,
@@ -124,8 +124,8 @@ struct Broadcast {
 }
 
 impl Broadcast {
-    /// Waits until the balancer has `version` and passes media on from `relay`, and the viewer has got a frame that was
-    /// made after that.
+    /// Waits until the balancer has `version` and forwards media from `relay`, and the viewer has received a frame that
+    /// was produced after that.
     async fn wait_for_picture(&mut self, fleet: &mut Fleet, version: Version, relay: &str) -> Result<(), Failure> {
         let what = format!("the viewer gets the picture from {relay}");
         let deadline = Deadline::new(&what, CONSUMER);

@@ -1,4 +1,4 @@
-//! The page that plays the test card, served on loopback. The picture itself comes from the balancer.
+//! Serves the web page that plays the test card, on loopback. The video itself comes from the balancer.
 
 use std::{
     io,
@@ -29,7 +29,7 @@ use super::{
     track::{NAME, NAMESPACE},
 };
 
-/// What the page shows, and what its visitor asks for.
+/// The state that the page shows, and the user's requests from it.
 #[derive(Default)]
 pub(super) struct Page {
     /// The URL of the balancer.
@@ -42,7 +42,7 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Serves it for as long as the runtime lasts.
+    /// Serves the page until the runtime shuts down.
     pub(super) async fn serve(self: Arc<Self>) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;

@@ -1,4 +1,4 @@
-//! What publisher, viewer and relay have in common: a session that asks for the track, and serves it.
+//! The session logic that the publisher, viewer and relay share: requesting the track and serving it.
 
 use std::{
     sync::{
@@ -18,10 +18,10 @@ use tokio::time::timeout;
 
 use super::track::{self, Location, NAME, NAMESPACE, Track};
 
-/// The draft that all speak, the page too.
+/// The protocol draft that all peers use, including the web page.
 pub(super) const DRAFT: u8 = 18;
 
-/// Longer than the balancer waits for a relay, so that its reason is heard.
+/// Longer than the balancer's own timeout for a relay, so that the balancer's error arrives first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One end of a session.
@@ -35,7 +35,7 @@ impl Peer {
         Self { next_request: AtomicU64::new(session.connection.side().is_server().into()), session }
     }
 
-    /// Serves the other end's requests and takes its objects, until the session ends. QUIC bounds how many there are.
+    /// Serves the peer's requests and receives its objects until the session ends. QUIC limits their concurrency.
     pub(super) async fn serve<F: Future<Output = ()>>(
         &self,
         answer: impl Fn(Request, RequestStream) -> F,
@@ -48,7 +48,7 @@ impl Peer {
         loop {
             tokio::select! {
                 biased;
-                // One that fails is a group that was cut off.
+                // A failed stream only means that a group was cut off.
                 Some(_) = streams.next() => {}
                 Some(()) = requests.next() => {}
                 Ok(stream) = self.session.accept_uni() => streams.push(track::receive(stream, on_object)),
@@ -64,11 +64,11 @@ impl Peer {
         }
     }
 
-    /// Serves a subscription from `track`, and takes note of no namespace.
+    /// Serves a subscription from `track`. Namespace requests are accepted but otherwise ignored.
     pub(super) async fn answer(&self, request: Request, mut stream: RequestStream, track: &Track) {
         match request.kind {
             kind::SUBSCRIBE if request.track == NAME.as_bytes() && track.newest().is_some() => {
-                // The id of the request is unique in the session, as an alias has to be.
+                // The request ID is unique within the session, so it can serve as the track alias.
                 let accepted = Writer::default().integer(request.id).integer(0).message(kind::SUBSCRIBE_OK);
                 tokio::select! {
                     biased;
@@ -81,7 +81,7 @@ impl Peer {
         }
     }
 
-    /// Makes a `SUBSCRIBE` for the track, or a `PUBLISH_NAMESPACE`. Returns why it was refused or has ended.
+    /// Sends a `SUBSCRIBE` for the track, or a `PUBLISH_NAMESPACE`. Returns why the request was rejected or ended.
     pub(super) async fn request(&self, kind: u64) -> String {
         let body = Writer::default().integer(self.next_request.fetch_add(2, Relaxed)).integer(NAMESPACE.len() as u64);
         let body = NAMESPACE.into_iter().chain((kind == kind::SUBSCRIBE).then_some(NAME)).fold(body, Writer::bytes);
@@ -102,7 +102,7 @@ impl Peer {
     }
 }
 
-/// Accepts a request with this answer, and waits for its end.
+/// Accepts a request with this response, and waits until it is canceled.
 async fn hold(stream: &mut RequestStream, answer: &Message) {
     if stream.sender.send(answer).await.is_ok() {
         stream.cancelled().await;

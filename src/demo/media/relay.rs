@@ -1,4 +1,4 @@
-//! A minimal media relay: it takes the one track from whoever announces it, and sends it to all subscribers.
+//! A minimal media relay, which receives the demo's track from whoever announces it and sends it to all subscribers.
 
 use std::{net::Ipv4Addr, path::Path, sync::Arc};
 
@@ -18,7 +18,7 @@ use super::{
     track::Track,
 };
 
-/// Far more than the pages that anybody opens.
+/// Far more than the number of pages that a user would open.
 const SESSIONS_MAX: usize = 256;
 
 /// Serves a port on loopback with the certificate in `directory`, until the demonstration ends.

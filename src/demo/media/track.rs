@@ -1,4 +1,4 @@
-//! The one track of the demonstration, and its objects on the wire: a stream for each group.
+//! The demo's only track, and the wire format of its objects, with one stream per group.
 
 use std::sync::Mutex;
 
@@ -14,23 +14,23 @@ use tokio::sync::broadcast;
 pub(super) const NAMESPACE: [&str; 2] = ["demo", "test-card"];
 pub(super) const NAME: &str = "video";
 
-/// The objects of a group, and those that a subscriber may be behind.
+/// The maximum number of objects in a group, and how many objects a subscriber may lag behind.
 const OBJECTS_MAX: usize = 256;
 /// The type of a stream with a whole group, from its first object to its last, at the track's priority.
 const WHOLE_GROUP: u64 = 0x78;
 /// The bit of that type which says that objects have properties.
 const HAS_PROPERTIES: u64 = 0x01;
 
-/// The place of an object in its track.
+/// The position of an object in its track.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub group: u64,
-    /// Its number there.
+    /// The object's number within its group.
     pub object: u64,
 }
 
 impl Location {
-    /// That of a frame, where groups have this length.
+    /// Returns the location of a frame, given the number of frames per group.
     pub const fn of_frame(frame: u64, per_group: u64) -> Self {
         Self { group: frame / per_group, object: frame % per_group }
     }
@@ -43,7 +43,7 @@ impl Location {
     }
 }
 
-/// A live track. A new subscriber gets the present group from its beginning, as a decoder would need it.
+/// A live track. A new subscriber gets the current group from its start, as a decoder would require.
 #[derive(Debug)]
 pub struct Track {
     group: Mutex<Vec<(Location, Bytes)>>,
@@ -57,7 +57,7 @@ impl Default for Track {
 }
 
 impl Track {
-    /// Adds an object, if it continues the present group or begins a later one.
+    /// Adds an object if it continues the current group or starts a later group.
     pub fn push(&self, location: Location, payload: Bytes) {
         let mut group = lock(&self.group);
         if location.follows(group.last().map(|(last, _)| *last)) && location.object < OBJECTS_MAX as u64 {
@@ -67,17 +67,17 @@ impl Track {
         }
     }
 
-    /// Its newest object; nothing while it has no publisher.
+    /// Returns the newest object, or `None` while the track has no publisher.
     pub fn newest(&self) -> Option<Location> {
         lock(&self.group).last().map(|(location, _)| *location)
     }
 
-    /// Its publisher has gone.
+    /// Clears the track after its publisher has left.
     pub(super) fn clear(&self) {
         lock(&self.group).clear();
     }
 
-    /// Sends it to a subscriber, until the session ends.
+    /// Sends the track to a subscriber until the session ends.
     pub(super) async fn send(&self, session: &Session, alias: u64) {
         let (mut present, mut live) = {
             let group = lock(&self.group);
@@ -116,7 +116,7 @@ async fn send_object(
     stream
 }
 
-/// Reads a unidirectional stream to its end, and hands on the objects if it has any.
+/// Reads a unidirectional stream to its end, and passes any objects to `on_object`.
 pub(super) async fn receive(mut stream: Receiver, on_object: impl Fn(Location, Bytes)) -> Result<(), StreamError> {
     let header = stream.read(|reader| Reader(reader.0).integer().zip(StreamHeader::read(reader))).await?;
     let Some((flags, StreamHeader::Objects { subgroup: Some(subgroup), .. })) = header else {
@@ -134,7 +134,7 @@ pub(super) async fn receive(mut stream: Receiver, on_object: impl Fn(Location, B
     Ok(())
 }
 
-/// How many numbers were skipped before an object, and its payload.
+/// Reads an object. Returns how many object numbers were skipped before it, and its payload.
 fn read_object(reader: &mut Reader<'_>, flags: u64) -> Option<(u64, Bytes)> {
     let skipped = reader.integer()?;
     if flags & HAS_PROPERTIES != 0 {
