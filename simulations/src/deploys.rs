@@ -170,7 +170,6 @@ impl Kind {
 /// Fails if the control nodes reject the key.
 ///
 /// # Panics
-///
 /// Panics if no control node is running.
 pub async fn defining(
     world: &World,

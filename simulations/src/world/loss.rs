@@ -54,7 +54,6 @@ impl World {
     /// Fails if the cluster rejects the request.
     ///
     /// # Panics
-    ///
     /// Panics if no control node is running.
     pub async fn reenrolment(&mut self, node: NodeId, host: Option<&str>) -> Result<Invitation, Refusal> {
         let secret = JoinSecret::generate(&SimEntropy::new(self.rng.random()));
