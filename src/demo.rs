@@ -69,7 +69,7 @@ use report::{Report, STALL_MAX, milliseconds};
 /// Whether this is a debug build, such as `cargo run` produces, which is many times slower than a release build.
 pub(crate) const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 
-/// The options of the demonstration.
+/// The options of the demo.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Exit after the last step instead of leaving the cluster running.

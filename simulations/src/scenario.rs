@@ -70,8 +70,8 @@ const OVERLOADS_EVERY: u64 = 11;
 /// How many times nodes reload in a seed with reloads. About a third of the seeds have reloads.
 const RELOADS: usize = 3;
 
-/// Generates a reload of one node, or of two at nearly the same time, and the faults around it. A handover takes only
-/// tens of milliseconds, so other faults would rarely hit one by chance.
+/// Generates a reload of one node, or of two at nearly the same time, and the faults around it. A handover takes
+/// about ten milliseconds, so other faults would rarely hit one by chance.
 fn draw_reload(rng: &mut StdRng) -> Vec<ScheduledFault> {
     let at_ms = rng.random_range(3_000..SECONDS * 1_000 - 5_000);
     let route = ROUTES[rng.random_range(0..ROUTES.len())];

@@ -37,7 +37,7 @@ const LOG_LINES: usize = 12;
 /// A planned node: its name, its role and, for those with a relay, its declared failure domain.
 pub type Planned = (&'static str, Role, &'static str);
 
-/// Every node of the demonstration.
+/// Every node of the demo.
 const NODES: [Planned; 8] = [
     ("control-1", Role::Control, "1"),
     ("control-2", Role::Control, "2"),

@@ -25,7 +25,7 @@ impl World {
         self.hosts[index].settings.resources = Some(meter);
     }
 
-    /// Sets a host's DNS port. Takes effect at the next start.
+    /// Sets a host's `DnsHost` implementation. Takes effect at the next start.
     #[doc(hidden)]
     pub fn configure_dns(&mut self, index: usize, dns: Arc<dyn DnsHost>) {
         self.hosts[index].settings.dns = Some(dns);

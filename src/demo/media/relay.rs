@@ -21,7 +21,7 @@ use super::{
 /// Far more than the number of pages that a user would open.
 const SESSIONS_MAX: usize = 256;
 
-/// Serves a port on loopback with the certificate in `directory`, until the demonstration ends.
+/// Serves a port on loopback with the certificate in `directory`, until the demo ends.
 pub(super) async fn serve(port: u16, directory: &Path) -> Result<(), Failure> {
     let config = server::config(&Arc::new(ServerCertificate::read(certificate::files(directory))?), &[DRAFT])?;
     let endpoint = dial::endpoint((Ipv4Addr::LOCALHOST, port).into(), Some(config))
