@@ -1,4 +1,4 @@
-//! The actor that keeps this host ready to start containers. Only a host that has an engine has one.
+//! The actor that keeps this host ready to start containers. It runs only on hosts that have a container engine.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -27,10 +27,10 @@ use crate::ports::{
 
 type Me = Handle<Preparer>;
 
-/// The least time between two reactions to the engine's events, of which a busy host has many.
+/// The minimum time between two reactions to engine events, which are frequent on a busy host.
 const EVENTS_PAUSE: Duration = Duration::from_secs(1);
 
-/// Carries out the effects of the preparer.
+/// Executes the preparer's effects.
 #[derive(Clone)]
 pub(super) struct PreparerHandler {
     pub(super) workloads: Arc<Workloads>,
@@ -41,7 +41,7 @@ fn short(text: &str) -> String {
     shortened(text, REASON_BYTES_MAX)
 }
 
-/// The error of a job that belongs to an earlier snapshot. The preparer is about to hear of the present one.
+/// The error for a job that belongs to an earlier snapshot. The preparer is about to receive the current snapshot.
 fn outdated() -> EngineError {
     EngineError::unavailable("the workload has just changed")
 }
@@ -50,7 +50,7 @@ impl PreparerHandler {
     async fn run(&self, job: &Job, may_pull: bool) -> Result<Outcome, EngineError> {
         let accepted = self.workloads.node.snapshot().ok_or_else(outdated)?;
         let view = &accepted.content.workloads;
-        // An original that is given back starts, or may with its engine.
+        // Giving an original back needs a pass, because the original starts, either now or later with its engine.
         let is_given_back = |workload| {
             view.originals
                 .get(workload)
@@ -80,13 +80,13 @@ impl PreparerHandler {
             }
             Job::CleanUp => {
                 let images = view.preparations.values().flat_map(|known| known.images.iter().cloned()).collect_set();
-                // The original of a removed workload is let go only when it has stopped.
+                // The original of a removed workload is released only after it has stopped.
                 let originals = view.originals.keys().cloned().chain(self.workloads.replicas.running()).collect_set();
                 // A stopped workload keeps its placement, and a spare has one without running anything.
                 let placed = view.placements.iter().filter(|(_, placement)| placement.spare.is_none());
                 let removing = self.driver.remove_lasting(placed.map(|(name, _)| name.clone()).collect_set());
                 let cleaning = self.driver.clean_up(images, originals);
-                // Containers go before the images that they use.
+                // Containers are removed before the images that they use.
                 let cleaning = async move { removing.await.and(cleaning.await) };
                 let claims = VolumeClaims::from_view(view);
                 if claims.is_empty() {
@@ -134,7 +134,7 @@ impl PreparerHandler {
         let back = me.clone();
         me.spawn(async move {
             let outcome = handler.run(&job, may_pull).await.unwrap_or_else(|error| {
-                // The reports have the errors of the other jobs.
+                // The errors of the other jobs appear in the reports.
                 if job == Job::CleanUp && !error.is_transient() {
                     tracing::warn!(%error, "containers or images that are no longer needed were not removed");
                 }

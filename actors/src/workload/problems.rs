@@ -1,4 +1,4 @@
-//! Problems of workloads.
+//! Detects the workload problems that `status` and alerts report.
 
 pub(super) mod backups;
 mod standby;
@@ -32,7 +32,8 @@ pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut 
     }
 }
 
-/// A failed rollout stays a problem after its rollback, because the operator may believe that the new version runs.
+/// A failed rollout remains a problem after its rollback, because the operator may believe that the new version is
+/// running.
 fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let rollout = workload.failed_rollout()?;
     if workload.state == WorkloadState::Stopped {
@@ -51,7 +52,7 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
 }
 
-/// The replicas that a halted restart has spared run a program that may no longer start.
+/// The replicas that a halted restart did not reach are running a program that may no longer be able to start.
 fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let error = workload.restart_error.as_ref()?;
@@ -62,7 +63,7 @@ fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(error.at), message, hint))
 }
 
-/// An original that somebody has started again, or that its node cannot take over or give back.
+/// Reports an original that someone restarted, or that its node cannot take over or give back.
 fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let original = workload.original.as_ref()?;
@@ -73,7 +74,7 @@ fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
 }
 
-/// A service of a project has its own health, so the replica may well serve without it.
+/// Reports unhealthy services. Each service of a project has its own health, so the replica may still serve without it.
 fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let serving = workload.replicas.iter().filter(|replica| replica.obstacle.is_none());
     let all = serving.flat_map(|replica| replica.services.iter().map(move |service| (&replica.node, service)));
@@ -86,7 +87,7 @@ fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::Degraded, "WORKLOAD_SERVICE"), message, hint))
 }
 
-/// What is wrong with the engine of a host that runs a replica.
+/// The engine problem on a host, if that host runs a replica.
 fn engine_problem<'a>(workload: &WorkloadStatus, host: &'a CandidateStatus) -> Option<&'a str> {
     if workload.replicas.iter().any(|replica| replica.node == host.node) {
         host.engine_problem.as_deref()
@@ -95,7 +96,8 @@ fn engine_problem<'a>(workload: &WorkloadStatus, host: &'a CandidateStatus) -> O
     }
 }
 
-/// An engine that fails under a running replica. This is more than a risk, since updates and commands wait already.
+/// Reports a failing engine under a running replica. This is more than a risk, because it already blocks updates and
+/// commands.
 fn engine(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let line = |host: &CandidateStatus| Some(format!("{}: {}", host.node, engine_problem(workload, host)?));
     let name = &workload.name;
@@ -108,7 +110,7 @@ fn engine(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::Degraded, "WORKLOAD_ENGINE"), message, hint.to_owned()))
 }
 
-/// A host that has an engine and cannot prepare the containers. A pull that is merely under way is no problem.
+/// Reports hosts that have an engine but cannot prepare the containers. A pull in progress is not a problem.
 fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let hosts = workload
         .candidates
@@ -128,8 +130,8 @@ fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_UNPREPARED"), message, hint))
 }
 
-/// A former replica may still run. When the control nodes replace a replica, they take it out of the routing but cannot
-/// stop it.
+/// Reports former replicas that may still be running. When the control nodes replace a replica, they remove it from
+/// routing but cannot stop it.
 fn unfenced(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     (!workload.unfenced.is_empty()).then(|| {
         let name = &workload.name;
@@ -151,7 +153,8 @@ fn stale_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_STALE"), format!("workload {}: {message}", workload.name), hint))
 }
 
-/// Files that have changed without a new stamp were missing from the copies until the daily comparison.
+/// Reports files that changed without a metadata change, and so were missing from the copies until the daily
+/// comparison.
 fn differing_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let data = workload.data.as_ref()?;
@@ -179,7 +182,7 @@ fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }
 
-/// The worst other problem of a workload, with what was found and what to do.
+/// The most severe other problem of a workload, with its message and hint.
 fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let reason = workload.reason.as_deref().unwrap_or_default();
@@ -214,9 +217,9 @@ fn hint_to_look(workload: &WorkloadStatus) -> String {
     format!("See its nodes, and why each does not run it: postroad workload show {}", workload.name)
 }
 
-/// By its verdict, the workload would stop with some host because no other node could run it.
+/// Reports that, according to its verdict, losing some host would stop the workload because no other node could run it.
 fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
-    // Where only one host runs workloads at all, nothing is broken that an operator could mend.
+    // If only one host runs workloads at all, there is nothing for an operator to fix.
     if !workload.needs_lease() && workload.candidates.len() <= 1 {
         return None;
     }
@@ -235,7 +238,7 @@ fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }
 
-/// By its verdict, the workload would lose its lease with some host.
+/// Reports that, according to its verdict, losing some host would cost the workload its lease.
 fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let mut places = Vec::new();
     for host in &workload.verdict.as_ref()?.hosts {

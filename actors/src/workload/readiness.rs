@@ -1,4 +1,4 @@
-//! Asks a replica over its port whether it is healthy.
+//! Runs TCP and HTTP health checks against a replica's port.
 
 use std::{
     future::poll_fn,
@@ -15,15 +15,15 @@ use crate::{context::NodeContext, ports::sleep};
 /// How long a replica has to close the connection of a check.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How a check has passed.
+/// How a check passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pass {
     Plain,
     Redirect,
 }
 
-/// Connects to a replica, and sends it the HTTP request if there is one. `tell` hears the result before the connection has
-/// ended.
+/// Connects to a replica, and sends the HTTP request if there is one. `tell` receives the result before the connection
+/// is closed.
 pub(super) async fn check(
     node: &NodeContext,
     replica: &RunningReplica,
@@ -61,7 +61,7 @@ pub(super) async fn check(
     }
 }
 
-/// Says which of these services does not serve at its port, if there is one.
+/// Describes the first of these services that does not serve on its port, if any.
 pub(super) async fn find_unserved(
     node: &NodeContext,
     replica: &RunningReplica,
@@ -92,7 +92,7 @@ pub(super) async fn find_unserved(
     None
 }
 
-/// The beginning of the replica's answer, if it gives one.
+/// Sends the request, and returns the start of the response if there is one.
 async fn ask(tcp: &mut TcpStream, check: &HealthCheck) -> Option<[u8; HealthCheck::ANSWER_BYTES]> {
     let request = check.request();
     let mut unsent = request.as_bytes();
@@ -108,14 +108,14 @@ async fn ask(tcp: &mut TcpStream, check: &HealthCheck) -> Option<[u8; HealthChec
     Some(answer)
 }
 
-/// Ends a connection as a client does that has nothing more to say. Many programs log one that is reset.
+/// Closes a connection gracefully, because many programs log a reset as an error.
 async fn leave(mut tcp: TcpStream) {
     let _ = poll_fn(|waker| tcp.write.poll_shutdown(waker)).await;
     let mut rest = [0; 256];
     while read(&mut tcp, &mut rest).await.is_some() {}
 }
 
-/// How many bytes were read; nothing at the end of the connection.
+/// Returns the number of bytes read, or `None` at the end of the connection.
 async fn read(tcp: &mut TcpStream, into: &mut [u8]) -> Option<usize> {
     loop {
         poll_fn(|waker| tcp.read.poll_readable(waker)).await.ok()?;

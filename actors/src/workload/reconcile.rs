@@ -1,4 +1,4 @@
-//! Starts, informs and stops the actors of workloads, so that they fit the node's snapshot.
+//! Starts, updates and stops the workload actors to match the node's snapshot.
 
 use std::{
     collections::BTreeSet,
@@ -38,11 +38,11 @@ use crate::{
     ports::sleep,
 };
 
-/// How often actors that could not be started are tried again. The next snapshot may be a minute away, or never come.
+/// The retry interval for actors that could not be started. The next snapshot may be a minute away, or never come.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Workloads {
-    /// Starts, informs and stops actors until they fit what the node sees.
+    /// Starts, updates and stops actors to match the node's view.
     pub(super) fn reconcile(self: &Arc<Self>, view: &WorkloadView, version: u64) {
         let me = VoterId::of(self.node.me);
         let mut round = lock(&self.round);
@@ -63,7 +63,7 @@ impl Workloads {
         self.follow_leases(view);
         for workload in addresses::workloads(&self.node.registry, CLAIMANTS) {
             if view.placements.get(&workload).is_some_and(|view| view.is_wanted) {
-                // It goes on as one of several.
+                // The replica continues without a lease.
                 self.replicas.order(&workload, Order::Extend(placement::deadline(self.node.now())));
                 self.remove(CLAIMANTS, &workload);
             } else if view.workloads.get(&workload).is_none_or(|item| item.replica.is_none()) {
@@ -87,7 +87,7 @@ impl Workloads {
                 }
             }
         }
-        // Replicas of workloads that this node may no longer run, found when it started.
+        // Stop replicas that were found at startup, but whose workloads this node may no longer run.
         for workload in self.replicas.running() {
             let registry = &self.node.registry;
             if addresses::claimant(registry, &workload).is_none() && addresses::placement(registry, &workload).is_none()
@@ -100,7 +100,7 @@ impl Workloads {
         }
     }
 
-    /// Tries the actors that could not be started again and again, until they run or a later snapshot takes over.
+    /// Retries the actors that could not be started, until they run or a later snapshot supersedes this view.
     fn retry(self: &Arc<Self>, view: WorkloadView, round: u64) {
         let workloads = Arc::clone(self);
         self.beside_node(async move {
@@ -113,7 +113,7 @@ impl Workloads {
         });
     }
 
-    /// Starts the actors that are missing, and returns whether nothing is left to try. It stops no replica.
+    /// Starts the missing actors, and returns whether there is nothing left to retry. It never stops a replica.
     fn complete(self: &Arc<Self>, view: &WorkloadView, round: u64) -> bool {
         let latest = lock(&self.round);
         if *latest != round {
@@ -130,7 +130,7 @@ impl Workloads {
         !self.has_skipped.swap(false, Ordering::Relaxed)
     }
 
-    /// Stops the replicas of a workload that has no actor here, and takes note of their end in that actor's place.
+    /// Stops the replicas of a workload that has no actor here, and records their end in place of that actor.
     fn abandon(self: &Arc<Self>, workload: &Name) {
         for replica in self.replicas.both(workload).into_iter().filter(|replica| !replica.is_abandoned) {
             self.replicas.update(workload, replica.epoch, |replica| replica.is_abandoned = true);
@@ -152,7 +152,7 @@ impl Workloads {
     }
 
     fn follow_leases(self: &Arc<Self>, view: &WorkloadView) {
-        // A host that was enrolled again on an empty disk has forgotten its promises.
+        // A host that was re-enrolled with an empty disk has forgotten its promises.
         if !view.workloads.is_empty() && are_leases_paused(&self.node.store, self.node.wall()) {
             return self.has_skipped.store(true, Ordering::Relaxed);
         }
@@ -192,7 +192,7 @@ impl Workloads {
         }
     }
 
-    /// Gives the data that needs them a custodian and an archivist, which follow the snapshots by themselves.
+    /// Starts a custodian and an archivist for the data that needs them. They track the snapshots themselves.
     fn follow_data(self: &Arc<Self>, view: &WorkloadView) {
         let Some(host) = self.replicas.data() else { return };
         let registry = &self.node.registry;
@@ -224,7 +224,7 @@ impl Workloads {
         }
         for workload in addresses::workloads(registry, ARCHIVISTS).iter().filter(|name| !kept.contains_key(*name)) {
             self.remove(ARCHIVISTS, workload);
-            // An errand that was under way may have left as many scratch files as the workload has data.
+            // An interrupted backup or restore may have left scratch files as large as the workload's data.
             let cleared = host.clear_scratch(workload.clone());
             self.beside_node(async move { drop(cleared.await) });
         }
@@ -239,7 +239,7 @@ impl Workloads {
         }
     }
 
-    /// Gives each workload that this node may run a checker, and tells it what has changed for its replica.
+    /// Starts a checker for each workload that this node may run, and notifies it of changes to its replica.
     fn reconcile_checkers(self: &Arc<Self>, view: &WorkloadView) {
         let wanted: BTreeSet<&Name> =
             view.replicas().map(|(name, _)| name).filter(|_| self.replicas.is_host()).collect_set();
@@ -316,7 +316,7 @@ impl Workloads {
         let Some(supervisor) = SupervisorHandle::find(&self.node.registry, supervisor) else { return };
         match add(&supervisor, workload.as_str()) {
             Ok(()) => {}
-            // An actor that is still stopping keeps its id for a moment, so the start is tried again later.
+            // An actor that is still stopping keeps its ID briefly, so the start is retried later.
             Err(AddError::Taken { .. }) => self.has_skipped.store(true, Ordering::Relaxed),
             Err(error) => tracing::error!(%workload, %error, "actor of the workload not started"),
         }
@@ -335,7 +335,7 @@ impl Workloads {
         let _ = claimant.send(ClaimantEvent::Withdrawn { version });
     }
 
-    /// Stops a replica that the cluster has forgotten, and then the actor.
+    /// Stops a replica that no longer has a placement, and then the actor.
     fn vacate(&self, workload: &Name) {
         let Some(placement) = addresses::placement(&self.node.registry, workload) else { return };
         if !self.replicas.runs(workload) {

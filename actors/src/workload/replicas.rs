@@ -1,15 +1,20 @@
-//! The replicas of workloads that run on this node, and what it remembers of those that have stopped.
+//! Tracks the replicas that run on this node, and the history of those that have stopped.
 //!
-//! - `start`: the steps by which a replica gets permission to start; `asked`: the epoch that is stored before a start
-//! - `gate`: whether anything may start on a workload's data; `custody`: what the gate shares with the custodian;
-//!   `arrivals`: the copies that are offered to this host
-//! - `running`: one replica; `slots`: where replicas are listed; `unstarted`: one that has failed before its start
-//! - `serving`: which replica gets a connection; `open`: the connections to a replica; `drain`: the wait for them
-//!   before a stop
-//! - `containers`, `project`: what containers and Compose projects need in addition
-//! - `one_offs`, `commands`: commands beside a replica and inside it
-//! - `deadlines`: how long the keepers of a workload may let it run
-//! - `notes`: what the node's next worker is told
+//! - `start`: the steps by which a replica gets permission to start
+//! - `asked`: the epoch that is stored before a start
+//! - `gate`: decides whether anything may start on a workload's data
+//! - `custody`: the state that the gate shares with the custodian
+//! - `arrivals`: incoming copies of data
+//! - `running`: one running replica
+//! - `slots`: the table of running replicas
+//! - `unstarted`: a replica that failed before it started
+//! - `serving`: selects the replica for a connection
+//! - `open`: counts the connections to a replica
+//! - `drain`: waits for those connections before a stop
+//! - `containers`, `project`: additional handling for containers and Compose projects
+//! - `one_offs`, `commands`: commands that run alongside a replica and inside it
+//! - `deadlines`: how long the keepers may let a workload run
+//! - `notes`: the state that is passed to the next worker
 
 use std::{
     collections::BTreeMap,
@@ -84,38 +89,38 @@ mod unstarted;
 /// The replicas of this node.
 pub(super) struct Replicas {
     node: Arc<NodeContext>,
-    /// Nothing if this host has never run workloads.
+    /// `None` if this host has never run workloads.
     runner: Option<Arc<dyn ReplicaRunner>>,
     pub(super) peers: Peers,
     /// The data of workloads on this host.
     custodies: Mutex<BTreeMap<Name, Arc<Custody>>>,
-    /// What the preparer has found.
+    /// The preparer's latest results.
     findings: Mutex<Arc<Findings>>,
     running: Mutex<Slots>,
-    /// Whoever needs both locks takes this one before `running`.
+    /// Lock order: take this lock before `running`.
     one_offs: Mutex<OneOffs>,
-    /// Held while an actor is told of a replica or of the findings.
+    /// Held while an actor is notified about a replica or the findings.
     informing: Mutex<()>,
-    /// Whether the node stops. Its replicas go on, but none is started or gets a new connection any more.
+    /// Whether the node is stopping. Its replicas keep running, but none is started or gets new connections.
     is_stopping: AtomicBool,
-    /// How often a replica of each workload was started, and what it has used lately.
+    /// Each workload's start count and recent resource usage.
     usage: Mutex<BTreeMap<Name, KnownUsage>>,
-    /// Why the last replica of each workload has stopped by itself, with the version of what it ran.
+    /// Why each workload's last replica stopped on its own, with the version that it ran.
     failures: Mutex<BTreeMap<Name, (Version, WallTime, String)>>,
     /// When and why the last replica of each workload was killed during a planned stop.
     kills: Mutex<BTreeMap<Name, (WallTime, String)>>,
 }
 
-/// CPU time is measured over this at least, so that a short pause between two reports changes nothing.
+/// The minimum window for measuring CPU usage, so that two reports in quick succession do not distort it.
 const USAGE_INTERVAL: Duration = Duration::from_secs(4);
 
-/// How long a failure waits for the replica's output. A disk that hangs must not hold up a restart or a rollback.
+/// How long a failure report waits for the replica's output. A hung disk must not block a restart or a rollback.
 const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Default)]
 struct KnownUsage {
     starts: u32,
-    /// When a replica had used so much CPU time.
+    /// The last CPU sample: the replica's epoch, the sample time, and the CPU time used.
     sample: Option<(Epoch, MonotonicTime, Duration)>,
     cpu_percent: Option<u32>,
 }
@@ -139,8 +144,8 @@ impl KnownUsage {
 }
 
 impl Replicas {
-    /// `found` are the replicas and one-offs that the node's last process has left. `recorded` are the workloads of
-    /// whose data this host has a record.
+    /// `found` lists the replicas and one-offs left by the previous worker. `recorded` lists the workloads for which
+    /// this host has a data record.
     pub(super) fn new(
         runner: Option<Arc<dyn ReplicaRunner>>,
         found: Vec<FoundReplica>,
@@ -155,7 +160,7 @@ impl Replicas {
             let asked = Asked::of_found(&node.store, &workload, epoch);
             let mut replica = RunningReplica::found(node, &workload, epoch, asked.version, asked.at, handle);
             if let Some(former) = slots.present.remove(&workload) {
-                // The newer of two may never have been ready, so it has to pass a check first.
+                // The newer of the two may never have been ready, so it has to pass a check first.
                 replica.is_found = false;
                 replica.serves = false;
                 if let Some(third) = slots.former.insert(workload.clone(), former) {
@@ -186,7 +191,7 @@ impl Replicas {
         self.runner.as_ref().is_some_and(|runner| runner.is_host())
     }
 
-    /// Why this host could not start a process. For containers the preparer says that.
+    /// Why this host could not start a process. For containers, the preparer reports this.
     pub(super) async fn find_obstacle(&self, program: ProgramSpec) -> Option<String> {
         if program.workload_kind().needs_engine() {
             return None;
@@ -195,7 +200,7 @@ impl Replicas {
         finding.await
     }
 
-    /// A part of a workload's output; nothing if reading it fails or takes long.
+    /// Reads a chunk of a workload's output. Returns `None` if the read fails or times out.
     pub(super) async fn output_soon(&self, workload: &Name, after: Option<u64>) -> Option<OutputPart> {
         tokio::select! {
             biased;
@@ -215,8 +220,8 @@ impl Replicas {
         }
     }
 
-    /// Tells the keeper how long a stop may take. It is told in advance, because at the time of the stop the node may
-    /// not see the workload any more.
+    /// Sends the stop timeout to the keeper. This happens in advance, because the node may no longer see the workload
+    /// when it stops the replica.
     pub(super) fn set_stop_timeout(&self, workload: &Name, timeout: Duration) {
         let mut running = lock(&self.running);
         let Some(replica) = running.present.get_mut(workload) else { return };
@@ -230,7 +235,7 @@ impl Replicas {
         self.is_stopping.store(true, Ordering::SeqCst);
     }
 
-    /// The present replica, which is the newest.
+    /// The current replica, which is the newest.
     pub(super) fn get(&self, workload: &Name) -> Option<RunningReplica> {
         lock(&self.running).present.get(workload).cloned()
     }
@@ -248,13 +253,13 @@ impl Replicas {
         lock(&self.running).shown(workload).cloned()
     }
 
-    /// Makes room for a successor beside the present replica, whose checks end.
+    /// Moves the current replica to the other slot to make way for a successor. Its health checks end.
     pub(super) fn set_aside(&self, workload: &Name, epoch: Epoch) {
         lock(&self.running).set_aside(workload, epoch);
         self.inform_checker(workload);
     }
 
-    /// The workloads of which a replica runs.
+    /// The workloads that have a running replica.
     pub(super) fn running(&self) -> Vec<Name> {
         lock(&self.running).workloads().into_iter().cloned().collect()
     }
@@ -263,7 +268,7 @@ impl Replicas {
         lock(&self.running).both(workload).next().is_some()
     }
 
-    /// A stop is for the present replica, and any other order for both slots.
+    /// A stop applies to the current replica. Any other order applies to both slots.
     pub(super) fn order(&self, workload: &Name, order: Order) {
         if let Order::Extend(deadline) = order {
             for replica in lock(&self.running).both_mut(workload) {
@@ -280,26 +285,26 @@ impl Replicas {
         }
     }
 
-    /// Changes the replica of this epoch, if it still runs.
+    /// Modifies the replica with this epoch, if it is still running.
     pub(super) fn update(&self, workload: &Name, epoch: Epoch, change: impl FnOnce(&mut RunningReplica)) {
         if let Some(replica) = lock(&self.running).both_mut(workload).find(|replica| replica.epoch == epoch) {
             change(replica);
         }
     }
 
-    /// Whether the health of a replica lets it get new work.
+    /// Whether a replica is healthy enough to get new connections.
     pub(super) fn serves(&self, workload: &Name) -> bool {
         lock(&self.running).serving(workload).is_some()
     }
 
-    /// The health of the present replica, unless that is ending.
+    /// The health of the current replica, unless it is stopping.
     pub(super) fn health(&self, workload: &Name) -> Option<ReplicaHealth> {
         let replica = self.get(workload).filter(|replica| !replica.is_ending)?;
         let reloaded = replica.reloaded;
         let is_redirected = replica.is_redirected;
         let checked = match replica.health.clone() {
             Some(checked) => checked,
-            // Its checks begin again or have ended, and its old containers serve meanwhile.
+            // Its checks are restarting or have ended, and its old containers serve in the meantime.
             None if replica.is_bridged() => ReplicaHealth { version: replica.version, ..ReplicaHealth::default() },
             None => return None,
         };
@@ -311,13 +316,13 @@ impl Replicas {
         Some(health)
     }
 
-    /// Whether the present replica has a health check of its own, and gets no work.
+    /// Whether the current replica has its own health check and is not serving.
     pub(super) fn is_unready(&self, workload: &Name) -> bool {
         let check = self.get(workload).and_then(|replica| replica.check);
         check.is_some_and(|check| !matches!(check.probe, Probe::Tcp { .. })) && !self.serves(workload)
     }
 
-    /// Tells the checker which replica there is to check now.
+    /// Tells the checker which replica to check now.
     pub(super) fn inform_checker(&self, workload: &Name) {
         // The lock keeps an older state from overtaking a newer one.
         let _in_order = lock(&self.informing);
@@ -326,7 +331,7 @@ impl Replicas {
         }
     }
 
-    /// The present replica as its checker sees it, unless it is ending.
+    /// The current replica as its checker sees it, unless it is stopping.
     pub(super) fn watched(&self, workload: &Name) -> Option<Box<Watched>> {
         let accepted = self.node.snapshot()?;
         let findings = self.findings();
@@ -337,7 +342,7 @@ impl Replicas {
         Some(Box::new(replica.refresh(self.node.me, workload, &accepted.content.workloads, findings)))
     }
 
-    /// Takes all work from a replica that is ending, and ends its checks. Returns the replica as it was before.
+    /// Stops routing to a replica that is ending, and ends its checks. Returns the replica's previous state.
     pub(super) fn release(&self, workload: &Name, epoch: Epoch) -> Option<RunningReplica> {
         let mut before = None;
         self.update(workload, epoch, |replica| {
@@ -353,8 +358,8 @@ impl Replicas {
         if let Some(project) = replica.project()
             && (remedy == Remedy::Restart || project.is_bridged())
         {
-            // The other services go on, and so do old containers that serve. An update that has come meanwhile has
-            // made the verdict void.
+            // The other services keep running, as do old containers that are serving. If an update arrived in the
+            // meantime, the check result is obsolete.
             if self.get(workload).is_some_and(|present| (present.epoch, present.run) == (replica.epoch, replica.run)) {
                 project.heal();
                 self.check_anew(workload, replica.epoch);
@@ -375,14 +380,14 @@ impl Replicas {
         }
     }
 
-    /// The version of the present replica: the log entry since which replicas run its program.
+    /// The version of the current replica, which is the log entry that introduced its program.
     pub(super) fn version(&self, workload: &Name) -> Version {
         self.get(workload).map(|replica| replica.version).unwrap_or_default()
     }
 
-    /// Takes note of the end of a replica.
+    /// Records the end of a replica.
     pub(super) fn note_end(&self, workload: &Name, epoch: Epoch, end: ReplicaEnd) {
-        // First, so that no report shows the replica gone without its kill.
+        // This comes first, so that no report shows the replica as gone without its kill.
         self.note_kill(workload, epoch, end.kill);
         let was_former = self.former(workload).is_some_and(|former| former.epoch == epoch);
         let ended = lock(&self.running).remove(workload, epoch);
@@ -412,7 +417,7 @@ impl Replicas {
         };
     }
 
-    /// What the replicas of this node use.
+    /// The resource usage of this node's replicas.
     pub(super) fn usage(&self) -> BTreeMap<Name, ReplicaUsage> {
         let shown = |workload: Name| self.shown(&workload).map(|replica| (workload, replica));
         let now = self.node.now();
@@ -429,7 +434,7 @@ impl Replicas {
         usage.collect_map()
     }
 
-    /// What this node reports of the workloads that it may run.
+    /// This node's report for each workload that it may run.
     pub(super) fn reports(&self, view: &WorkloadView) -> BTreeMap<Name, ReplicaReport> {
         let running = |workload: &Name| {
             let replica = self.shown(workload)?;
@@ -438,7 +443,7 @@ impl Replicas {
         };
         let wanted: BTreeMap<&Name, &ReplicaView> = view.replicas().collect_map();
         let mut failures = lock(&self.failures);
-        // What another program did says nothing of the present one.
+        // A failure of an earlier version says nothing about the current version.
         failures
             .retain(|workload, (version, ..)| wanted.get(workload).is_some_and(|replica| replica.version <= *version));
         lock(&self.usage).retain(|workload, _| wanted.contains_key(workload) || self.runs(workload));
@@ -451,7 +456,7 @@ impl Replicas {
         };
         let report = |workload: &Name| ReplicaReport { running: running(workload), failure: failure(workload) };
         let mut reports: BTreeMap<_, _> = wanted.keys().map(|name| ((*name).clone(), report(name))).collect_map();
-        // Workloads that the node may not run any more are reported too, if their replica still runs or was killed.
+        // Workloads that the node may no longer run are also reported, if their replica is still running or was killed.
         let others = self.running().into_iter().chain(kills.keys().cloned());
         reports.extend(others.map(|workload| (workload.clone(), report(&workload))));
         reports

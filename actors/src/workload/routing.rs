@@ -1,17 +1,25 @@
-//! Connections to workloads: which replica gets each one, and whether the replica on this node may get one.
+//! Routes connections to workloads: selects the replica for each connection, and decides whether the local replica may
+//! accept it.
 //!
-//! The relays that vote on a workload know which node runs its only replica, and a majority of them decides where connections
-//! go. Of several replicas, [`postroad_cluster::workload::choice`] says which is tried first. A node connects to its replica only
-//! while that may serve, and confirms so before it gets a byte of the application. Whatever fails until then is tried again.
+//! For a workload with a lease, the voters know which node runs the only replica, and a majority of them determines
+//! where connections go. With several replicas, [`postroad_cluster::workload::choice`] determines which is tried first.
+//! A node connects to its replica only while the replica may serve, and confirms this before it receives any
+//! application data. Any failure up to that point is retried.
 //!
-//! - `connect`: how a connection reaches a replica; [`stream`]: the same for requests that this process passes on itself
-//! - `listeners`: the actor of the ingress; `forward`: the tries of a request, along its `http_route`
-//! - [`pool`]: their idle connections; `guard`: how the replica's node admits each request on those
-//! - `follow`: how a node learns that a replica has moved or is lost
-//! - `places`: where each only replica runs; `loads`: how many connections each of several has
-//! - `answers`: how replicas on trial answer; `checks`, `check_table`: whether HTTP addresses are online
-//! - `peers`: the links and image sources of containers; `images`: the streams on which this node gives images
-//! - [`requests`]: whether this process accepts HTTP requests, and how they were answered
+//! - `connect`: connects to a replica
+//! - [`stream`]: does the same for requests that this process proxies itself
+//! - `listeners`: the ingress actor
+//! - `forward`: the retry loop for a request, which follows its `http_route`
+//! - [`pool`]: idle connections for those requests
+//! - `guard`: admits each request on a pooled connection, on the replica's node
+//! - `follow`: detects that a replica has moved or is lost
+//! - `places`: which node runs each leased replica
+//! - `loads`: the connection count of each replica
+//! - `answers`: response statistics of replicas on trial
+//! - `checks`, `check_table`: checks whether HTTP addresses are online
+//! - `peers`: the links and image sources of containers
+//! - `images`: the streams on which this node serves images
+//! - [`requests`]: whether this process accepts HTTP requests, and their response counts
 
 mod answers;
 mod check_table;
@@ -67,7 +75,7 @@ use crate::{
     routed_link::{BoxFuture, LinkCarrier, LinkRouter, OwnLink, RoutedFlow, SharedListener},
 };
 
-/// How long the ports for HTTP have to open: they do so a moment after the node's start.
+/// How long the HTTP ports may take to open. They open shortly after the node starts.
 const HTTP_WAIT: Duration = Duration::from_secs(2);
 
 /// Routes this node's connections to workloads.
@@ -84,7 +92,7 @@ pub struct Routing {
     checks: AddressChecks,
     loads: Arc<ReplicaLoads>,
     pub(super) answers: Arc<AnswerCounts>,
-    /// HTTP requests that this process passes on to workloads.
+    /// The HTTP requests that this process proxies to workloads.
     pub requests: HttpRequests,
     /// The host's ingress sets it when it starts.
     #[doc(hidden)]
@@ -129,7 +137,7 @@ impl Routing {
         routing
     }
 
-    /// Forgets the workloads to which this node has no link any more.
+    /// Forgets the workloads to which this node no longer has a link.
     pub(super) fn forget_removed(&self) {
         let exists = |own| self.links.own_link(own).is_some();
         self.places.retain(exists);
@@ -137,7 +145,7 @@ impl Routing {
         self.forget_checks();
     }
 
-    /// The workloads for which this node should accept connections and does not, each with the reason.
+    /// The workloads for which this node should accept connections but does not, with the reasons.
     pub(super) fn closed(&self) -> Vec<(Name, String)> {
         let mut closed = self.links.listen_failures();
         if let (Some(Err(reason)), Some(accepted)) = (self.http_opened(), self.node.snapshot()) {
@@ -151,7 +159,7 @@ impl Routing {
         self.peers.failures()
     }
 
-    /// Whether the ports for HTTP are open, or why they are not; nothing while they may still open.
+    /// Whether the HTTP ports are open, or why not. `None` while they may still open.
     fn http_opened(&self) -> Option<Result<(), String>> {
         let is_due = self.node.now().duration_since(self.started) >= HTTP_WAIT;
         Some(self.requests.accepts()).filter(|accepts| accepts.is_ok() || is_due)
@@ -162,10 +170,10 @@ impl Routing {
         own.has_port || self.node.snapshot().is_some_and(|known| known.content.workloads.routes.contains_key(&own.name))
     }
 
-    /// The replica on this node that may get a connection or a request for a backend now. A host that has slept for too
-    /// long finds out here, before an outdated replica gets one (AV-52).
+    /// The local replica that may currently get a connection or request for a backend. A host that was suspended for
+    /// too long detects that here, before an outdated replica gets traffic (AV-52).
     fn serving(&self, name: &Name, backend: BackendId) -> Option<Serving> {
-        // Published states lag, and an unhealthy replica must lose its work at once.
+        // Published states lag behind, and an unhealthy replica must stop getting traffic immediately.
         let serving = self.local.serving(name, backend)?;
         self.is_placed(name).then_some(serving)
     }
@@ -179,7 +187,7 @@ impl Routing {
             || claimant().is_some_and(|(claimant, _)| claimant.may_serve(self.node.now()))
     }
 
-    /// Connects to a backend of the replica on this node, unless that may get no connection now. `address` has the
+    /// Connects to a backend of the local replica, if it may currently get connections. `address` contains the
     /// workload's own port.
     fn connect_to_local(&self, name: &Name, address: &str, backend: BackendId) -> Option<Pending<TcpStream>> {
         let port = address.parse::<SocketAddr>().ok()?.port();
@@ -189,7 +197,8 @@ impl Routing {
         self.local.connect(name, backend, port)
     }
 
-    /// The replicas of a workload by this node's snapshot, and its stand-ins; nothing where a lease says who runs it.
+    /// A workload's replicas according to this node's snapshot, plus its activated spares. `None` if a lease decides
+    /// which node runs it.
     fn replicas(&self, workload: &Name) -> Option<TargetsView> {
         let mut replicas = self.node.snapshot()?.content.workloads.targets.get(workload)?.clone();
         replicas.nodes.extend(self.places.stand_ins(workload));
@@ -208,7 +217,7 @@ impl LinkRouter for Routing {
         address: &str,
         backend: BackendId,
     ) -> Option<Pending<TcpStream>> {
-        // If the other slot takes over between these two, the connection's second request is refused.
+        // If the other slot takes over between these two calls, the connection's second request is rejected.
         let serving = self.serving(name, backend)?;
         let connecting = self.connect_to_local(name, address, backend)?;
         let routing = Arc::downgrade(&self);

@@ -1,4 +1,4 @@
-//! Where a node decrypts secrets: at the start of a replica, from its own snapshot and its own keys.
+//! Decrypts secrets when a replica starts, using only the node's own snapshot and keys.
 
 use postroad_cluster::{
     id::Version,
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Decrypts what a log entry has stored. `what` names it in an error.
+/// Decrypts the value that a log entry stored. `what` names it in error messages.
 fn decrypt(node: &NodeContext, version: Option<Version>, what: &str) -> Result<SecretValue, String> {
     let snapshot = node.snapshot();
     let sealed = snapshot.as_ref().zip(version).and_then(|(held, at)| held.content.workloads.secrets.get(&at));
@@ -27,19 +27,19 @@ fn decrypt(node: &NodeContext, version: Option<Version>, what: &str) -> Result<S
     key.open(&node.cluster, sealed).ok_or_else(|| format!("{what} is damaged"))
 }
 
-/// The definition of a clone or of a Compose project, if the program has one.
+/// Decrypts the definition of a clone or Compose project, if the program has one.
 ///
 /// # Errors
-/// A sentence that says why this node cannot open it.
+/// Describes why this node cannot decrypt it.
 pub(super) fn definition(node: &NodeContext, program: &ProgramSpec) -> Result<Option<Definition>, String> {
     let open = |version| decrypt(node, Some(version), "the definition of the containers");
     Ok(program.definition().map(open).transpose()?.map(|value| Definition(value.expose().to_vec())))
 }
 
-/// Checks that this node could open the secrets of a program.
+/// Checks that this node can decrypt the secrets of a program.
 ///
 /// # Errors
-/// A sentence that names the first secret that this node cannot open.
+/// Names the first secret that this node cannot decrypt.
 pub(super) fn check(node: &NodeContext, program: &ProgramSpec) -> Result<(), String> {
     for SecretUse { name, version, .. } in &program.secrets {
         decrypt(node, *version, &format!("the secret {name}"))?;
@@ -47,10 +47,10 @@ pub(super) fn check(node: &NodeContext, program: &ProgramSpec) -> Result<(), Str
     Ok(())
 }
 
-/// The values that a replica of this program gets. It needs neither the disk nor a control node.
+/// Decrypts the secrets for a replica of this program. This needs neither the disk nor a control node.
 ///
 /// # Errors
-/// A sentence that names the first secret that this node cannot open.
+/// Names the first secret that this node cannot decrypt.
 pub(super) fn open(node: &NodeContext, program: &ProgramSpec) -> Result<Vec<ReplicaSecret>, String> {
     let open = |SecretUse { name, target, version }: &SecretUse| -> Result<ReplicaSecret, String> {
         let value = decrypt(node, *version, &format!("the secret {name}"))?;

@@ -1,4 +1,5 @@
-//! The actor of a relay that votes on a workload's spares, and how spares and consumers ask such voters.
+//! A relay's actor that votes on a workload's spares, and the functions with which spares and consumers query those
+//! voters.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,7 +25,7 @@ use crate::{addresses, context::NodeContext, identity::are_leases_paused, ports:
 
 type Me = Handle<SpareVoter, SpareAnswer>;
 
-/// How much longer this node counts as heard by a leader, if no further report is confirmed.
+/// How much longer this node counts as in contact with a leader, if no further report is confirmed.
 fn heard_for(node: &NodeContext) -> Duration {
     let confirmed = *lock(&node.connections.confirmed_report);
     confirmed.map_or(Duration::ZERO, |at| at.saturating_add(REPORT_PAUSE).duration_since(node.now()))
@@ -35,7 +36,7 @@ pub(super) fn has_leader(node: &NodeContext) -> bool {
     !heard_for(node).is_zero()
 }
 
-/// Waits until a spare's next round is due. While a leader hears the node, none is.
+/// Waits until a spare's next round is due. No round is due while the node is in contact with a leader.
 pub(super) async fn next_round(node: &NodeContext) {
     sleep(&*node.clock, SPARE_ROUND).await;
     while has_leader(node) {
@@ -43,7 +44,7 @@ pub(super) async fn next_round(node: &NodeContext) {
     }
 }
 
-/// The answers of the voters that answer in time.
+/// Queries the voters, and returns the responses that arrive in time.
 pub(super) async fn ask_voters(
     node: &NodeContext,
     relays: &dyn RelayCaller,
@@ -74,7 +75,7 @@ pub(super) async fn ask_voters(
     answers
 }
 
-/// Answers a node, by the sessions that this relay has now.
+/// Responds to a node's request, based on this relay's current sessions.
 pub(super) async fn answer(
     node: &NodeContext,
     workload: &Name,
@@ -99,17 +100,17 @@ fn key(workload: &Name) -> Vec<u8> {
     format!("spares/{workload}").into_bytes()
 }
 
-/// Forgets the votes for a workload that has no spares any more, or other voters.
+/// Deletes the votes for a workload that no longer has spares, or has different voters.
 pub(super) fn forget(node: &NodeContext, workload: &Name) {
     // The votes are kept if this release cannot read the snapshot's workloads, because the relay may still be a voter.
     if !node.held_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
         let write = KeyWrite { table: Table::Promise, key: key(workload), value: None };
-        // What stays on disk only makes a later proof wait for the spare's own word.
+        // If the votes stay on disk, a later proof merely has to wait for the spare's own confirmation.
         let _ = node.store.write_then(vec![write], Box::new(|_| {}));
     }
 }
 
-/// Carries out the effects of a voter.
+/// Executes the voter's effects.
 pub(super) struct SpareVoterHandler {
     node: Arc<NodeContext>,
     report_soon: Arc<Notify>,
@@ -118,7 +119,7 @@ pub(super) struct SpareVoterHandler {
 }
 
 impl SpareVoterHandler {
-    /// A voter that goes on from its disk. `first` is the view that it begins with.
+    /// Creates a voter from its votes on disk. `first` is the view to use if the snapshot has none.
     pub(super) fn begin(
         node: &Arc<NodeContext>,
         report_soon: &Arc<Notify>,
@@ -129,7 +130,7 @@ impl SpareVoterHandler {
         let view = newest.unwrap_or_else(|| first.clone());
         let votes = match node.store.get(Table::Promise, &key(workload)).map_err(|error| error.to_string())? {
             Some(bytes) => codec::decode(&bytes).map_err(|error| error.to_string())?,
-            // A host that was enrolled again on an empty disk may have voted for any of them.
+            // A host that was re-enrolled with an empty disk may have voted for any of them.
             None if are_leases_paused(&node.store, node.wall()) => {
                 SpareVotes { revision: 0, voted: view.nodes.iter().chain(&view.leaving).copied().collect_set() }
             }
@@ -155,7 +156,7 @@ impl EffectHandler<SpareVoter> for SpareVoterHandler {
                     Ok(()) => _ = back.send(Event::Stored { revision: votes.revision, answer }),
                     Err(error) => back.fail(format!("a vote for a spare of {workload} was not stored: {error}")),
                 };
-                // An error is also told to `done`.
+                // An error is also passed to `done`.
                 let _ = self.node.store.write_when_possible(vec![write], Box::new(done));
             }
             Effect::Answer { reply, answer } => _ = me.reply(reply, answer),

@@ -1,9 +1,9 @@
-//! Works out what each workload survives: the loss of any one host, of a site, and of all control nodes.
+//! Predicts which failures each workload survives: the loss of any one host, of a site, and of all control nodes.
 //!
-//! [`judge`] is a pure function, and the only place that decides this. `docs/design/survival.md` has its rules, and the
-//! simulation compares its answers with what happens.
+//! [`judge`] is a pure function, and the only place that decides this. `docs/design/survival.md` describes its rules,
+//! and the simulation compares its predictions with what actually happens.
 //!
-//! - `facts`: what it needs of the agreed state and the reports
+//! - `facts`: its inputs from the replicated state and the reports
 //! - `losses`: which nodes fail together
 //! - `succession`: which nodes could replace a lost replica
 
@@ -22,10 +22,11 @@ use self::{
     succession::{Decider, Line},
 };
 
-/// What each node would have to take in after one loss. All lost replicas need that room at once.
+/// The resources that each node would have to provide after one loss. All lost replicas need that capacity at the same
+/// time.
 type Arrivals<'a> = BTreeMap<&'a str, Amount>;
 
-/// The verdict on each of these workloads, in their order.
+/// Returns the verdict for each workload, in the same order.
 pub(super) fn judge(fleet: &Fleet, workloads: &[Workload]) -> Vec<Verdict> {
     let losses = Losses::new(fleet);
     let mut verdicts = Vec::new();
@@ -60,7 +61,7 @@ fn changes_anything(forecast: &Forecast) -> bool {
     !forecast.replicas.is_empty() || forecast.outcome != Outcome::KeepsServing
 }
 
-/// What one loss does to each workload.
+/// Predicts the effect of one loss on each workload.
 fn forecast_all(fleet: &Fleet, workloads: &[Workload], loss: &Loss<'_>) -> Vec<Forecast> {
     let mut arrivals = Arrivals::new();
     let mut forecasts = Vec::new();
@@ -139,7 +140,7 @@ fn replace_replicas<'a>(workload: &'a Workload, line: Line<'a>, arrivals: &mut A
     };
 }
 
-/// Where in the line the next successor stands. Only a leader can pass over a node that has filled up.
+/// The position of the next successor in the line. Only a leader can skip a node that is full.
 fn place_of_next(workload: &Workload, nodes: &[&str], decider: Decider, arrivals: &Arrivals<'_>) -> usize {
     if !matches!(decider, Decider::Leader { prefers_room: true }) {
         return 0;
@@ -147,15 +148,15 @@ fn place_of_next(workload: &Workload, nodes: &[&str], decider: Decider, arrivals
     nodes.iter().position(|node| has_room_on(workload, node, arrivals)).unwrap_or(0)
 }
 
-/// A host that reports no figures is given the benefit of the doubt.
+/// A host that reports no capacity figures is assumed to have enough.
 fn has_room_on(workload: &Workload, node: &str, arrivals: &Arrivals<'_>) -> bool {
     let Some(capacity) = workload.capacities.get(node) else { return true };
     let arrived = arrivals.get(node).copied().unwrap_or_default();
     capacity.after(arrived).holds(workload.need)
 }
 
-/// Why clients could not reach the replicas that run after a loss. The clients of a plain port are programs on its
-/// host, so they are lost with it.
+/// Why clients could not reach the replicas that are running after a loss. The clients of a plain port are programs on
+/// the same host, so they are lost with it.
 fn why_unreachable(fleet: &Fleet, workload: &Workload, loss: &Loss<'_>, successors: &[String]) -> Option<Reason> {
     for (url, nodes) in &workload.urls {
         if loss.takes_all(nodes) {

@@ -1,4 +1,4 @@
-//! The actor of a relay that votes on one workload's lease. It stores the promises of [`Voter`], and sends its answers.
+//! A relay's actor that votes on one workload's lease. It persists the promises of [`Voter`], and sends its responses.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use crate::context::NodeContext;
 
 type Me = Handle<Voter, LeaseResponse>;
 
-/// Carries out the effects of a voter.
+/// Executes the voter's effects.
 pub(super) struct VoterHandler {
     node: Arc<NodeContext>,
     workload: Name,
-    /// The policy as the cluster has agreed on it.
+    /// The policy from the replicated state.
     policy: LeasePolicy,
 }
 
@@ -53,8 +53,8 @@ impl VoterHandler {
         let stored = node.store.get(Table::Promise, &record_key(workload)).map_err(|error| error.to_string())?;
         let record = match stored {
             Some(bytes) => codec::decode(&bytes).map_err(|error| error.to_string())?,
-            // A new voter begins at revision 0, because a policy counts as known only once it is on disk. The first
-            // event brings the real revision, and so has it written.
+            // A new voter starts at revision 0, because a policy counts as known only once it is on disk. The first
+            // event brings the real revision, which causes it to be written.
             None => VoteRecord::new(LeasePolicy { revision: 0, ..policy.clone() }),
         };
         let voter = Voter::new(record, node.entropy.next_u64(), node.now());
@@ -62,7 +62,7 @@ impl VoterHandler {
         Ok((voter, handler))
     }
 
-    /// Writes the record, and tells the voter when it is on disk. A write that fails makes the actor fail.
+    /// Writes the record, and notifies the voter when it is on disk. A failed write makes the actor fail.
     fn store_record(&self, number: u64, record: &VoteRecord, me: &Me) {
         let value = Some(codec::encode(record));
         let write = KeyWrite { table: Table::Promise, key: record_key(&self.workload), value };
@@ -79,7 +79,7 @@ impl VoterHandler {
     }
 }
 
-/// Forgets the promises for a workload on which this relay votes no longer.
+/// Deletes the promises for a workload on which this relay no longer votes.
 pub(super) fn forget(node: &NodeContext, workload: &Name) {
     // The promises are kept if this release cannot read the snapshot's workloads, because the relay may still be a
     // voter.
@@ -91,11 +91,11 @@ pub(super) fn forget(node: &NodeContext, workload: &Name) {
     let _ = node.store.write_then(vec![write], Box::new(|_| {}));
 }
 
-/// Passes a node's request to the voter, and returns the answer. A node may speak only for itself. Otherwise it could
-/// declare that another node's replica has stopped.
+/// Passes a node's request to the voter, and returns the response. A node may make requests only for itself, because it
+/// could otherwise declare that another node's replica has stopped.
 pub(super) async fn answer(voter: &Me, from: NodeId, kind: LeaseRequestKind) -> Result<LeaseResponse, String> {
     let answered = match kind {
-        // A poll changes nothing and proves nothing, and most requests are polls. So it does not wake the actor.
+        // Most requests are polls, which change nothing and prove nothing, so they are served without waking the actor.
         LeaseRequestKind::Look { .. } => {
             if !voter.is_up() {
                 return Err("the voter is not running".to_owned());

@@ -1,4 +1,4 @@
-//! The problems of a standby whose copy is fresh, and which would not bring the workload back all the same.
+//! Detects standbys that have a fresh copy but still could not bring the workload back.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The streams on which the owner of a workload's data offers this host a copy.
+//! Accepts the streams on which the owner of a workload's data offers this host a copy.
 
 use std::time::Duration;
 
@@ -21,11 +21,12 @@ use crate::{
 /// How long a stream waits for the custodian, which may have to store the view, apply a journal and check its copy.
 const TAKEN_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long the owner has to read the last answer. A stream that is dropped earlier may lose it.
+/// How long the owner has to read the last response. Dropping the stream earlier could lose that response.
 const CLOSED_WITHIN: Duration = Duration::from_secs(5);
 
 impl Replicas {
-    /// Leaves a stream to the custodian, and closes it afterwards. At most one waits, and a newer one replaces it.
+    /// Hands a stream to the custodian, and closes it afterward. At most one stream waits, and a newer stream replaces
+    /// it.
     pub(in crate::workload) async fn take_copy(
         &self,
         link: LinkId,
@@ -48,7 +49,7 @@ impl Replicas {
             biased;
             returned = &mut returned => returned,
             () = sleep(&*self.node.clock, TAKEN_WITHIN) => {
-                // Had a newer stream replaced this one, the wait would have ended.
+                // If a newer stream had replaced this one, the wait would already have ended.
                 let waiting = custody.state().arrival.take();
                 if let Some(Arrival { stream, back }) = waiting {
                     let _ = back.send((stream, Some(not_ready(&custody))));

@@ -1,4 +1,4 @@
-//! What a node has on disk of its replicas.
+//! Persists the epoch and version of each replica before it starts.
 
 use postroad_cluster::{
     id::{Name, Version},
@@ -11,16 +11,16 @@ use postroad_core::{
 use postroad_store::{KeyWrite, NodeStore, Table};
 use serde::{Deserialize, Serialize};
 
-/// The first part of the key of the newest record, and of the record of the replica in a deployment's other slot.
+/// The key prefixes of the newest record, and of the record for the replica in a deployment's other slot.
 const NEWEST: &str = "asked";
 const FORMER: &str = "former";
 
-/// What a node stores before it asks for an epoch. Because of this record, the node never asks for a lower epoch, and
-/// knows after a restart which version its replica runs.
+/// The record that a node stores before it requests an epoch. It ensures that the node never requests a lower epoch,
+/// and tells it after a restart which version its replica runs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Asked {
     pub(crate) epoch: Epoch,
-    /// The version of what the replica will run.
+    /// The version that the replica will run.
     pub(super) version: Version,
     pub(super) at: WallTime,
 }
@@ -34,12 +34,13 @@ fn key(slot: &str, workload: &Name) -> Vec<u8> {
 }
 
 impl Asked {
-    /// What is on disk, if this node has ever asked.
+    /// Loads the stored record, or the default if this node has never requested an epoch.
     pub(crate) fn load(store: &NodeStore, workload: &Name) -> Result<Self, String> {
         Self::read(store, NEWEST, workload)
     }
 
-    /// The record of a replica that was found. If there is none, the replica gets version 0, and is therefore replaced.
+    /// Loads the record of a rediscovered replica. If there is none, the replica gets version 0, and is therefore
+    /// replaced.
     pub(super) fn of_found(store: &NodeStore, workload: &Name, epoch: Epoch) -> Self {
         let mut stored = [NEWEST, FORMER].into_iter().filter_map(|slot| Self::read(store, slot, workload).ok());
         stored.find(|asked| asked.epoch == epoch).unwrap_or_default()
@@ -50,7 +51,7 @@ impl Asked {
         stored.map_or(Ok(Self::default()), |bytes| codec::decode(&bytes).map_err(|error| error.to_string()))
     }
 
-    /// The writes that store this as the newest record, beside that of a replica that goes on running.
+    /// The writes that store this as the newest record, along with the record of a replica that keeps running.
     pub(super) fn writes(self, workload: &Name, former: Option<Self>) -> Vec<KeyWrite> {
         let write = |(slot, asked): (&str, Self)| KeyWrite {
             table: Table::Promise,

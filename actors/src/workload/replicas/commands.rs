@@ -1,4 +1,4 @@
-//! What an operator asks of the replicas on this node: commands in them, and their output.
+//! Operator access to the replicas on this node: running commands in them and reading their output.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::ports::{
 };
 
 impl Replicas {
-    /// Starts a command in the replica that serves, or else in the newest.
+    /// Starts a command in the serving replica, or else in the newest replica.
     pub(in crate::workload) fn start_command(
         &self,
         workload: &Name,
@@ -25,7 +25,7 @@ impl Replicas {
         }
     }
 
-    /// Runs a command there without input, and keeps the beginning of its output.
+    /// Runs a command in the same replica without input, and returns the start of its output.
     pub(in crate::workload) fn exec(
         &self,
         workload: &Name,

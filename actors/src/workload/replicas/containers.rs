@@ -1,4 +1,4 @@
-//! What a node does with its replicas because they may consist of containers.
+//! Container-specific handling of a node's replicas: preparation, start setup, links and image serving.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -34,7 +34,7 @@ impl Replicas {
         Arc::clone(&lock(&self.findings))
     }
 
-    /// Takes over what the preparer has found, and tells the actors that wait for it.
+    /// Stores the preparer's results, and notifies the actors that wait for them.
     pub(in crate::workload) fn set_findings(&self, findings: Findings) {
         *lock(&self.findings) = Arc::new(findings);
         let Some(accepted) = self.node.snapshot() else { return };
@@ -66,7 +66,7 @@ impl Replicas {
         Ok(ContainerSetup { definition, original, neighbors, data, ..ContainerSetup::default() })
     }
 
-    /// What the driver needs to prepare a program, or why this node cannot say.
+    /// Builds the driver's input for preparing a program, or returns why this node cannot.
     pub(in crate::workload) fn preparation(
         &self,
         view: &WorkloadView,
@@ -79,7 +79,7 @@ impl Replicas {
         Ok(Preparation { workload: workload.clone(), program: program.clone(), setup, peers })
     }
 
-    /// What the driver needs to start a replica, or why none may start.
+    /// Builds the driver's input for starting a replica, or returns why no replica may start.
     pub(super) fn start_setup(&self, workload: &Name, replica: &ReplicaView) -> Result<ContainerSetup, String> {
         let Some(accepted) = self.node.snapshot() else { return Ok(ContainerSetup::default()) };
         if !replica.program.workload_kind().needs_engine() {
@@ -101,7 +101,7 @@ impl Replicas {
         })
     }
 
-    /// Gives running containers other links, without a restart (AV-17).
+    /// Updates the links of running containers without a restart (AV-17).
     pub(in crate::workload) fn set_links(&self, workload: &Name, wanted: &ReplicaView) {
         for replica in lock(&self.running).both_mut(workload) {
             if replica.links.as_ref() == Some(&wanted.links) && replica.aliases == wanted.aliases {
@@ -137,8 +137,9 @@ impl Replicas {
     }
 }
 
-/// The images of a workload that a peer may get. A host that pins an image chooses its digest, and may have copied that
-/// from another workload. So a digest that has another name there goes only to hosts that have not pinned it.
+/// The images of a workload that a peer may fetch. A host that pins an image chooses its digest, and may have copied
+/// the digest from another workload. A digest that has a different name in another workload is therefore served only to
+/// hosts that did not pin it.
 fn images_for(all: &BTreeMap<Name, PreparationView>, workload: &Name, peer: NodeId) -> Option<Vec<PinnedImage>> {
     let own = all.get(workload)?;
     let is_borrowed = |image: &PinnedImage| {
@@ -151,7 +152,7 @@ fn images_for(all: &BTreeMap<Name, PreparationView>, workload: &Name, peer: Node
             .filter(|containers| containers.pinned_on != Some(peer))
             .any(|containers| containers.images.values().any(|pinned| pinned == image))
     };
-    // A node without revisions runs no replica. It has the images because it has pinned them itself.
+    // A node without revisions runs no replica. It has the images because it pinned them itself.
     let is_allowed =
         |image: &&PinnedImage| own.revisions.is_empty() || !is_borrowed(image) || is_pinned_by_another(image);
     Some(own.images.iter().filter(is_allowed).cloned().collect())

@@ -1,4 +1,4 @@
-//! What the gate, the custodian, the archivist and their jobs share about the data of one workload on this host.
+//! The per-workload data state that the gate, the custodian, the archivist and their jobs share on this host.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -33,9 +33,9 @@ pub(crate) struct Custody {
 
 #[derive(Default)]
 pub(crate) struct CustodyState {
-    /// What the custodian has last published about the data.
+    /// The custodian's last published state of the data.
     pub(crate) standing: Standing,
-    /// Whether the custody was made for the backups of images, on a host that had no record of any data.
+    /// Whether the custody was created for image backups, on a host that had no data record.
     pub(super) began_with_images: bool,
     /// The result of the latest check of the roots before a start.
     pub(super) root_check: RootCheck,
@@ -45,16 +45,17 @@ pub(crate) struct CustodyState {
     pub(crate) start_obstacle: Option<String>,
     /// What can be restored from this host, and whether its files are half restored.
     pub(crate) kept: Kept,
-    /// What the archivist has last published.
+    /// The archivist's last published state.
     pub(crate) errand: Option<ErrandReport>,
     pub(crate) archivist_trouble: Option<String>,
-    /// The links out of the data that the last copy from this host has found.
+    /// The symlinks that point outside the data, as found by the last copy from this host.
     pub(crate) stray_links: Vec<StrayLink>,
-    /// How many passes exist. A freeze is refused while there is one, and a move waits until there is none.
+    /// The number of outstanding passes. While there are any, a freeze is rejected and a move waits.
     pub(crate) passing: usize,
-    /// How many passes the gate has ever issued. A copy is void if this grows during its freeze.
+    /// The total number of passes issued. A copy is invalid if this increases during its freeze.
     pub(crate) passed: u64,
-    /// How many moves are reading their last copy, or restores are writing. The gate stays closed while there is one.
+    /// The number of moves that are reading their last copy, plus restores that are writing. The gate stays closed
+    /// while this is nonzero.
     pub(crate) holds: usize,
     /// When the latest freeze ended. During a freeze, this is its deadline.
     pub(crate) paused_until: MonotonicTime,
@@ -64,25 +65,25 @@ pub(crate) struct CustodyState {
     pub(crate) arrival: Option<Arrival>,
 }
 
-/// Whether the *roots*, which are the volumes and directories with the data, are the ones that this host has recorded.
+/// Whether the *roots* (the volumes and directories that hold the data) match the ones that this host recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RootCheck {
-    /// They are, or only the custodian has checked them so far.
+    /// They match, or only the custodian has checked them so far.
     #[default]
     Passed,
     /// A root is missing, was replaced, or could not be read.
     Failed,
 }
 
-/// A stream on which the owner offers a copy. It waits here until the custodian takes or refuses that copy.
+/// A stream on which the owner offers a copy. It waits here until the custodian accepts or rejects the copy.
 pub(crate) struct Arrival {
     pub(crate) stream: Box<dyn PeerStream>,
-    /// Returns the stream to the task that closes it, with the reason if the copy is refused.
+    /// Returns the stream to the task that closes it, with the reason if the copy is rejected.
     pub(crate) back: oneshot::Sender<(Box<dyn PeerStream>, Option<Error>)>,
 }
 
 impl Custody {
-    /// Locks the state. A change through this guard wakes nobody.
+    /// Locks the state. Changes made through this guard do not wake any waiters.
     pub(crate) fn state(&self) -> MutexGuard<'_, CustodyState> {
         lock(&self.state)
     }
@@ -110,8 +111,8 @@ pub(crate) fn wanted_data(workload: &Name, view: &DataView, purpose: DataPurpose
     WantedData { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
 }
 
-/// The kind and the reason under which an error of the copier is reported. The reason is shortened, because its text
-/// may come from another host.
+/// Converts a copier error into the kind and reason that are reported. The reason is shortened, because its text may
+/// come from another host.
 pub(crate) fn trouble(error: &Error) -> (TroubleKind, String) {
     let kind = match error {
         Error::Lost(_) => TroubleKind::Lost,

@@ -1,7 +1,7 @@
-//! How long the keepers of a workload may let it run, and how the node shortens that.
+//! Tracks the deadlines of a workload's keepers, and shortens them.
 //!
-//! The node's `until` of a keeper rises before an extension is sent, and falls only by the keeper's answer. It may
-//! then lack a renewal, which the voters' promises cover in any case.
+//! The node raises its `until` for a keeper before it sends an extension, and lowers it only when the keeper responds.
+//! The lowered value may miss a renewal, but the voters' promises cover that renewal anyway.
 
 use postroad_cluster::{
     id::Name,
@@ -17,7 +17,7 @@ use super::Replicas;
 use crate::ports::replica::ReplicaHandle;
 
 impl Replicas {
-    /// Revokes the distant deadlines that the workload's keepers have got before `now`.
+    /// Revokes the distant deadlines that the workload's keepers received before `now`.
     pub(in crate::workload) fn shorten_deadlines(&self, workload: &Name, now: MonotonicTime) {
         for replica in lock(&self.running).both_mut(workload) {
             shorten(&*replica.handle, &mut replica.until, now);
@@ -27,16 +27,17 @@ impl Replicas {
         }
     }
 
-    /// Until when a replica or a one-off of the workload may run here.
+    /// The latest time until which a replica or one-off of the workload may run here.
     pub(in crate::workload) fn latest_deadline(&self, workload: &Name) -> MonotonicTime {
-        // The replicas come first, because no one-off with a distant deadline is listed once theirs are near.
+        // The replicas are read first, because no one-off with a distant deadline is added once their deadlines are
+        // near.
         let of_replicas = lock(&self.running).both(workload).map(|replica| replica.until).max();
         let of_one_offs = lock(&self.one_offs).latest_deadline(workload);
         of_replicas.max(of_one_offs).unwrap_or(MonotonicTime::ZERO)
     }
 }
 
-/// Takes note of a keeper's answer, or asks for one. A keeper that gives none is asked until its deadline is near.
+/// Applies a keeper's response, or requests one. An unresponsive keeper is asked repeatedly until its deadline is near.
 fn shorten(keeper: &dyn ReplicaHandle, until: &mut MonotonicTime, now: MonotonicTime) {
     if is_distant(*until, now)
         && let Some(answer) = keeper.shortened()

@@ -1,4 +1,4 @@
-//! Lets the open connections of a replica end before a planned stop.
+//! Drains the open connections of a replica before a planned stop.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl Replicas {
         async move { open.unwrap_or_default().closed().await }
     }
 
-    /// Closes the route to a replica, and stops the replica when its connections have ended or its drain is over.
+    /// Stops routing to a replica, and stops the replica when its connections have closed or the drain times out.
     pub(in crate::workload) fn stop_when_quiet(&self, workload: &Name, replica: &RunningReplica) {
         self.release(workload, replica.epoch);
         if replica.open.is_empty() {

@@ -10,11 +10,12 @@
 //! | `Barred` | Another host owns the data, or the owner is in doubt or changing. | log and record name this host |
 //! | `Barred` | The data is missing or was replaced. | a check of the roots passes |
 //! | `Barred` | A restore has written only a part of the files. | it is finished or undone |
-//! | `Held` | A move is reading its last copy, or a restore writes. | that job ends, even if it was given up earlier |
+//! | `Held` | A move is reading its last copy, or a restore writes. | that job ends, even if it was aborted earlier |
 //! | `Open` | Otherwise, and always for a workload without a custody. | |
 //!
 //! An open gate issues a [`Pass`]. A copy can freeze, and a move can wait for, only the processes that the node has
-//! listed. The pass stands in for a process until it is listed, so that neither overlooks one that is just starting.
+//! registered. The pass represents a process until it is registered, so that neither misses a process that is just
+//! starting.
 
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ enum GateState {
     Open,
     /// This host may not write the data, for the given reason.
     Barred(&'static str),
-    /// This host may write the data, but a move or a restore needs it to itself.
+    /// This host may write the data, but a move or a restore needs exclusive access.
     Held,
 }
 
@@ -64,7 +65,7 @@ impl GateState {
     }
 }
 
-/// Permission to start a replica, a one-off command or an original. Keep it until what has started is listed among the
+/// Permission to start a replica, a one-off command or an original. Hold it until the process is registered among the
 /// node's replicas or one-offs, or until the original has been given back.
 pub(crate) struct Pass {
     /// The custody that counts this pass, if the workload has one.
@@ -79,8 +80,8 @@ impl Drop for Pass {
     }
 }
 
-/// The log entry that added a workload, if this node may have or use its data. It tells the workload from an earlier
-/// one of the same name.
+/// The log entry that added a workload, if this node may have or use its data. It distinguishes the workload from an
+/// earlier workload with the same name.
 pub(crate) fn added(view: &WorkloadView, workload: &Name) -> Option<Version> {
     if let Some(data) = view.data.get(workload) {
         return Some(data.added);
@@ -120,13 +121,14 @@ impl Replicas {
         lock(&self.custodies).iter().map(|(workload, custody)| (workload.clone(), Arc::clone(custody))).collect()
     }
 
-    /// The gate reads the newest snapshot, and does not wait until that is on disk as the custodian does. So it closes
-    /// as soon as the node learns of a reason.
+    /// Unlike the custodian, the gate reads the newest snapshot without waiting for it to reach the disk. It therefore
+    /// closes as soon as the node learns of a reason.
     fn gate_state(&self, workload: &Name, state: &CustodyState, roots: RootCheck) -> GateState {
         let Some(accepted) = self.node.snapshot() else { return GateState::Open };
         let view = &accepted.content.workloads;
         let Some(added) = added(view, workload) else { return GateState::Open };
-        // A host that backs up images, or has done so, has no data to guard. Its trouble with backups must bar no start.
+        // A host that only backs up images, or did so, has no data to guard. Its backup problems must not block a
+        // start.
         let has_only_images =
             view.archivists.get(workload).map_or(state.began_with_images, ArchivistView::has_only_images);
         if has_only_images && !view.data.contains_key(workload) {
@@ -135,16 +137,16 @@ impl Replicas {
         GateState::decide(state, roots, self.node.me, added, view.data.get(workload))
     }
 
-    /// Whether the gate would refuse a pass even if the roots passed their next check. While that is so, the node tries
-    /// no start, and stops no replica to make room for a successor.
+    /// Whether the gate would refuse a pass even if the roots passed their next check. In that case, the node attempts
+    /// no start, and stops no replica to make way for a successor.
     pub(in crate::workload) fn is_barred(&self, workload: &Name) -> bool {
         let Some(custody) = self.custody(workload) else { return false };
         let state = custody.state();
         self.gate_state(workload, &state, RootCheck::Passed) != GateState::Open
     }
 
-    /// Checks that the roots are still the recorded ones, and keeps the result for the next [`Replicas::pass`]. The
-    /// custodian is told of a failure.
+    /// Checks that the roots still match the recorded ones, and keeps the result for the next [`Replicas::pass`]. A
+    /// failure is reported to the custodian.
     pub(in crate::workload) async fn check_roots(&self, workload: &Name) {
         let view = self.node.snapshot().and_then(|known| known.content.workloads.data.get(workload).cloned());
         let (Some(view), Some(host), Some(custody)) = (view, self.data(), self.custody(workload)) else { return };
@@ -166,7 +168,7 @@ impl Replicas {
         }
     }
 
-    /// Issues a pass if the gate is open, or says why it is closed.
+    /// Issues a pass if the gate is open, or returns why it is closed.
     pub(in crate::workload) fn pass(&self, workload: &Name) -> Result<Pass, &'static str> {
         let Some(custody) = self.custody(workload) else { return Ok(Pass { custody: None }) };
         // The decision and the count share one lock, so a move either closes the gate first or sees this pass.

@@ -1,5 +1,5 @@
-//! What a worker knows of its replicas beyond what their keepers know, as it passes that on to the next worker. That
-//! may be of another release, so fields are only added, each with a default.
+//! The replica state that a worker passes to the next worker, in addition to what the keepers know. The next worker may
+//! run another release, so fields may only be added, and each needs a default.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ impl ReplicaNotes {
             avoids_loopback: replica.avoids_loopback,
             unserved_address: replica.unserved_address,
             serves: replica.serves,
-            // The checker's verdict reaches the replica only when its output has been read.
+            // The checker's verdict is applied to the replica only after its output has been read.
             is_ending: replica.is_ending || progress.as_ref().is_some_and(|progress| progress.stage == Stage::Ending),
             remedy: replica.remedy,
             reloaded: replica.reloaded,
@@ -90,7 +90,7 @@ impl ReplicaNotes {
 }
 
 impl Replicas {
-    /// The workloads of which a replica runs here, or has run.
+    /// The workloads that have or had a replica here.
     pub(in crate::workload) fn known(&self) -> BTreeSet<Name> {
         let mut known: BTreeSet<Name> = self.running().into_iter().collect_set();
         known.extend(lock(&self.usage).keys().cloned());
@@ -103,19 +103,19 @@ impl Replicas {
         let checked = checker.and_then(|(checker, _)| checker.progress());
         let replicas =
             self.both(workload).into_iter().map(|replica| ReplicaNotes::of(replica, checked.as_ref())).collect();
-        // One lock at a time, because reports take them in another order.
+        // Take one lock at a time, because reports take them in a different order.
         let starts = lock(&self.usage).get(workload).map_or(0, |usage| usage.starts);
         let failure = lock(&self.failures).get(workload).cloned();
         let kill = lock(&self.kills).get(workload).cloned();
         Notes { replicas, starts, failure, kill }
     }
 
-    /// Takes over the last worker's notes, before any actor runs. Only keepers say which replicas there are.
+    /// Applies the previous worker's notes, before any actor runs. Only the keepers determine which replicas exist.
     pub(in crate::workload) fn inherit(&self, workload: &Name, notes: Notes) {
         for replica in notes.replicas {
             self.update(workload, replica.epoch, |found| replica.apply(found));
         }
-        // The order may not have reached the keeper, and a second one changes nothing.
+        // The order may not have reached the keeper, and repeating it is harmless.
         if let Some(replica) = self.get(workload).filter(|replica| replica.is_ending) {
             replica.handle.order(Order::Stop);
         }

@@ -1,7 +1,7 @@
-//! The one-offs of this node, and how they are bound to its replicas.
+//! Tracks the one-off commands on this node, and binds them to its replicas.
 //!
 //! A one-off is bound to a replica that has a lease, or to the project whose networks it uses. Its keeper then gets the
-//! same deadlines, and a lease is given back only when both have ended. Any other one-off needs only a placement.
+//! same deadlines, and a lease is released only when both have ended. Any other one-off needs only a placement.
 
 use std::{
     collections::BTreeMap,
@@ -36,14 +36,14 @@ use crate::{
     workload::secrets,
 };
 
-/// The most one-offs of `workload run` on a node. Each has a keeper, and people start them by hand.
+/// The maximum number of `workload run` one-offs on a node. Each has a keeper, and they are started manually.
 const RUNS_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Run,
     BeforeRollout,
-    /// The node's last process has started it, and nobody reads its output any more.
+    /// The previous worker started it, and nothing reads its output anymore.
     Found,
 }
 
@@ -72,10 +72,10 @@ pub(super) struct Kept {
 
 pub(super) struct OneOffs {
     kept: Vec<Kept>,
-    /// What the keeper of each workload's replica was told last.
+    /// The last deadline sent to the keeper of each workload's replica.
     deadlines: BTreeMap<Name, Deadline>,
-    /// Numbers the one-offs. It starts from the time, so that no number matches a container that an earlier process has
-    /// left on the engine.
+    /// The counter for one-off numbers. It starts from the current time, so that no number matches a container that an
+    /// earlier worker left on the engine.
     count: u64,
 }
 
@@ -89,14 +89,14 @@ impl OneOffs {
         Self { kept: found.into_iter().map(kill).collect(), deadlines: BTreeMap::new(), count: now.0 }
     }
 
-    /// Those that are not proved gone.
+    /// The one-offs that are not proven to be gone.
     fn live(&mut self) -> &[Kept] {
         self.kept
             .retain(|kept| kept.keeper.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         &self.kept
     }
 
-    /// Those that follow the deadlines of a workload's replica.
+    /// The one-offs that follow the deadlines of a workload's replica.
     pub(super) fn following(&mut self, workload: &Name) -> impl Iterator<Item = &mut Kept> {
         self.kept.iter_mut().filter(move |kept| kept.beside.is_some() && kept.workload == *workload)
     }
@@ -112,7 +112,7 @@ impl OneOffs {
 }
 
 impl Replicas {
-    /// Gives a one-off its keeper. The caller starts the command, and stops the keeper in the end.
+    /// Starts a keeper for a one-off. The caller starts the command, and stops the keeper afterward.
     pub(in crate::workload) async fn open_one_off(&self, workload: &Name, wanted: Wanted) -> Result<OneOff, String> {
         let Wanted { purpose, program, links, request, beside, deadline, is_broken_off } = wanted;
         let runner = self.runner.as_ref().filter(|runner| runner.is_host()).ok_or("this host runs no workloads")?;
@@ -127,7 +127,7 @@ impl Replicas {
                 return Err("the project's services have not started yet".to_owned());
             }
         }
-        // The pass lasts until this function returns, and so until the one-off is listed.
+        // The pass is held until this function returns, by which time the one-off is registered.
         let _pass = self.check_and_pass(workload).await?;
         let (own, deadline) = {
             let mut all = lock(&self.one_offs);
@@ -146,7 +146,8 @@ impl Replicas {
         let own = ReplicaStart { workload: workload.clone(), epoch: own, program, deadline, secrets, setup };
         let opened = runner.open_one_off(OneOffStart { own, epoch, neighbors, request }).await?;
 
-        // Under the lock, the end of the replica either finds this one-off or is seen here.
+        // Because of the lock, either the replica's shutdown finds this one-off, or this code sees that the replica
+        // ended.
         let mut all = lock(&self.one_offs);
         if beside
             .is_some_and(|epoch| self.both(workload).iter().all(|replica| replica.epoch != epoch || replica.is_ending))
@@ -161,7 +162,7 @@ impl Replicas {
             until = until.max(latest.until);
             opened.keeper.order(Order::Extend(*latest));
         }
-        // The node may have confirmed a new lease meanwhile, without knowing of this one-off.
+        // The node may have confirmed a new lease in the meantime, without knowing about this one-off.
         let now = self.node.now();
         let needs_lease = beside.is_some() || purpose == Purpose::Run;
         let has_lease = self.get(workload).is_some_and(|replica| !is_distant(replica.until, now));
@@ -179,7 +180,7 @@ impl Replicas {
         lock(&self.one_offs).deadlines.contains_key(workload)
     }
 
-    /// Passes on a deadline that the keeper of a replica gets.
+    /// Forwards a replica's new deadline to the one-offs that are bound to it.
     pub(super) fn extend_one_offs(&self, workload: &Name, deadline: Deadline) {
         let mut all = lock(&self.one_offs);
         all.deadlines.insert(workload.clone(), deadline);
@@ -209,7 +210,7 @@ impl Replicas {
         }
     }
 
-    /// Stops the one-offs of `workload run` whose workload is to leave this node.
+    /// Stops the `workload run` one-offs of workloads that are leaving this node.
     pub(in crate::workload) fn stop_unplaced_one_offs(&self, view: &WorkloadView) {
         let is_placed = |workload: &Name| view.placements.get(workload).is_some_and(|placement| placement.is_wanted);
         for keeper in self
@@ -228,9 +229,9 @@ impl Replicas {
         keepers
     }
 
-    /// Stops the one-offs beside a replica that has ended, and waits for their ends. If the replica has failed, the
-    /// command before a rollout is left to finish: a migration may be the very cause of the failure, and does more harm
-    /// when it is broken off.
+    /// Stops the one-offs that are bound to an ended replica, and waits for them to exit. If the replica failed, the
+    /// pre-rollout command is allowed to finish, because a migration may be the cause of the failure, and interrupting
+    /// it would do more harm.
     pub(in crate::workload) async fn end_one_offs(&self, workload: &Name, epoch: Epoch, has_failed: bool) {
         let is_beside =
             |kept: &Kept| kept.workload == *workload && (kept.beside == Some(epoch) || kept.purpose == Purpose::Found);

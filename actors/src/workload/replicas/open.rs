@@ -13,18 +13,18 @@ use tokio::sync::Notify;
 
 #[derive(Default)]
 pub(super) struct OpenConnections {
-    /// By service, without those that have none. The main service has an empty name here.
+    /// The count for each service that has connections. The main service has an empty name here.
     counts: Mutex<BTreeMap<String, usize>>,
     has_closed: Notify,
 }
 
-/// A connection that counts until this is dropped.
+/// A guard that counts a connection until it is dropped.
 pub(super) struct Open {
     connections: Arc<OpenConnections>,
     service: String,
 }
 
-/// The half of a connection on which the replica answers.
+/// The read half of a connection, on which the replica responds.
 struct CountedRead {
     read: Box<dyn TcpRead>,
     _open: Open,
@@ -67,7 +67,7 @@ impl OpenConnections {
 }
 
 impl Open {
-    /// Counts for as long as somebody may read from the connection.
+    /// Counts the connection for as long as its read half exists.
     pub(super) fn attach(self, tcp: TcpStream) -> TcpStream {
         TcpStream { read: Box::new(CountedRead { read: tcp.read, _open: self }), ..tcp }
     }

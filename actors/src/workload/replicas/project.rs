@@ -1,4 +1,4 @@
-//! What a node does for a replica whose services restart alone, and that takes a new version without ending.
+//! Node-side handling of Compose project replicas, whose services restart individually and are updated in place.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,8 +38,8 @@ impl RunningReplica {
         self.serves || self.is_bridged()
     }
 
-    /// Restarts the replica's health checks. With `keeps_work`, which means that its main service is untouched, it goes
-    /// on serving meanwhile.
+    /// Restarts the replica's health checks. With `keeps_work`, which means that its main service is unaffected, it
+    /// keeps serving in the meantime.
     fn begin_run(&mut self, keeps_work: bool) {
         self.serves = keeps_work;
         self.run = self.run.wrapping_add(1);
@@ -47,12 +47,13 @@ impl RunningReplica {
         self.health = None;
     }
 
-    /// Whether it can become a replica of this view without ending.
+    /// Whether it can be updated to this view in place.
     pub(super) fn takes(&self, wanted: &ReplicaView) -> bool {
         wanted.renews(self.version) && self.project().is_some_and(|project| project.takes(&wanted.program))
     }
 
-    /// What the checks have found, with what its services add. An update is over only when they have all started.
+    /// Combines the check results with the state of the services. An update is complete only when all of them have
+    /// started.
     pub(super) fn with_services(&self, health: ReplicaHealth) -> ReplicaHealth {
         let Some(standing) = self.project().map(ProjectHandle::standing) else { return health };
         ReplicaHealth {
@@ -99,7 +100,7 @@ impl Replicas {
         let has_other_port = replica.port.zip(wanted.port).is_some_and(|(own, other)| own != other);
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         OverlapRules {
-            // The previous release would take the old and the new containers of a service for one version.
+            // The previous release would mistake a service's old and new containers for a single version.
             is_allowed: self.node.snapshot().is_some_and(|accepted| accepted.content.level >= Level(4)),
             available: wanted.available_services.clone(),
             may_keep_main: replica.takes_work() && !has_other_port,
@@ -109,7 +110,7 @@ impl Replicas {
         }
     }
 
-    /// Has the engine write a Compose file for what this node is to run, and returns its path.
+    /// Exports a Compose file for what this node should run, and returns its path.
     pub(in crate::workload) fn export(&self, workload: &Name) -> Result<EngineFuture<String>, String> {
         let accepted = self.node.snapshot().ok_or("this node has no snapshot yet")?;
         let view = &accepted.content.workloads;
@@ -119,7 +120,7 @@ impl Replicas {
         Ok(engine.export(Arc::new(self.plan(view, workload, wanted)?)))
     }
 
-    /// Tells a project what it is to run. Returns whether that is another version, which it has taken.
+    /// Gives a project its desired plan. Returns whether it switched to another version.
     pub(super) fn renew(&self, view: &WorkloadView, workload: &Name, wanted: &ReplicaView, is_prepared: bool) -> bool {
         let Some(replica) = self.get(workload).filter(|replica| !replica.is_ending) else { return false };
         let Some(containers) = replica.handle.containers() else { return false };
@@ -141,12 +142,13 @@ impl Replicas {
             }
             return false;
         }
-        // Under the lock with which connections are counted, so the drain waits for each that is still made.
+        // This holds the lock under which connections are counted, so the drain covers every connection that is still
+        // made.
         let mut running = lock(&self.running);
         let present = running.present.get_mut(workload).filter(|replica| replica.epoch == epoch && !replica.is_ending);
         let Some(present) = present else { return false };
         let quiet = self.quiet(&replica, drain);
-        // After a rollback the old containers go on serving, although the checks of their successors have not passed.
+        // After a rollback, the old containers keep serving, although the checks of their successors have not passed.
         let took_work = present.takes_work();
         match plan.and_then(|plan| project.renew(plan, rules, quiet).map_err(|error| error.message)) {
             Ok(replaces_main) => present.begin_run(took_work && !replaces_main),
@@ -165,7 +167,7 @@ impl Replicas {
         true
     }
 
-    /// The waits for the connections that the services of a replica have now. Each lasts for `drain` at most.
+    /// Creates a future for each service that completes when its current connections have closed, or after `drain`.
     fn quiet(&self, replica: &RunningReplica, drain: Duration) -> Quiet {
         let mut quiet = Quiet::new();
         for service in replica.open.services() {
@@ -184,8 +186,8 @@ impl Replicas {
         quiet
     }
 
-    /// Writes down the version of a replica once no container of an earlier one is left. Until then, the node's next
-    /// process would begin the update again.
+    /// Persists a replica's version once no container of an earlier version remains. Until then, the next worker would
+    /// restart the update.
     pub(in crate::workload) fn note_renewed(&self, workload: &Name, replica: &RunningReplica) {
         if Asked::load(&self.node.store, workload).is_ok_and(|asked| asked.epoch == replica.epoch) {
             let writes =
@@ -194,14 +196,14 @@ impl Replicas {
         }
     }
 
-    /// Begins the trial of a replica again. Its checks pass through the main service, and have so far reached only the
-    /// old containers of a service behind that.
+    /// Restarts a replica's trial. Its checks go through the main service, and have so far reached only the old
+    /// containers of a service behind it.
     pub(in crate::workload) fn begin_trial_anew(&self, workload: &Name, epoch: Epoch) {
         self.update(workload, epoch, |replica| replica.begin_run(replica.serves));
         self.inform_checker(workload);
     }
 
-    /// Takes all work from a replica whose main service has to pass its check again.
+    /// Stops routing to a replica whose main service has to pass its check again.
     pub(in crate::workload) fn check_anew(&self, workload: &Name, epoch: Epoch) {
         self.update(workload, epoch, |replica| replica.begin_run(false));
         self.inform_checker(workload);

@@ -1,4 +1,4 @@
-//! A replica that runs on this node, and what its checker needs to know of it.
+//! The state of a replica that runs on this node, and the view of it that its checker gets.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -28,9 +28,9 @@ use crate::{
 #[expect(clippy::struct_excessive_bools, reason = "each of these facts is independent of the others")]
 pub(crate) struct RunningReplica {
     pub(crate) epoch: Epoch,
-    /// The entry since which a replica runs the program that this one has.
+    /// The log entry that introduced the program that this replica runs.
     pub(crate) version: Version,
-    /// How often its checks have begun again, for another version or after the end of its main service.
+    /// How many times its checks were restarted, for another version or after its main service exited.
     pub(crate) run: u32,
     pub(crate) since: WallTime,
     /// The latest deadline that its keeper may have.
@@ -41,44 +41,47 @@ pub(crate) struct RunningReplica {
     /// The port of its own version, in which the two slots of a deployment may differ. Below format level 4, that is
     /// known only without a lease.
     pub(super) port: Option<u16>,
-    /// The port of the host on which no other program may listen, by its own version.
+    /// The host port on which no other program may listen, according to its own version.
     pub(crate) host_port: Option<u16>,
-    /// Whether connections to its containers come from another address than 127.0.0.1, by its own version.
+    /// Whether connections to its containers use a source address other than 127.0.0.1, according to its own version.
     pub(super) avoids_loopback: bool,
-    /// The links that this process has given its containers.
+    /// The links that this worker gave its containers.
     pub(super) links: Option<BTreeMap<Name, u16>>,
     pub(super) aliases: BTreeMap<Name, String>,
-    /// The connections that this process has routed to it.
+    /// The connections that this worker routed to it.
     pub(super) open: Arc<OpenConnections>,
-    /// How long its planned stop waits for them, if it has a lease. By then the node may not see the workload any more.
+    /// The drain timeout for a planned stop, if it has a lease. It is stored because the node may no longer see the
+    /// workload by then.
     pub(super) drain: Duration,
-    /// Whether it was serving before the node's process started, as far as the node can tell.
+    /// Whether it was serving before this worker started, as far as the node can tell.
     pub(super) is_found: bool,
     /// Whether it was told to stop, or has exited.
     pub(crate) is_ending: bool,
-    /// Whether it was stopped for having no actor.
+    /// Whether it was stopped because it has no actor.
     pub(crate) is_abandoned: bool,
-    /// What the checks of the node's last worker have found, until a checker goes on from there.
+    /// The previous worker's check progress, kept until a checker resumes from it.
     pub(crate) progress: Option<Progress>,
-    /// The checker's verdict, and what the checker has found.
+    /// The checker's verdict and its detailed results.
     pub(crate) serves: bool,
     pub(crate) health: Option<ReplicaHealth>,
-    /// Whether a connection to its port may reach another program. It gets none then, whatever the verdict.
+    /// Whether a connection to its port may reach another program. If so, it gets no connections, regardless of the
+    /// verdict.
     pub(crate) is_port_doubted: bool,
-    /// Why an address of the workload is not served by it during its trial. That holds back its proof.
+    /// Why it does not serve one of the workload's addresses during its trial. This keeps its revision from being
+    /// proven.
     pub(crate) unserved_address: Option<String>,
-    /// Whether its latest check was answered with a redirect.
+    /// Whether its latest check got a redirect.
     pub(crate) is_redirected: bool,
-    /// What follows its stop, if it was stopped for its health.
+    /// What to do after it stops, if it was stopped for being unhealthy.
     pub(crate) remedy: Option<Remedy>,
-    /// The latest order to reload that it has received, or that came before its start.
+    /// The latest reload order that it received, or that predates its start.
     pub(crate) reloaded: Version,
-    /// The stop timeout that this process has told its keeper.
+    /// The stop timeout that this worker sent to its keeper.
     pub(super) stop_timeout: Option<Duration>,
     pub(crate) handle: Arc<dyn ReplicaHandle>,
 }
 
-/// What the node is to run of a workload.
+/// The desired replica of a workload on this node.
 pub(super) fn wanted<'a>(view: &'a WorkloadView, workload: &Name) -> Option<&'a ReplicaView> {
     let placed = view.placements.get(workload).map(|placement| &placement.replica);
     placed.or_else(|| view.workloads.get(workload)?.replica.as_ref())
@@ -132,7 +135,8 @@ impl RunningReplica {
         }
     }
 
-    /// A replica that the node's last process has left. Its settings are assumed to be those in the stored snapshot.
+    /// Creates the state for a replica left by the previous worker. Its settings are assumed to match the stored
+    /// snapshot.
     pub(super) fn found(
         node: &NodeContext,
         workload: &Name,
@@ -149,7 +153,7 @@ impl RunningReplica {
         Self { is_found: true, serves: true, links: None, ..Self::new(node, workload, epoch, replica, since, handle) }
     }
 
-    /// Connects to one of its ports. Those of a process are ports of the host. An empty `service` is the main one.
+    /// Connects to one of its ports. For a process, these are host ports. An empty `service` means the main service.
     pub(crate) fn connect(&self, node: &NodeContext, service: &str, port: u16) -> Pending<TcpStream> {
         match self.handle.containers() {
             Some(containers) => containers.connect_to(service, port, self.avoids_loopback, false),
@@ -157,7 +161,7 @@ impl RunningReplica {
         }
     }
 
-    /// The same for a health check, which no container of an earlier version may answer.
+    /// Like `connect`, for a health check, which must not reach a container of an earlier version.
     pub(crate) fn connect_for_check(&self, node: &NodeContext, service: &str, port: u16) -> Pending<TcpStream> {
         match self.handle.containers() {
             Some(containers) => containers.connect_to(service, port, self.avoids_loopback, true),
@@ -165,8 +169,8 @@ impl RunningReplica {
         }
     }
 
-    /// Takes over what has changed for its own version, and returns what its checker needs to know. Without
-    /// `findings`, no successor could start.
+    /// Applies changes to its own version's settings, and returns the view for its checker. `findings` is `None` if no
+    /// successor could start.
     pub(super) fn refresh(
         &mut self,
         me: NodeId,

@@ -1,7 +1,7 @@
-//! Which replica of this node gets a connection to a backend, and the connection itself.
+//! Selects the local replica that gets a connection to a backend, and connects to it.
 //!
-//! The workload's check decides for the main service. Any other service of a project serves by its own state, so it
-//! goes on while the main one is replaced or is unhealthy.
+//! The workload's health check decides for the main service. Any other service of a project serves based on its own
+//! state, so it keeps serving while the main service is replaced or unhealthy.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,7 @@ use postroad_transport::network::{Pending, TcpStream};
 use super::{Replicas, RunningReplica, running::wanted, slots::Slots};
 use crate::ports::services::ProjectHandle;
 
-/// What a connection was made to. A reused connection gets a request only while this is the same.
+/// Identifies the target of a connection. A reused connection gets a request only while this is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Serving {
     /// A deployment's other slot has another epoch.
@@ -27,7 +27,7 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
-    /// Whether a connection that was made to this may get a further request. `now` is what serves now.
+    /// Whether a connection to this target may get another request. `now` is the target that currently serves.
     pub(crate) fn allows_reuse(self, now: Option<Self>) -> bool {
         self.generation.is_some() && now == Some(self)
     }
@@ -41,7 +41,7 @@ impl RunningReplica {
 }
 
 impl Replicas {
-    /// The backend of this number, if one of the workload's addresses names it.
+    /// The backend with this ID, if one of the workload's addresses refers to it.
     fn backend(&self, workload: &Name, id: BackendId) -> Option<Backend> {
         if id == BackendId::MAIN {
             return Some(Backend::default());
@@ -63,7 +63,7 @@ impl Replicas {
         }
     }
 
-    /// The replica to which [`Replicas::connect`] leads now.
+    /// The replica that [`Replicas::connect`] would currently connect to.
     pub(in crate::workload) fn serving(&self, workload: &Name, id: BackendId) -> Option<Serving> {
         let backend = self.backend(workload, id)?;
         let running = lock(&self.running);
@@ -72,7 +72,8 @@ impl Replicas {
         Some(Serving { epoch: replica.epoch, avoids_loopback: replica.avoids_loopback, generation })
     }
 
-    /// Connects to a backend, unless no replica serves it now. `port` is the workload's by the snapshot.
+    /// Connects to a backend, if a replica currently serves it. `port` is the workload's port according to the
+    /// snapshot.
     pub(in crate::workload) fn connect(&self, workload: &Name, id: BackendId, port: u16) -> Option<Pending<TcpStream>> {
         let backend = self.backend(workload, id)?;
         // The connection is counted under the lock, so a stop either waits for it or keeps it from being made.
@@ -86,7 +87,7 @@ impl Replicas {
         Some(Box::pin(async move { Ok(open.attach(connecting.await?)) }))
     }
 
-    /// Counts a connection that the node's last worker has made to a replica, as one to its main service.
+    /// Counts a connection that the previous worker opened to a replica, as a connection to its main service.
     pub(in crate::workload) fn count_again(&self, workload: &Name, tcp: TcpStream) -> TcpStream {
         match self.shown(workload) {
             Some(replica) => replica.open.count("").attach(tcp),
@@ -94,8 +95,8 @@ impl Replicas {
         }
     }
 
-    /// The services and ports of the workload's addresses that a replica has to show working before it proves its
-    /// revision. A project answers only for the services that this revision has started.
+    /// The services and ports of the workload's addresses that must work before a replica proves its revision. A
+    /// project is responsible only for the services that this revision started.
     pub(in crate::workload) fn backends_on_trial(
         &self,
         workload: &Name,

@@ -1,4 +1,4 @@
-//! Where the running replicas are kept. A workload has one on a node, and a deployment has a second during an update.
+//! The table of running replicas. A workload has one replica on a node, and a deployment has a second during an update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::running::RunningReplica;
 pub(super) struct Slots {
     /// The replica that was started last. Only this one is checked.
     pub(super) present: BTreeMap<Name, RunningReplica>,
-    /// The one before it, while both run.
+    /// The previous replica, while both are running.
     pub(super) former: BTreeMap<Name, RunningReplica>,
 }
 
@@ -20,7 +20,7 @@ impl Slots {
         self.present.keys().chain(self.former.keys()).collect_set()
     }
 
-    /// The replicas of a workload, the present one first.
+    /// The replicas of a workload, current replica first.
     pub(super) fn both(&self, workload: &Name) -> impl Iterator<Item = &RunningReplica> {
         self.present.get(workload).into_iter().chain(self.former.get(workload))
     }
@@ -34,7 +34,7 @@ impl Slots {
         self.both(workload).find(|replica| replica.takes_work() && !replica.is_ending && !replica.is_port_doubted)
     }
 
-    /// The replica that people mean: the one that serves, or else the newest.
+    /// The replica that users see: the serving replica, or else the newest.
     pub(super) fn shown(&self, workload: &Name) -> Option<&RunningReplica> {
         self.serving(workload).or_else(|| self.both(workload).next())
     }

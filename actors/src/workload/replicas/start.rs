@@ -1,4 +1,4 @@
-//! How a replica gets permission to start, and its start.
+//! Starts a replica, after the steps that give it permission to start.
 //!
 //! The *starter* of a workload is the actor that decides when a replica starts: the claimant if the workload needs a
 //! lease, and otherwise the placement.
@@ -7,11 +7,11 @@
 //!    preparer has what the containers need.
 //! 2. The starter chooses an epoch. [`Replicas::check_roots`] checks the data, and [`Replicas::write`] stores the
 //!    epoch.
-//! 3. A claimant then wins the lease for that epoch.
-//! 4. [`Replicas::start`] takes a pass from the gate, hands the replica to the host, lists it, and drops the pass.
+//! 3. A claimant then acquires the lease for that epoch.
+//! 4. [`Replicas::start`] takes a pass from the gate, hands the replica to the host, registers it, and drops the pass.
 //!
-//! The first step only avoids tries that would fail. The pass protects the data, because the gate may have closed
-//! since.
+//! The first step only avoids attempts that would fail. The pass is what protects the data, because the gate may have
+//! closed since then.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -30,8 +30,8 @@ use super::{Asked, Replicas, RunningReplica, project, running::wanted, unstarted
 use crate::{addresses, ports::replica::ReplicaStart, workload::secrets};
 
 impl Replicas {
-    /// Tells the starter of a workload whether it may start a replica. A running project takes a new version here, as
-    /// soon as that is prepared.
+    /// Tells a workload's starter whether it may start a replica. A running project is switched to a new version here,
+    /// as soon as that version is prepared.
     pub(in crate::workload) fn inform_starter(&self, workload: &Name) {
         // The lock keeps an older state from overtaking a newer one.
         let in_order = lock(&self.informing);
@@ -68,8 +68,8 @@ impl Replicas {
             return placement::Event::Prepared { version: None };
         }
         match self.get(workload) {
-            // The running project has taken this version. On `Prepared`, a placement that has not heard of that yet
-            // would replace the whole replica.
+            // The running project has already switched to this version. On `Prepared`, a placement that does not know
+            // that yet would replace the whole replica.
             Some(present) if present.run > 0 && present.version == version => {
                 placement::Event::Renewed { epoch: present.epoch, version }
             }
@@ -86,7 +86,7 @@ impl Replicas {
         let _ = self.node.store.write_when_possible(next.writes(workload, former), done);
     }
 
-    /// Starts a replica. Returns false if the gate refuses it, which is no failure of its program.
+    /// Starts a replica. Returns false if the gate refuses a pass, which is not a failure of the program.
     ///
     /// A node that is stopping, or that has never run workloads, starts nothing and returns true.
     #[must_use]
@@ -101,7 +101,7 @@ impl Replicas {
         if self.is_stopping.load(Ordering::Relaxed) {
             return true;
         }
-        // The pass lasts until this function returns, and so until the replica is listed.
+        // The pass is held until this function returns, by which time the replica is registered.
         let Ok(_pass) = self.pass(workload) else { return false };
         let stop_timeout = replica.stop_timeout();
         let has_lease = self.node.snapshot().is_none_or(|known| project::has_lease(&known.content.workloads, workload));

@@ -1,4 +1,4 @@
-//! A replica that could not be handed to the host, and so has failed before it began.
+//! The handle for a replica that could not be handed to the host, and so failed before it started.
 
 use std::future::ready;
 

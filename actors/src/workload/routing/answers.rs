@@ -1,4 +1,4 @@
-//! Counts how replicas answer the ingress, so that a trial can be judged by it.
+//! Counts the replicas' responses to the ingress, which are used to judge a revision on trial.
 
 use std::{
     cmp::Reverse,
@@ -20,12 +20,12 @@ use postroad_core::{
 use postroad_runtime::locks::lock;
 use tokio::sync::Notify;
 
-/// The most trials in one report, each of about 1 kB. The worst are reported first, and when they have failed there is
-/// room for the others.
+/// The maximum number of trials in one report, at about 1 kB each. The worst are reported first, and once they have
+/// failed, the others fit.
 const TRIALS_REPORTED_MAX: usize = 16;
 
 pub(in crate::workload) struct AnswerCounts {
-    /// By this node's link with itself.
+    /// Keyed by this node's link to itself.
     workloads: Mutex<BTreeMap<LinkId, (Name, Answers)>>,
     report_soon: Arc<Notify>,
 }

@@ -1,11 +1,12 @@
-//! The checks of this node's HTTP addresses, by their link and URL.
+//! The state of the checks of this node's HTTP addresses, by link and URL.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
 use postroad_cluster::{id::LinkId, workload::online::AddressCheck};
 use tokio::sync::Semaphore;
 
-/// Checks at a time, so that a look at a thousand addresses is no burst of connections.
+/// The maximum number of concurrent checks, so that checking a thousand addresses does not cause a burst of
+/// connections.
 const CHECKS_MAX: usize = 16;
 
 pub(super) struct AddressChecks {

@@ -1,4 +1,4 @@
-//! Sends the requests by which this node learns whether its HTTP addresses are online.
+//! Sends the requests that check whether this node's HTTP addresses are online.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,13 +21,13 @@ use super::{
 };
 use crate::ports::sleep;
 
-/// The ingress takes no larger head from a program either.
+/// The same limit that the ingress applies to a program's response head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// How often a request looks for the verdict that it waits for.
+/// How often a waiting request polls for the check result.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
-/// An address with all that its check needs.
+/// An address, with everything that is needed to check it.
 #[derive(Clone, Debug)]
 pub struct CheckedAddress {
     key: (LinkId, String),
@@ -41,11 +41,11 @@ impl From<Route<'_>> for CheckedAddress {
     }
 }
 
-/// What a node has found out about one of its addresses.
+/// The check result for one of a node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressReport {
     pub address: String,
-    /// The workload or link that has it.
+    /// The workload or link that owns the address.
     pub name: String,
     pub is_link: bool,
     pub is_checked: bool,
@@ -56,7 +56,7 @@ pub struct AddressReport {
 }
 
 impl Routing {
-    /// The state of each address of this node. Asking begins the checks that are due.
+    /// Returns the state of each of this node's addresses, and starts any checks that are due.
     #[doc(hidden)]
     pub fn check_addresses(self: &Arc<Self>) -> Vec<AddressReport> {
         let Some(accepted) = self.node.snapshot() else { return Vec::new() };
@@ -85,7 +85,7 @@ impl Routing {
         route::all(view).map(report).collect()
     }
 
-    /// Whether a workload gets the requests of an address that a link has too. It waits at most for [`REACHED_WITHIN`].
+    /// Whether a workload gets the requests for an address that a link also has. Waits at most [`REACHED_WITHIN`].
     #[doc(hidden)]
     pub async fn has_moved(self: &Arc<Self>, address: &CheckedAddress) -> bool {
         let decide = || {

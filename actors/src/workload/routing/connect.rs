@@ -3,7 +3,7 @@
 //! A workload with a lease has one replica, on the node that holds the lease. The replicas of any other workload are
 //! tried in order until one accepts.
 //!
-//! `own` is always this node's link with itself, which stands for the workload here.
+//! `own` is always this node's link to itself, which identifies the workload here.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -27,13 +27,14 @@ use crate::{
     workload::replicas::Serving,
 };
 
-/// How long the connection to a replica's node may take. The relays need longer to notice that a node is lost (AV-43).
+/// The timeout for connecting to a replica's node. The relays need longer to notice that a node is lost (AV-43).
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause before the replicas are tried again. A program that has failed takes about this long to restart.
+/// The delay before the replicas are tried again. A failed program takes about this long to restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A connection counts as refused if it ends within this time, and the replica has not answered what it was sent.
+/// A connection counts as refused if it closes within this time and the replica has not responded to the data that it
+/// was sent.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// A connection that a replica has accepted.
@@ -44,14 +45,14 @@ pub(super) enum Reached {
     There(Box<dyn LinkStream>),
 }
 
-/// How a request's earlier tries, or its session, change the choice of a replica.
+/// How a request's earlier attempts, or its session, affect the choice of replica.
 #[derive(Clone, Copy, Debug)]
 pub enum Tried<'a> {
-    /// The replicas on these nodes have had the request. They get it again only if no other accepts it.
+    /// The replicas on these nodes already got the request. They get it again only if no other replica accepts it.
     Last(&'a BTreeSet<NodeId>),
-    /// The replicas on these nodes have had the request, and do not get it again.
+    /// The replicas on these nodes already got the request, and must not get it again.
     Excluded(&'a BTreeSet<NodeId>),
-    /// The replicas are tried in this order, as far as they can be reached.
+    /// The reachable replicas are tried in this order.
     #[doc(hidden)]
     Ranked(&'a [NodeId]),
 }
@@ -66,7 +67,7 @@ impl Tried<'_> {
     }
 }
 
-/// Carries an application's connection to a replica, until the connection ends.
+/// Forwards an application's connection to a replica until the connection closes.
 pub(super) async fn carry(
     routing: &Routing,
     flow: &dyn RoutedFlow,
@@ -75,14 +76,14 @@ pub(super) async fn carry(
     counters: Arc<FlowCounters>,
 ) -> Result<FlowEnd, String> {
     let nobody = BTreeSet::new();
-    // The wait goes on even if the client closes or resets, because it may have sent bytes before that.
+    // Keep waiting even if the client closes or resets, because it may have sent data before that.
     let reached = loop {
         tokio::select! {
             biased;
             reached = reach(routing, flow, &own, Tried::Last(&nobody)) => break reached,
             () = flow.worker_leaves() => {}
         }
-        // A handover leaves the connection to the next worker. It comes back if this worker stays after all.
+        // A handover passes the connection to the next worker. It comes back if the handover is aborted.
         let Some(returned) = flow.set_aside(tcp).await else { return Ok(FlowEnd::Finished) };
         tcp = returned;
     };
@@ -108,7 +109,7 @@ pub(super) async fn carry(
     }
 }
 
-/// Tries to connect to a replica until one accepts. Returns `None` when the limit for that wait is reached.
+/// Tries to connect to a replica until one accepts. Returns `None` on timeout.
 pub(super) async fn reach(
     routing: &Routing,
     flow: &dyn RoutedFlow,
@@ -119,7 +120,7 @@ pub(super) async fn reach(
     let clock = &*routing.node.clock;
     let tries = async {
         loop {
-            // Each try looks at the workload again, because it may gain or lose its lease during the wait.
+            // Each attempt looks up the workload again, because it may gain or lose its lease during the wait.
             let reached = match routing.replicas(&own.name) {
                 Some(replicas) => reach_any(routing, flow, own, &replicas, tried).await,
                 None => reach_holder(routing, flow, own, &waiting).await,
@@ -138,7 +139,8 @@ pub(super) async fn reach(
     }
 }
 
-/// Tries once to connect to the replica on the node that holds the lease. It first waits a while to learn that node.
+/// Makes one attempt to connect to the lease holder's replica. It first waits a limited time to learn which node that
+/// is.
 async fn reach_holder(
     routing: &Routing,
     flow: &dyn RoutedFlow,
@@ -235,7 +237,7 @@ pub(super) fn first_choice(
     let me = routing.node.me;
     let accepted = routing.node.snapshot()?;
     if !own.leads_to_replica() {
-        // A link that an operator has added has one fixed target.
+        // A user-defined link has one fixed target.
         let target = accepted.content.links.get(&own)?.target;
         let is_reachable = target == me || routing.links.reaches(target);
         return if is_reachable { Some((target, None)) } else { None };
@@ -286,7 +288,7 @@ fn choose_if_reachable(
     if routing.links.reaches(node) { Some((node, None)) } else { None }
 }
 
-/// Tries once to connect to the target of a link that an operator has added.
+/// Makes one attempt to connect to the target of a user-defined link.
 pub(super) async fn reach_target(routing: &Routing, flow: &dyn RoutedFlow, link: LinkId) -> Option<(NodeId, Reached)> {
     let node = routing.node.snapshot()?.content.links.get(&link)?.target;
     if node == routing.node.me {

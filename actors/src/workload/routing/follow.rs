@@ -1,4 +1,4 @@
-//! How a consumer learns that a replica has moved or is lost, and ends the connections that still lead there.
+//! Detects on a consumer that a replica has moved or is lost, and closes the connections that still lead there.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,11 +22,12 @@ use crate::{ports::sleep, routed_link::OwnLink, workload::spares};
 /// While connections wait, they are asked in every round.
 const IDLE_LOOKS: u32 = 4;
 
-/// How long the voters have to answer.
+/// The timeout for the voters' responses.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the first connection after a rest tries the known holder before the voters are asked. Most connections have
-/// reached it by then, and one that was refused finds the answer at its next try.
+/// How long the first connection after an idle period tries the known holder before the voters are asked. Most
+/// connections have reached the holder by then, and a refused connection finds the voters' response at its next
+/// attempt.
 const FIRST_LOOK_AFTER: Duration = Duration::from_millis(50);
 
 /// Checks periodically where the workload's replicas run, while connections are open or waiting, or the holder of the
@@ -55,7 +56,7 @@ pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
     }
 }
 
-/// Waits until there may be something to look at. Returns false at once if there is.
+/// Sleeps until there may be something to check. Returns false immediately if there already is.
 async fn rest(routing: &Routing, own: LinkId) -> bool {
     let mut has_rested = false;
     loop {
@@ -79,7 +80,7 @@ async fn rest(routing: &Routing, own: LinkId) -> bool {
     true
 }
 
-/// The link, if this node is its consumer. Containers make it one for as long as they have connections.
+/// The link, if this node is its consumer. Containers make the node a consumer for as long as they have connections.
 fn followed(routing: &Routing, own: LinkId) -> Option<OwnLink> {
     routing.links.own_link(own).filter(|link| routing.is_consumer(link) || is_used(routing, own))
 }
@@ -88,7 +89,7 @@ fn is_used(routing: &Routing, own: LinkId) -> bool {
     routing.places.get(own).waiting > 0 || routing.loads.get(own).values().any(|load| load.open > 0)
 }
 
-/// Whether the node of the only replica is unknown or out of reach.
+/// Whether the node of the only replica is unknown or unreachable.
 fn is_lost(routing: &Routing, own: LinkId) -> bool {
     routing.places.get(own).node.is_none_or(|node| node != routing.node.me && !routing.links.reaches(node))
 }
@@ -107,7 +108,8 @@ fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: 
     }
 }
 
-/// Asks the voters which spares have stepped in. While a leader hears this node, its snapshot says so.
+/// Asks the voters which spares have been activated. While this node is in contact with a leader, its snapshot has that
+/// information.
 async fn follow_stand_ins(routing: &Routing, workload: &Name) {
     let known = routing.places.stand_ins(workload);
     if known.is_empty() && spares::has_leader(&routing.node) {
@@ -115,7 +117,7 @@ async fn follow_stand_ins(routing: &Routing, workload: &Name) {
     }
     let Some(SparesView { voters, .. }) = spares_of(routing, workload) else { return };
     let answers = spares::ask_voters(&routing.node, &*routing.voters, workload, &voters, SpareRequest::Look).await;
-    // A snapshot may have come meanwhile.
+    // A new snapshot may have arrived in the meantime.
     if let Some(spares) = spares_of(routing, workload) {
         routing.places.set_stand_ins(workload, spares.stand_ins(&known, &answers));
     }
@@ -126,15 +128,15 @@ fn spares_of(routing: &Routing, workload: &Name) -> Option<SparesView> {
 }
 
 impl Routing {
-    /// Forgets the stand-ins that a leader has placed or sent away.
+    /// Forgets the activated spares that a leader has since placed or dismissed.
     pub(in crate::workload) fn follow_spares(&self, view: &WorkloadView) {
         self.places
             .retain_stand_ins(|name, node| view.spares.get(name).is_some_and(|spares| spares.nodes.contains(node)));
     }
 }
 
-/// Asks the voters who holds the lease, if that needs to be known. When the holder has changed, this ends the
-/// connections to all other nodes: there is no second replica, and a lost node cannot end them itself.
+/// Asks the voters who holds the lease, if that is needed. When the holder has changed, this closes the connections to
+/// all other nodes, because there is no second replica and a lost node cannot close them itself.
 async fn follow_holder(routing: &Routing, own: &OwnLink, asks_when_idle: bool) {
     let Some(lease) = lease(routing, &own.name) else { return };
     if (routing.places.get(own.id).waiting > 0 || asks_when_idle && is_lost(routing, own.id))
@@ -149,7 +151,8 @@ fn lease(routing: &Routing, workload: &Name) -> Option<LeasePolicy> {
     Some(routing.node.snapshot()?.content.workloads.workloads.get(workload)?.lease.clone())
 }
 
-/// The node that a majority of the voters supports now. No single relay could lead connections astray.
+/// The node that a majority of the voters currently supports. Requiring a majority keeps a single relay from
+/// misdirecting connections.
 async fn holder(routing: &Routing, workload: &Name, lease: &LeasePolicy) -> Option<NodeId> {
     let request = LeaseRequest { workload: workload.clone(), kind: LeaseRequestKind::Look { revision: u64::MAX } };
     let mut asked = JoinSet::new();

@@ -1,9 +1,10 @@
-//! Sends a request to one replica after the other, until one answers it or another try may do harm (AV-42, AV-45).
+//! The retry loop for HTTP requests. It tries one replica after another, until one responds or another attempt could do
+//! harm (AV-42, AV-45).
 //!
-//! The caller writes and reads the bytes of each try, so the ingress and the simulation run this same loop.
+//! The caller does the I/O for each attempt, so the ingress and the simulation run the same loop.
 //!
-//! Each client's connection holds room for the future of a request, so that future must stay small. Most requests take
-//! an idle connection, and the future that opens a new one is boxed.
+//! Each client connection reserves memory for a request's future, so that future must stay small. Most requests reuse
+//! an idle connection, and the future that opens a new connection is boxed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +29,7 @@ use super::{
 };
 use crate::ports::sleep;
 
-/// Passes requests to replicas. `H` is a connection that speaks HTTP/2.
+/// Forwards requests to replicas. `H` is an HTTP/2 connection.
 pub struct Forwarder<H> {
     routing: Arc<Routing>,
     /// The idle connections of each protocol. Both pools are `None` if connections are not reused.
@@ -39,15 +40,15 @@ pub struct Forwarder<H> {
     repeats_writes: bool,
 }
 
-/// What stays the same for all tries of a request.
+/// The parts of a request that are the same for all attempts.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     pub route: &'a HttpRoute,
     pub method: &'a str,
     pub is_http2: bool,
-    /// What identifies the client, if the request belongs to a session that lives in one replica.
+    /// The client's identity, if the request belongs to a sticky session.
     pub session: Option<&'a [u8]>,
-    /// Whether the request is a long poll. A late answer is then no sign that the replica hangs.
+    /// Whether the request is a long poll, in which case a late response does not indicate a hung replica.
     pub is_long_poll: bool,
     /// Whether the operator has an error page, which the client gets while nothing serves the route.
     pub has_page: bool,
@@ -58,12 +59,12 @@ pub trait Body {
     /// Whether the whole body is in memory, so that it can be sent more than once.
     fn is_held(&self) -> bool;
 
-    /// The body for one try. A body that is held is copied, and any other is moved out of `self`.
+    /// Returns the body for one attempt. A buffered body is copied, and any other body is moved out of `self`.
     #[must_use]
     fn for_try(&mut self) -> Self;
 }
 
-/// The connection for one try.
+/// The connection for one attempt.
 pub enum Connection<H> {
     /// A new connection, or an idle one with HTTP/1.1.
     Stream(ReplicaStream),
@@ -71,43 +72,44 @@ pub enum Connection<H> {
     Http2(H),
 }
 
-/// Why a replica has not answered a request. `B` is the request's body, and `E` an error in reading it from the client.
+/// Why a replica did not respond to a request. `B` is the request body, and `E` is an error in reading it from the
+/// client.
 pub enum Unanswered<B, E> {
-    /// The replica's node has refused the request before the first byte, because the replica may not get it.
+    /// The replica's node rejected the request before its first byte, because the replica must not receive it.
     Refused,
-    /// No byte of the request was sent. Its body is returned for the next try.
+    /// No byte of the request was sent. Its body is returned for the next attempt.
     Unsent(Box<B>, String),
-    /// The replica may have carried the request out.
+    /// The replica may have executed the request.
     Sent(String),
-    /// The replica still has the request, and has not answered in time.
+    /// The replica still has the request, but did not respond in time.
     Late,
-    /// The client has not sent the whole request.
+    /// The client did not send the complete request.
     Incomplete(E),
 }
 
-/// Why the client gets no replica's answer.
+/// Why the client gets no response from a replica.
 #[derive(Debug)]
 pub enum Failure<E> {
-    /// No replica has accepted a connection.
+    /// No replica accepted a connection.
     Unreached(String),
-    /// The last replica has failed the request, and no other may get it.
+    /// The last replica failed the request, and it must not be sent to another.
     Failed(String),
-    /// The last replica has not answered in time.
+    /// The last replica did not respond in time.
     Late,
-    /// The client has not sent the whole request.
+    /// The client did not send the complete request.
     Incomplete(E),
 }
 
-/// How a request has ended.
+/// The outcome of a request.
 #[derive(Debug)]
 pub struct Forwarded<A, F> {
     pub answer: Result<A, F>,
-    /// The node of the replica that has answered, or that has failed last.
+    /// The node of the replica that responded, or that failed last.
     pub node: Option<NodeId>,
     pub tries: u32,
 }
 
-/// What changes from try to try.
+/// The state that changes between attempts.
 struct Progress<'a, B> {
     body: &'a mut B,
     attempts: RequestAttempts,
@@ -128,7 +130,7 @@ impl<H: Reusable> Forwarder<H> {
         }
     }
 
-    /// Closes the connections that wait for a request.
+    /// Closes the idle connections.
     pub fn close_idle(&self) {
         if let Some(pool) = &self.http1 {
             pool.clear();
@@ -158,7 +160,7 @@ impl<H: Reusable> Forwarder<H> {
             };
         }
         let Some(stream) = stream else { return };
-        // The connection has only proved that the link's service is up. The request may take it from the pool.
+        // The connection only served to prove that the link's service is up. The request may take it from the pool.
         match &self.http1 {
             Some(pool) => pool.put(stream),
             None => stream.close(),
@@ -166,10 +168,10 @@ impl<H: Reusable> Forwarder<H> {
         *route = link;
     }
 
-    /// Tries replicas until one has answered the request, or no further try is allowed.
+    /// Tries replicas until one responds to the request, or no further attempt is allowed.
     ///
-    /// `send` makes one try, and returns the status and the head of the answer. `note_try` is told the node and the
-    /// number of each try when the try begins, because the client may leave before it ends.
+    /// `send` makes one attempt, and returns the status and head of the response. `note_try` receives the node and
+    /// number of each attempt when it starts, because the client may disconnect before it ends.
     pub async fn pass<B: Body, A, E, F: Future<Output = Result<(u16, A), Unanswered<B, E>>>>(
         &self,
         request: &Request<'_>,
@@ -179,8 +181,8 @@ impl<H: Reusable> Forwarder<H> {
     ) -> Forwarded<A, Failure<E>> {
         let is_repeatable = body.is_held() && RequestAttempts::is_repeatable(request.method, self.repeats_writes);
         let attempts = RequestAttempts { began: self.routing.node.now(), tries: 0, unanswered: 0, is_repeatable };
-        // A request takes an idle connection only if its body is held, because after a refusal it must be sent again.
-        // Only the first try takes one, because whatever has broken one idle connection may have broken the others.
+        // A request uses an idle connection only if its body is buffered, because it must be resent after a rejection.
+        // Only the first attempt uses one, because whatever broke one idle connection may have broken the others.
         let mut idle = if body.is_held() && request.session.is_none() { self.take_idle(request) } else { None };
         let own = request.route.own;
         let mut progress = Progress { body, attempts, tried: BTreeSet::new() };
@@ -207,7 +209,7 @@ impl<H: Reusable> Forwarder<H> {
             if let Some(pending) = pending {
                 match &answered {
                     Ok((status, _)) => pending.answered_with(*status),
-                    // Dropping it notes that the request has ended without an answer.
+                    // Dropping it records that the request ended without a response.
                     Err(_) => drop(pending),
                 }
             }
@@ -238,7 +240,7 @@ impl<H: Reusable> Forwarder<H> {
         }
     }
 
-    /// Opens a new connection for a try. `tried` has the nodes whose replicas have failed the request.
+    /// Opens a new connection for an attempt. `tried` lists the nodes whose replicas failed the request.
     async fn connect(&self, request: &Request<'_>, tried: &BTreeSet<NodeId>) -> Result<ReplicaStream, String> {
         let node = &*self.routing.node;
         let own = request.route.own;
@@ -278,8 +280,8 @@ impl<H: Reusable> Forwarder<H> {
         Some(order_for_client(client, &replicas.nodes))
     }
 
-    /// How long a request waits for a connection, if that is less than usual. Once a request has waited in vain, a GET
-    /// waits only briefly before it gets the operator's error page.
+    /// The shortened connection timeout during an outage, if it applies. Once a request has timed out, a GET waits only
+    /// briefly before it gets the operator's error page.
     fn wait_limit_in_outage(&self, request: &Request<'_>) -> Option<Duration> {
         if !request.has_page || request.method != "GET" {
             return None;
@@ -287,7 +289,7 @@ impl<H: Reusable> Forwarder<H> {
         lock(&self.outages).wait_limit(request.route.own, self.routing.node.now())
     }
 
-    /// Notes how a try has ended, and decides what the client gets. Returns `None` if another try follows.
+    /// Records the outcome of an attempt, and decides what the client gets. Returns `None` if another attempt follows.
     fn judge_try<B, A, E>(
         &self,
         route: &HttpRoute,
@@ -323,27 +325,27 @@ impl<H: Reusable> Forwarder<H> {
             Err(Unanswered::Sent(reason)) => (Miss::Sent, Some(reason)),
         };
 
-        // The connection has ended without an answer.
+        // The connection closed without a response.
         if is_reused {
             self.forget_idle(route, node);
         }
         let now = routing.node.now();
-        // A miss that does not count as a try is always followed by another try.
+        // A miss that does not count as an attempt is always retried.
         let failure = progress.attempts.count_miss(now, miss, is_reused)?;
         progress.tried.insert(node);
         routing.note_answer(own, node, Some(failure));
         if progress.attempts.is_repeated(now, failure, true) {
             return None;
         }
-        // Only a refusal has no reason of its own. It gets this far only on a new connection, where it counts as a
+        // Only a rejection has no reason of its own. It gets this far only on a new connection, where it counts as a
         // reset.
         let reason = reason.unwrap_or_else(|| "the connection was reset".to_owned());
         Some(Err(Failure::Failed(reason)))
     }
 }
 
-/// The nodes in the order in which they get the sessions of this client, by rendezvous hashing. Every ingress finds the
-/// same order, and a node that comes or goes moves only its own clients.
+/// Orders the nodes for this client's sessions by rendezvous hashing. Every ingress computes the same order, and adding
+/// or removing a node moves only that node's clients.
 fn order_for_client(client: &[u8], nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let mut by_hash = BTreeMap::new();
     for node in nodes {

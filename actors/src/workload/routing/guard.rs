@@ -1,8 +1,9 @@
-//! Admits or refuses each request at the replica's end of a connection that another node's ingress reuses.
+//! Admits or rejects each request at the replica's end of a connection that another node's ingress reuses.
 //!
-//! The ingress cannot know in time that the replica has lost its lease, drains or is unhealthy. So this node decides at
-//! the first byte of each request, as it does for a new connection (AV-41). A refusal resets the flow with a special
-//! code. That code tells the ingress that the request may go elsewhere, whatever its method.
+//! The ingress cannot learn in time that the replica has lost its lease, is draining or is unhealthy. This node
+//! therefore decides at the first byte of each request, as it does for a new connection (AV-41). A rejection resets the
+//! flow with a special code, which tells the ingress that the request may be retried elsewhere, regardless of its
+//! method.
 
 use std::{
     io::{self, IoSlice},
@@ -25,7 +26,7 @@ use postroad_transport::{
 use super::Routing;
 use crate::workload::replicas::Serving;
 
-/// The half of a connection on which the replica gets requests.
+/// The write half of a connection, on which the replica receives requests.
 struct GuardedWrite {
     write: Box<dyn TcpWrite>,
     /// The parser that finds where requests begin. It has seen exactly the bytes that were written.
@@ -44,7 +45,8 @@ struct Scanned {
     begins_request: bool,
 }
 
-/// Wraps a connection to a backend of a replica. A write then fails if it begins a request while that may not serve.
+/// Wraps a connection to a replica's backend, so that a write fails if it starts a request while the backend must not
+/// serve.
 pub(super) fn guard(
     routing: Weak<Routing>,
     workload: Name,
@@ -105,8 +107,8 @@ impl TcpWrite for GuardedWrite {
         self.write.lasts();
     }
 
-    /// Between requests the replica gets an end of file before the reset, because many programs log a reset as an
-    /// error. During a request it gets only the reset, so that it cannot take a part of the request for the whole.
+    /// Between requests, the replica gets an EOF before the reset, because many programs log a reset as an error.
+    /// During a request, it gets only the reset, so that it cannot mistake a partial request for a complete one.
     fn reset(&mut self) {
         if self.starts.is_between() {
             // The shutdown fails only if the connection has ended already.

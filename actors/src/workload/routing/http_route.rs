@@ -1,4 +1,4 @@
-//! What a request keeps of its route, so that it need not hold the node's snapshot.
+//! An owned copy of a request's route, so that the request does not have to hold the node's snapshot.
 
 use postroad_cluster::{
     id::{BackendId, LinkId, Name},
@@ -21,7 +21,7 @@ pub struct HttpRoute {
     pub own: LinkId,
     pub backend: BackendId,
     pub protocol: ReplicaProtocol,
-    /// Up to which size the workload wants every body collected first.
+    /// The size up to which the workload wants every request body buffered first.
     pub request_buffer_bytes: Option<u64>,
     pub hsts: Option<Hsts>,
     /// The link from which the address moves to this workload, and the check that decides when.

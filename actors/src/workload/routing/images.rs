@@ -1,19 +1,19 @@
-//! The streams on which this node gives images to other hosts, or takes copies of data from them.
+//! Limits the streams on which this node serves images to other hosts, or receives copies of data from them.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
 use postroad_cluster::id::NodeId;
 use postroad_runtime::locks::lock;
 
-/// The most streams of one peer at once. Each makes this host read whole images, and any peer may be compromised. An
-/// engine pulls three layers at a time, and a host may prepare several workloads together.
+/// The maximum number of concurrent streams per peer. Each makes this host read entire images, and any peer may be
+/// compromised. An engine pulls three layers at a time, and a host may prepare several workloads at once.
 const STREAMS_OF_PEER_MAX: usize = 32;
 
-/// How many each peer has open.
+/// The number of open streams per peer.
 #[derive(Debug, Default)]
 pub(super) struct ImageStreams(Mutex<BTreeMap<NodeId, usize>>);
 
-/// A stream that counts until this is dropped.
+/// A guard that counts a stream until it is dropped.
 pub(super) struct Admitted<'a> {
     streams: &'a ImageStreams,
     peer: NodeId,

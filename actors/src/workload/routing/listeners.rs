@@ -1,7 +1,7 @@
-//! The actor of the ingress: it owns the tasks that accept clients, and keeps their certificates up to date.
+//! The ingress actor, which owns the tasks that accept clients and keeps their certificates up to date.
 //!
-//! Sockets and connections belong to the host, and outlast a restart of the actor. New clients wait in the kernel
-//! meanwhile, and no request passes the mailbox.
+//! Sockets and connections belong to the host, and survive a restart of the actor. New clients wait in the kernel's
+//! backlog during the restart, and no request goes through the mailbox.
 
 use std::{convert::Infallible, pin::Pin, sync::Arc};
 
@@ -17,24 +17,24 @@ use super::Routing;
 
 const ID: &str = "ingress";
 
-/// The key of the timer for the files. Those of the two ports are 0 and 1.
+/// The key of the timer for the certificate files. The timers for the two ports use 0 and 1.
 const READ_TIMER: u64 = 2;
 
 pub type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What the ingress needs of its host.
+/// The host operations that the ingress needs.
 pub trait IngressHost: Send + Sync + 'static {
-    /// Opens a port unless it is open already, and returns the task that accepts its clients. It is called on the runtime
-    /// that carries bytes.
+    /// Opens a port unless it is already open, and returns the task that accepts its clients. Called on the I/O
+    /// runtime.
     ///
     /// # Errors
-    /// Why the port stays closed.
+    /// Returns why the port could not be opened.
     fn open(&self, port: Port) -> Result<Task<Infallible>, String>;
 
-    /// Reads the files with certificates again.
+    /// Rereads the certificate files.
     fn read_files(&self) -> Task<()>;
 
-    /// Gives clients the certificates of the last reading and of the node's snapshot.
+    /// Starts serving the certificates from the last file read and from the node's snapshot.
     fn serve_certificates(&self) -> Served;
 
     /// Completes at the first reload after this call.
@@ -54,10 +54,10 @@ impl Routing {
         supervisor.add_actor(ID, Restart::Permanent, make).map(drop).map_err(|error| error.to_string())
     }
 
-    /// Removes that actor, and with it the tasks that accept.
+    /// Removes the ingress actor, along with its accept tasks.
     #[doc(hidden)]
     pub fn stop_ingress(&self) {
-        // A supervisor that has stopped has stopped the actor too.
+        // If the supervisor has stopped, the actor has stopped too.
         let _ = self.supervisor().map(|supervisor| supervisor.remove(ID));
     }
 
@@ -72,7 +72,7 @@ struct Handler {
     host: Arc<dyn IngressHost>,
 }
 
-/// An actor that takes no event has ended, and its next start begins anew.
+/// Ignores send errors. They mean that the actor has stopped, and it starts from scratch when it restarts.
 fn tell(me: &Handle<Listeners>, event: Event) {
     let _ = me.send(event);
 }
@@ -118,7 +118,7 @@ impl EffectHandler<Listeners> for Handler {
         }
     }
 
-    /// Each task asks for the next change before it tells of the last, so that none is missed.
+    /// Each task subscribes to the next change before it reports the last one, so that no change is missed.
     fn on_start(&mut self, me: &Handle<Listeners>) -> Option<Event> {
         let node = Arc::clone(&self.routing.node);
         let back = me.clone();

@@ -1,4 +1,4 @@
-//! The load of each replica, shared by all connections of this node.
+//! Tracks the load of each replica across all connections of this node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,18 +14,18 @@ use postroad_runtime::locks::lock;
 
 use super::answers::AnswerCounts;
 
-/// The loads by this node's link with itself, and by the replica's node.
+/// The loads, keyed by this node's link to itself and then by the replica's node.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaLoads(Mutex<BTreeMap<LinkId, BTreeMap<NodeId, ReplicaLoad>>>);
 
-/// A connection that counts until this is dropped.
+/// A guard that counts a connection until it is dropped.
 pub(super) struct Counted {
     loads: Arc<ReplicaLoads>,
     own: LinkId,
     node: NodeId,
 }
 
-/// An HTTP request that waits for a replica's answer until this is dropped.
+/// A guard that counts an HTTP request as waiting for a replica's response until it is dropped.
 pub struct PendingRequest {
     loads: Arc<ReplicaLoads>,
     answers: Arc<AnswerCounts>,
@@ -40,7 +40,7 @@ impl ReplicaLoads {
         lock(&self.0).get(&own).cloned().unwrap_or_default()
     }
 
-    /// Looks at the loads of a workload's replicas without a copy.
+    /// Reads the loads of a workload's replicas without copying them.
     pub(super) fn with<T>(&self, own: LinkId, look: impl FnOnce(&BTreeMap<NodeId, ReplicaLoad>) -> T) -> T {
         look(lock(&self.0).get(&own).unwrap_or(&BTreeMap::new()))
     }
@@ -79,7 +79,7 @@ impl ReplicaLoads {
         lock(&self.0).retain(|own, _| exists(*own));
     }
 
-    /// Forgets other nodes than these once they have no connection.
+    /// Forgets all nodes except these, once they have no connections.
     pub(super) fn keep(&self, own: LinkId, nodes: &BTreeSet<NodeId>) {
         if let Some(loads) = lock(&self.0).get_mut(&own) {
             loads.retain(|node, load| load.open > 0 || nodes.contains(node));
@@ -88,12 +88,12 @@ impl ReplicaLoads {
 }
 
 impl PendingRequest {
-    /// Notes that the replica has begun its answer.
+    /// Records that the replica has started its response.
     pub fn answered(mut self) {
         self.is_answered = true;
     }
 
-    /// The same with the answer's status, by which a replica on trial is judged.
+    /// Like `answered`, with the response status, which is used to judge a replica on trial.
     #[doc(hidden)]
     pub fn answered_with(self, status: u16) {
         self.answers.count(self.own, self.node, self.clock.now(), status >= 500);

@@ -1,4 +1,5 @@
-//! What this node offers to replicas: the way into links, and streams to the hosts that have images or get copies.
+//! The connectivity that this node provides to replicas: access to links, and streams to the hosts that have images or
+//! receive copies.
 
 use std::{
     collections::BTreeMap,
@@ -29,13 +30,15 @@ use crate::{
     routed_link::{BoxFuture, LinkCarrier},
 };
 
-/// How long a host may take to accept a stream. Another may have the images too, and a preparation is repeated anyway.
+/// How long a host may take to accept a stream. Another host may also have the images, and a preparation is retried
+/// anyway.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause between two tries to open a stream for a copy. The relays may learn of a new link a moment after its ends.
+/// The delay between attempts to open a stream for a copy. The relays may learn of a new link slightly later than its
+/// endpoints.
 const OPEN_AGAIN: Duration = Duration::from_millis(250);
 
-/// What it hands out holds the node only weakly, because a replica outlives its node.
+/// Creates handles that hold only weak references to the node, because a replica outlives its node.
 #[derive(Clone)]
 pub(crate) struct Peers {
     node: Weak<NodeContext>,

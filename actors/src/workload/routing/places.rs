@@ -1,4 +1,4 @@
-//! Where the replicas of workloads run, as far as this node knows.
+//! Tracks where the replicas of workloads run, as far as this node knows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use crate::ports::sleep;
 pub(super) struct ReplicaPlaces {
     places: Mutex<BTreeMap<LinkId, Place>>,
     moved: Notify,
-    /// The spares that have stepped in, by their voters. The snapshot does not list them among the replicas.
+    /// The activated spares, according to their voters. The snapshot does not list them among the replicas.
     stand_ins: Mutex<BTreeMap<Name, BTreeSet<NodeId>>>,
     /// Notified by the next connection of each link.
     resting: Mutex<BTreeMap<LinkId, Arc<Notify>>>,
@@ -26,8 +26,8 @@ pub(super) struct ReplicaPlaces {
     turn: tokio::sync::Mutex<()>,
 }
 
-/// The pause between two waiting connections when the replica is back, and the limit for the sum of these pauses. Many
-/// programs have a backlog of five, and the kernel makes further connections wait for half a minute.
+/// The delay between two waiting connections when the replica comes back, and the limit for the sum of these delays.
+/// Many programs have a backlog of five, and the kernel makes further connections wait for half a minute.
 const TURN: Duration = Duration::from_millis(2);
 const TURNS_MAX: Duration = Duration::from_secs(2);
 
@@ -38,7 +38,7 @@ pub(super) struct Place {
     pub(super) waiting: usize,
 }
 
-/// A connection that waits for the replica, until dropped.
+/// A guard that counts a connection as waiting for the replica until it is dropped.
 pub(super) struct Waiting<'a> {
     places: &'a ReplicaPlaces,
     own: LinkId,
@@ -70,7 +70,7 @@ impl ReplicaPlaces {
         Waiting { places: self, own }
     }
 
-    /// Notes that the link has a new connection, or that an idle one is used again.
+    /// Records that the link has a new connection, or that an idle connection is reused.
     pub(super) fn note_connection(&self, own: LinkId) {
         if let Some(resting) = lock(&self.resting).remove(&own) {
             resting.notify_one();
@@ -84,7 +84,7 @@ impl ReplicaPlaces {
         resting.notified_owned()
     }
 
-    /// Notes where the replica runs; true if that has changed.
+    /// Records where the replica runs, and returns whether that changed.
     pub(super) fn set(&self, own: LinkId, node: NodeId) -> bool {
         let before = lock(&self.places).entry(own).or_default().node.replace(node);
         self.moved.notify_waiters();
@@ -109,7 +109,7 @@ impl Waiting<'_> {
         sleep(clock, TURN.min(TURNS_MAX / waiting)).await;
     }
 
-    /// The node that runs the replica, once one is known that is not `former`.
+    /// Waits until the replica's node is known and differs from `former`.
     pub(super) async fn node(&self, former: Option<NodeId>) -> NodeId {
         loop {
             let moved = self.places.moved.notified();

@@ -1,7 +1,7 @@
-//! Keeps idle connections to replicas for the ingress's next requests.
+//! A pool of idle connections to replicas, for reuse by the ingress.
 //!
-//! Each request first gets its replica, by the same rule as a new connection. An idle connection to that replica only
-//! saves opening one, and does not count as load. The pool has a timer only while it has connections.
+//! Each request first selects its replica by the same rule as a new connection. An idle connection to that replica only
+//! saves opening a new one, and does not count as load. The pool runs a timer only while it has connections.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -52,7 +52,7 @@ pub struct ReplicaPool<C> {
 type Idle<C> = VecDeque<(MonotonicTime, C)>;
 
 struct State<C> {
-    /// The key is this node's link with itself, which stands for the workload, the replica's node, and the backend.
+    /// Keyed by this node's link to itself (which identifies the workload), the replica's node, and the backend.
     idle: BTreeMap<(LinkId, NodeId, BackendId), Idle<C>>,
     /// Whether a task runs that closes old connections.
     has_sweeper: bool,
@@ -64,8 +64,8 @@ impl<C: Reusable> ReplicaPool<C> {
         Arc::new(Self { routing, state: Mutex::new(State { idle: BTreeMap::new(), has_sweeper: false }) })
     }
 
-    /// An idle connection to the replica that is to get the next request, if there is one. The replica's node may still
-    /// refuse the request: see [`ReplicaStream::was_refused`].
+    /// Takes an idle connection to the replica that should get the next request, if there is one. The replica's node
+    /// may still reject the request. See [`ReplicaStream::was_refused`].
     pub fn take(&self, own: LinkId, workload: &Name) -> Option<C> {
         self.take_for_backend(own, workload, BackendId::MAIN)
     }
@@ -85,14 +85,14 @@ impl<C: Reusable> ReplicaPool<C> {
         }
     }
 
-    /// The newest connection is used first, so that the extra ones from a peak of requests grow old and are closed.
+    /// The newest connection is used first, so that the extra connections from a traffic peak age out.
     fn pop_newest(&self, own: LinkId, node: NodeId, backend: BackendId) -> Option<(MonotonicTime, C)> {
         let mut state = lock(&self.state);
         let idle = state.idle.get_mut(&(own, node, backend))?;
         idle.pop_back()
     }
 
-    /// Keeps a connection whose request and answer are both complete. Closes it if it can take no further request.
+    /// Returns a connection to the pool after its request and response are complete. Closes it if it cannot be reused.
     pub fn put(self: &Arc<Self>, mut connection: C) {
         let Some(key) = connection.stream().make_idle() else { return };
         let node = &self.routing.node;
@@ -110,7 +110,7 @@ impl<C: Reusable> ReplicaPool<C> {
         }
     }
 
-    /// Closes the idle connections to a replica that has failed or refused a request.
+    /// Closes the idle connections to a replica that failed or rejected a request.
     pub fn forget(&self, own: LinkId, node: NodeId) {
         self.forget_backend(own, node, BackendId::MAIN);
     }
@@ -126,7 +126,7 @@ impl<C: Reusable> ReplicaPool<C> {
         drop(closed);
     }
 
-    /// Closes old connections now and then, until the pool is empty or is dropped.
+    /// Periodically closes old connections, until the pool is empty or dropped.
     async fn sweep(pool: Weak<Self>, clock: Arc<dyn Clock>) {
         loop {
             sleep(&*clock, SWEEP_INTERVAL).await;

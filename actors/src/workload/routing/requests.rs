@@ -1,25 +1,27 @@
-//! HTTP requests that this process passes on to workloads: whether it accepts any, and how they were answered.
+//! Tracks the HTTP requests that this process proxies to workloads: whether it accepts any, and their response counts
+//! and latencies.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use postroad_cluster::{histogram::Histogram, id::Name};
 use postroad_runtime::locks::lock;
 
-/// The bounds of the time until an answer has begun, in milliseconds: from a page of the memory to a long report.
+/// The histogram bounds for the time to first byte, in milliseconds. They range from an in-memory page to a slow
+/// report.
 pub const REQUEST_BOUNDS_MS: [u64; 10] = [5, 10, 25, 50, 100, 250, 500, 1_000, 5_000, 30_000];
 
 /// The reason why a node without a configured HTTP port accepts no requests.
 const NO_HTTP: &str =
     "this host accepts no HTTP requests: set listen in [http] of its postroad.toml, and run postroad node reload there";
 
-/// What is known of the requests. There is an entry for each replica and each kind of answer, so few hundreds.
+/// Request statistics. There is one entry per replica and status class, so a few hundred in total.
 #[derive(Debug)]
 pub struct HttpRequests {
     accepts: Mutex<Result<(), String>>,
     counts: Mutex<BTreeMap<Name, WorkloadCounts>>,
 }
 
-/// The requests of one workload, kept so that counting one copies no name.
+/// The counts for one workload, structured so that counting a request does not copy a name.
 #[derive(Debug, Default)]
 struct WorkloadCounts {
     /// By the name of the replica's node, and by the first digit of the status.
@@ -27,13 +29,12 @@ struct WorkloadCounts {
     took: Histogram,
 }
 
-/// Requests that were answered since the node's start.
+/// The requests that got a response since the node started.
 #[derive(Clone, Debug, Default)]
 pub struct RequestCounts {
-    /// How many, by workload, by the name of the node whose replica has answered, and by the first digit of the
-    /// answer's status.
+    /// The counts by workload, by the name of the responding replica's node, and by the first digit of the status.
     pub answered: BTreeMap<(Name, String, u16), u64>,
-    /// How long each workload's requests took until the answer began.
+    /// Each workload's time to first byte.
     pub took: BTreeMap<Name, Histogram>,
 }
 
@@ -44,7 +45,7 @@ impl Default for HttpRequests {
 }
 
 impl HttpRequests {
-    /// Notes whether this process accepts requests, or why it does not.
+    /// Records whether this process accepts requests, or why not.
     pub fn set_accepts(&self, accepts: Result<(), String>) {
         *lock(&self.accepts) = accepts;
     }
@@ -53,7 +54,7 @@ impl HttpRequests {
         lock(&self.accepts).clone()
     }
 
-    /// Counts an answer; `node` is empty if it is this process's own.
+    /// Counts a response. `node` is empty if this process generated the response itself.
     pub fn count(&self, workload: &Name, node: &str, status: u16, took: Duration) {
         let mut all = lock(&self.counts);
         let counts = match all.get_mut(workload) {

@@ -32,16 +32,17 @@ use crate::{
     workload::replicas::Serving,
 };
 
-/// How long a request waits for a replica: a takeover lasts some 8 s, and people do not wait for longer than this.
+/// How long a request waits for a replica. A failover takes about 8 s, and users do not wait longer than this limit.
 const HELD_SECONDS: u32 = 30;
 
-/// The same while the workload is stopped, for an announced restart (AV-43), and for the target of a link.
+/// The shorter limit that applies while the workload is stopped, for an announced restart (AV-43), and for the target
+/// of a link.
 const STOPPED_SECONDS: u32 = 8;
 
-/// The pause before the target of a link is tried again. Its node counts each try as a refused flow.
+/// The delay before a link's target is retried. Its node counts each attempt as a rejected flow.
 const TARGET_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// A connection to a replica. Dropped during a request and without a shutdown, the replica's end is reset.
+/// A connection to a replica. If it is dropped during a request without a shutdown, the replica's end is reset.
 pub struct ReplicaStream {
     /// The node that runs the replica.
     pub node: NodeId,
@@ -50,18 +51,19 @@ pub struct ReplicaStream {
     ends: Reached,
     /// The replica at the other end, if that is on this node.
     local: Option<Serving>,
-    /// Completes when the connection has to end: the replica is elsewhere, or this node may not connect to it any more.
+    /// Completes when the connection must close, because the replica moved or this node may no longer connect to it.
     revoked: Pin<Box<OwnedNotified>>,
     counters: Arc<FlowCounters>,
-    /// The bytes of the present request and its answer, and how many of them make lanes worth their copy.
+    /// The bytes of the current request and response so far, and the threshold above which lanes are worth the extra
+    /// copy.
     carried: u64,
     bulk_bytes: u64,
     has_ended: bool,
     was_refused: bool,
-    /// Linux reports a reset once. If a write took it, reads would end as if the replica had closed.
+    /// Linux reports a reset only once. If a write consumed it, reads would see a normal EOF.
     was_reset: bool,
     _listed: Box<dyn RoutedFlow>,
-    /// Nothing while it is idle.
+    /// `None` while the connection is idle.
     counted: Option<Counted>,
 }
 
@@ -72,20 +74,20 @@ fn absent(what: &str) -> Refusal {
 }
 
 impl Routing {
-    /// Connects to the replica of a workload, or to one of several, as soon as one accepts. `own` is this node's link
-    /// with itself, and `tried` names the replicas that have had the request before.
+    /// Connects to a replica of a workload as soon as one accepts. `own` is this node's link to itself, and `tried`
+    /// lists the replicas that already got the request.
     ///
     /// # Errors
-    /// When no replica accepts for as long as flows wait, or too many flows are open.
+    /// Fails if no replica accepts before the timeout, or if too many flows are open.
     pub async fn connect_to_next_replica(&self, own: LinkId, tried: Tried<'_>) -> Result<ReplicaStream, Refusal> {
         self.open_stream(own, tried, None).await
     }
 
-    /// The same for a connection that a [pool](super::pool) may keep. It has to carry HTTP as
+    /// Like `connect_to_next_replica`, for a connection that a [pool](super::pool) may keep. It has to carry HTTP as
     /// [`postroad_cluster::workload::request_starts`] describes.
     ///
     /// # Errors
-    /// When no replica accepts for as long as flows wait, or too many flows are open.
+    /// Fails if no replica accepts before the timeout, or if too many flows are open.
     pub async fn connect_for_requests(&self, own: LinkId, tried: Tried<'_>) -> Result<ReplicaStream, Refusal> {
         self.open_stream(own, tried, Some(BackendId::MAIN)).await
     }
@@ -99,7 +101,7 @@ impl Routing {
     ) -> Result<ReplicaStream, Refusal> {
         let tries = async {
             loop {
-                // Each try has a flow of its own, because a change of the link's target revokes the earlier ones.
+                // Each attempt has its own flow, because a change of the link's target revokes earlier flows.
                 let stream = self.try_stream(own, tried, requests_for).await?;
                 if stream.is_some() || own.leads_to_replica() {
                     return Ok::<_, Refusal>(stream);
@@ -174,7 +176,7 @@ impl Routing {
         }
     }
 
-    /// Whether the workload is not to run.
+    /// Whether the workload is supposed to be stopped.
     fn is_stopped(&self, own: LinkId) -> bool {
         let Some(link) = self.links.own_link(own) else { return true };
         let Some(accepted) = self.node.snapshot() else { return true };
@@ -183,13 +185,13 @@ impl Routing {
         !is_wanted && workloads.targets.get(&link.name).is_none_or(|targets| targets.nodes.is_empty())
     }
 
-    /// Notes a request that is sent to a replica. Other replicas come first while it answers none.
+    /// Records a request that is sent to a replica. Other replicas are preferred while it responds to none.
     #[must_use]
     pub fn note_request(&self, own: LinkId, node: NodeId) -> PendingRequest {
         self.loads.asked(own, node, self.node.clock.clone(), Arc::clone(&self.answers))
     }
 
-    /// Whether a replica has requests of this node, and has answered none of them lately.
+    /// Whether a replica has pending requests from this node, and has not responded to any of them recently.
     #[deprecated(
         note = "a slow replica keeps its requests, and the choice of a replica for a new one knows who is silent"
     )]
@@ -197,7 +199,7 @@ impl Routing {
         self.loads.get(own).get(&node).is_some_and(|load| load.is_silent(self.node.now()))
     }
 
-    /// Notes how a replica has answered a request. Others are tried before one that has not (AV-42).
+    /// Records how a replica responded to a request. After a failure, other replicas are tried first (AV-42).
     pub fn note_answer(&self, own: LinkId, node: NodeId, failure: Option<RequestFailure>) {
         if failure == Some(RequestFailure::Unanswered) {
             self.answers.count(own, node, self.node.now(), true);
@@ -209,7 +211,7 @@ impl Routing {
         }
     }
 
-    /// Whether the workload has another replica than those on these nodes.
+    /// Whether the workload has a replica on a node other than these.
     pub fn has_other_replica(&self, own: LinkId, nodes: &BTreeSet<NodeId>) -> bool {
         let targets = self.links.own_link(own).and_then(|link| self.replicas(&link.name));
         own.leads_to_replica() && targets.is_some_and(|targets| !targets.nodes.is_subset(nodes))
@@ -217,31 +219,32 @@ impl Routing {
 }
 
 impl ReplicaStream {
-    /// Whether the connection has ended because the replica's node refused the last request. The replica has got
-    /// nothing of that request.
+    /// Whether the connection closed because the replica's node rejected the last request. The replica received no part
+    /// of that request.
     #[must_use]
     pub const fn was_refused(&self) -> bool {
         self.was_refused
     }
 
-    /// Notes that so many bytes will come, so that a large body takes a lane from its beginning.
+    /// Announces the expected number of bytes, so that a large body uses a lane from the start.
     pub fn expect(&mut self, bytes: u64) {
         if let (Reached::There(stream), true) = (&mut self.ends, bytes >= self.bulk_bytes) {
             stream.allow_lanes();
         }
     }
 
-    /// Closes a connection whose request and answer are both complete.
+    /// Closes a connection whose request and response are both complete.
     pub fn close(mut self) {
         self.counted = None;
     }
 
-    /// Whether nothing has come since the last answer: no byte, no end and no error.
+    /// Whether nothing has arrived since the last response: no data, EOF or error.
     pub(super) fn is_quiet(&mut self) -> bool {
         Pin::new(self).poll_read(&mut Context::from_waker(Waker::noop()), &mut ReadBuf::new(&mut [0])).is_pending()
     }
 
-    /// Whether a request on it can reach only a replica that serves. `serving` is the one that does on this node.
+    /// Whether a request on this connection can only reach a serving replica. `serving` is the replica that serves on
+    /// this node.
     pub(super) fn leads_to(&self, serving: Option<Serving>) -> bool {
         match &self.ends {
             Reached::Here(_) => {
@@ -251,7 +254,7 @@ impl ReplicaStream {
         }
     }
 
-    /// Stops counting it as load. Returns where it leads, unless it can take no further request.
+    /// Stops counting the connection as load. Returns its pool key, or `None` if it cannot be reused.
     pub(super) fn make_idle(&mut self) -> Option<(LinkId, NodeId, BackendId)> {
         self.counted = None;
         self.leads_to(self.local).then_some((self.own, self.node, self.backend))
@@ -326,7 +329,7 @@ impl AsyncWrite for ReplicaStream {
 impl Drop for ReplicaStream {
     fn drop(&mut self) {
         if self.counted.is_none() && !self.has_ended {
-            // It is ready at once, and fails only if the connection has ended already.
+            // The shutdown completes immediately, and fails only if the connection is already closed.
             let _ = Pin::new(&mut *self).poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
         if let (Reached::Here(tcp), false) = (&mut self.ends, self.has_ended) {

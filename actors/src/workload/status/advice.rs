@@ -1,14 +1,14 @@
-//! What an operator can do so that a lease outlives the control nodes (AV-50).
+//! Builds the advice on how to make a lease survive the loss of the control nodes (AV-50).
 
 use postroad_cluster::workload::limits::VOTERS_MIN;
 
 use super::View;
 
-/// The relays that a fleet needs off its control nodes: a majority of the fewest voters.
+/// The number of relays that a fleet needs outside its control nodes: a majority of the minimum voter count.
 const RELAYS_NEEDED: usize = VOTERS_MIN / 2 + 1;
 
 impl View<'_> {
-    /// `setup` and `node add` make every host after the third a plain node, so the advice begins with those.
+    /// `setup` and `node add` make every host after the third a plain node, so the advice starts with those nodes.
     pub(super) fn way_to_voters_off_control(&self) -> String {
         if self.planner.could_vote_without_control() {
             return "its votes move to other relays within minutes, while its node reaches all of them".to_owned();

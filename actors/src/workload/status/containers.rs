@@ -1,4 +1,4 @@
-//! What people see of a workload's containers: the engines and images of its hosts, and its original.
+//! Builds the container part of a workload's status: the engines and images on its hosts, and its original.
 
 use postroad_api::status::workload::OriginalStatus;
 use postroad_cluster::{
@@ -18,16 +18,16 @@ pub(super) struct Unprepared {
     pub(super) reason: String,
     /// Whether waiting may help.
     pub(super) is_preparing: bool,
-    /// Whether the host has met an error.
+    /// Whether the host hit an error.
     pub(super) is_stuck: bool,
 }
 
-/// The text of another node, which may be compromised.
+/// Sanitizes text from another node, which may be compromised.
 pub(super) fn quoted(text: &str) -> String {
     cleaned(text, REASON_BYTES_MAX)
 }
 
-/// Why a host that runs workloads could not start a revision now; nothing if it could.
+/// Why a workload host could not start a revision now. `None` if it could.
 pub(super) fn unprepared(
     report: &WorkloadReport,
     name: &Name,
@@ -90,7 +90,7 @@ impl View<'_> {
         })
     }
 
-    /// Only a node that runs a replica is believed.
+    /// Only reports from nodes that run a replica are trusted.
     pub(super) fn unlinked(&self, name: &Name, record: &WorkloadRecord) -> Vec<(String, String)> {
         let unlinked = |(node, report): (&NodeId, &WorkloadReport)| {
             let reason = report.unlinked.get(name)?;

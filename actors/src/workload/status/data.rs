@@ -1,4 +1,4 @@
-//! What people see of a workload's data: its owner, the standby's copy, and the move or promotion under way.
+//! Builds the data part of a workload's status: its owner, the standby's copy, and any move or promotion in progress.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,10 +22,11 @@ use postroad_core::collect::Collect;
 
 use super::View;
 
-/// After how many intervals a copy is stale. One or two may fail by chance, as when a pause is too short.
+/// The number of intervals after which a copy is stale. One or two copies may fail by chance, for example when a pause
+/// is too short.
 const STALE_INTERVALS: u32 = 3;
 
-/// One workload's data, as the log and the hosts have it.
+/// One workload's data, according to the log and the hosts' reports.
 struct Data<'a> {
     view: &'a View<'a>,
     name: &'a Name,
@@ -34,7 +35,7 @@ struct Data<'a> {
 }
 
 impl View<'_> {
-    /// `status` is the rest of what is known of the workload.
+    /// `status` is the rest of the workload's status.
     pub(super) fn data(
         &self,
         name: &Name,
@@ -58,7 +59,7 @@ impl Data<'_> {
         let nodes = self.nodes();
         let silent = nodes.iter().filter(|node| !input.reports.contains_key(node));
         let troubles: Vec<TroubleStatus> = nodes.iter().filter_map(|node| self.trouble(*node)).collect();
-        // A refused first copy is shown at once, and not only after three intervals.
+        // A rejected first copy is shown immediately, instead of after three intervals.
         let is_refused = copy.is_none()
             && troubles
                 .iter()
@@ -92,7 +93,7 @@ impl Data<'_> {
         }
     }
 
-    /// The nodes that have or may get the data. No other is believed.
+    /// The nodes that have or may get the data. Reports from other nodes are not trusted.
     fn nodes(&self) -> BTreeSet<NodeId> {
         let ownership = self.ownership;
         let former = ownership.replaced.keys().chain(&ownership.discarding);
@@ -106,7 +107,8 @@ impl Data<'_> {
         (report.added == self.record.added).then_some(report)
     }
 
-    /// Only the standby knows that it still has its copy. While it is silent, the owner knows what it has sent.
+    /// Only the standby knows whether it still has its copy. While it is unreachable, the owner's last sent copy is
+    /// used.
     fn copy(&self) -> Option<CopyStatus> {
         let input = self.view.input;
         let standby = self.ownership.standby?;
@@ -118,7 +120,7 @@ impl Data<'_> {
         } else {
             (self.ownership.owner, sent?)
         };
-        // The owner has measured the pause, and compared the hashes.
+        // The owner is the one that measured the pause and compared the hashes.
         let measured = sent.filter(|sent| sent.generation == copy.generation).unwrap_or(copy);
         let heard = input.heard.get(&reporter).copied().unwrap_or(input.now);
         let taken = heard.before(Duration::from_secs(copy.age_seconds.min(u32::MAX.into())));
@@ -135,7 +137,7 @@ impl Data<'_> {
         })
     }
 
-    /// What the owner has found with its last copy.
+    /// The symlinks outside the data that the owner found during its last copy.
     fn stray_links(&self) -> Vec<StrayLinkStatus> {
         let Some(owner) = self.view.input.reports.get(&self.ownership.owner) else { return Vec::new() };
         match owner.workloads.archivists.get(self.name) {

@@ -1,4 +1,4 @@
-//! The running replicas of a workload: which revision each runs, and whether it is healthy.
+//! Builds the status of a workload's running replicas: which revision each runs, and whether it is healthy.
 
 use postroad_api::status::workload::ABOUT_TO_STOP;
 use postroad_api::status::workload::ReplicaStatus;
@@ -23,8 +23,8 @@ impl View<'_> {
         record.placements.keys().filter_map(|node| self.placed(name, record, *node)).collect()
     }
 
-    /// The replica with the highest epoch, since any older one is about to stop. Only the candidates and the holder of
-    /// the lease are believed, because other nodes could report anything.
+    /// The replica with the highest epoch, because any older replica is about to stop. Only the candidates and the
+    /// lease holder are trusted, because other nodes could report anything.
     fn leased(&self, name: &Name, record: &WorkloadRecord) -> Option<ReplicaStatus> {
         let nodes = record.lease.candidates.iter().copied().chain(self.planner.holder(name, record));
         let running = nodes.filter_map(|node| Some((node, self.report(name, node)?.running.as_ref()?)));
@@ -46,11 +46,11 @@ impl View<'_> {
     /// A replica of a workload without a lease.
     fn placed(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> Option<ReplicaStatus> {
         let mut replica = self.running(name, record, node, self.report(name, node)?.running.as_ref()?);
-        // Without that report the node has not heard yet that its only replica is one of several now.
+        // Without that report, the node has not learned yet that its leased replica is now one of several.
         let Some(report) = self.input.reports[&node].workloads.placements.get(name) else { return Some(replica) };
         let is_leaving = record.placements[&node].is_leaving;
         let mut health = self.condition(name, node).map(|condition| condition.running.as_ref());
-        // The health is that of the newest replica, and the report is about the one that serves.
+        // The health describes the newest replica, whereas the report describes the serving replica.
         if let Some(next) = health.flatten().filter(|health| report.serves && health.version > report.version) {
             let is_healthy = next.healthy_since.is_some();
             replica.next_slot = (!is_healthy).then(|| why_unhealthy(record, node, &replica));
@@ -123,7 +123,7 @@ fn revision(record: &WorkloadRecord, node: NodeId, version: Version) -> Option<u
     (is_placed || record.runs_current(node, version)).then(|| record.revision_on(node))
 }
 
-/// Why a replica that runs gets no connections. The check may have a typo, so it is named.
+/// Why a running replica gets no connections. The message names the check, because it may contain a typo.
 fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus) -> String {
     if let Some(why) = replica.port_conflict() {
         return why.to_owned();

@@ -1,4 +1,5 @@
-//! Gives each workload its verdict: collects the facts for it, and fills in the fields that scripts read instead of it.
+//! Adds the survival verdict to each workload's status. It collects the facts for the verdict, and fills in the derived
+//! fields that scripts read.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use crate::workload::verdict::{
 };
 
 impl View<'_> {
-    /// `statuses` are those of all workloads of the state, in its order.
+    /// `statuses` has one entry for each workload in the state, in the same order.
     pub(super) fn add_verdicts(&self, state: &ClusterState, statuses: &mut [WorkloadStatus]) {
         let fleet = self.fleet_facts(state);
         let mut workloads = Vec::new();
@@ -44,12 +45,12 @@ impl View<'_> {
         }
     }
 
-    /// The names of those of these nodes that report.
+    /// The names of the given nodes that are reporting.
     fn reporting(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
         nodes.filter(|node| self.input.reports.contains_key(node)).map(|node| self.input.name(node)).collect()
     }
 
-    /// The nodes that could give a vote, which they have to store first.
+    /// The nodes that are able to vote, which requires storing the vote first.
     fn able_to_vote(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
         nodes.filter(|node| self.can_write(*node)).map(|node| self.input.name(node)).collect()
     }
@@ -76,7 +77,7 @@ impl View<'_> {
         Fleet { nodes, control_nodes, control_voters, relays }
     }
 
-    /// Nothing for a workload that is stopped, or that no reachable node runs or is about to run.
+    /// Returns `None` for a workload that is stopped, or that no reachable node runs or is about to run.
     fn workload_facts(&self, fleet: &Fleet, record: &WorkloadRecord, status: &WorkloadStatus) -> Option<Workload> {
         let mut replicas: Vec<String> = status.serving().map(|replica| replica.node.clone()).collect();
         let awaits_start = replicas.is_empty();
@@ -158,7 +159,7 @@ impl View<'_> {
         if names_one_node && replicas.contains(&self.input.name(record.spec.on[0])) {
             return Succession::Never(if status.has_data { Reason::DataOnOneNode } else { Reason::OnlyNode });
         }
-        // The leader replaces no strict replica that no lease stops.
+        // The leader never replaces a strict replica that has no lease to stop it.
         if !names_one_node && status.only_node.is_some() {
             return Succession::Never(Reason::TooFewRelays);
         }
@@ -176,7 +177,7 @@ impl View<'_> {
         if let Some(place) = free.ready.iter().position(|node| status.next.as_ref() == Some(node)) {
             free.ready[..=place].rotate_right(1);
         }
-        // A first choice without room shows that something else weighs more, such as the failure domains.
+        // If the first choice has no capacity, something else outweighs capacity, such as the failure domains.
         let first = status.candidates.iter().find(|candidate| free.ready.first() == Some(&candidate.node));
         let has_room = first.and_then(|first| first.capacity).is_none_or(|capacity| capacity.holds(status.need));
         let prefers_room = record.spec.order().is_empty() && has_room;
@@ -203,7 +204,7 @@ impl View<'_> {
     }
 }
 
-/// Those of these consumers that report, and whose port is open.
+/// The given consumers that are reporting and whose port is open.
 fn open_nodes(fleet: &Fleet, status: &WorkloadStatus, consumers: &[String]) -> Vec<String> {
     let mut open = Vec::new();
     for node in consumers {
@@ -251,7 +252,7 @@ fn waits_seconds(record: &WorkloadRecord) -> u64 {
     if record.ownership.is_some() {
         record.spec.data.promote_after_seconds.unwrap_or_default().into()
     } else if record.has_lease() {
-        // Candidates look each second, and the promises to the lost node have to end first.
+        // Candidates poll once per second, and the promises to the lost node have to expire first.
         record.lease.terms.duration.as_secs() + 1
     } else {
         record.spec.policy.replace_after_seconds.into()

@@ -1,4 +1,4 @@
-//! Tests of what is shown of workloads.
+//! Tests of the workload status.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -100,7 +100,7 @@ fn member(number: u64, is_on_shared_host: bool) -> NodeRecord {
     }
 }
 
-/// The same with the nodes 1 to 3 as members, each on its own host.
+/// Like `agreed`, with nodes 1 to 3 as members, each on its own host.
 fn with_members(wanted: Wanted) -> ClusterState {
     let mut state = agreed(wanted);
     state.nodes = (1..=3).map(|node| (NodeId(node), member(node, false))).collect();
@@ -258,7 +258,8 @@ fn a_stopped_workload_has_no_verdict_and_one_that_is_to_start_says_so() {
 
 #[test]
 fn a_host_that_takes_the_deciding_majority_along_is_named() {
-    // Node 1 runs it, and node 2 may. Each case has the control nodes, the nodes on one host, and the silent ones.
+    // Node 1 runs the workload, and node 2 is a candidate. Each case lists the control nodes, the nodes that share a
+    // host, and the unreachable nodes.
     let found = |has_lease: bool, controls: &[u64], together: &[u64], silent: &[u64]| {
         let mut state = agreed(Wanted::Running);
         state.nodes = (1..=5).map(|node| (NodeId(node), member(node, together.contains(&node)))).collect();
@@ -316,9 +317,10 @@ fn a_kill_is_shown_and_is_no_failure_of_its_node() {
     assert_eq!((found.killed.len(), found.last_failure()), (1, None));
 }
 
-// Fewer replicas than asked for are said, with what keeps the others.
-// AV-6 takes three tests: the status until all serve (here); all nodes or a list; a command whose change is only
-// stored.
+// The status reports missing replicas, and what is blocking them.
+//
+// AV-6 takes three tests: the status until all replicas serve (here), all nodes or a list, and a command whose change
+// is only stored.
 #[test]
 fn missing_replicas_are_said() {
     let several = |placed: &[u64], reports: BTreeMap<NodeId, FleetReport>| {
@@ -348,7 +350,7 @@ fn missing_replicas_are_said() {
     }
 }
 
-// A stop that waits for a node that was removed says so.
+// The status of a stop names the removed node that it is waiting for.
 #[test]
 fn a_stop_says_which_removed_node_it_waits_for() {
     let mut state = agreed(Wanted::Stopped);

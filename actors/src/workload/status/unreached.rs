@@ -1,4 +1,4 @@
-//! The nodes of a workload that a change has not reached, or cannot reach.
+//! Finds the nodes of a workload that a change has not reached, or cannot reach.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use postroad_core::collect::Collect;
 use super::View;
 
 impl View<'_> {
-    /// The nodes that would have to carry out a change of the workload, and get none.
+    /// The nodes that would have to apply a change to the workload, but cannot receive it.
     pub(super) fn unreached(&self, record: &WorkloadRecord) -> Vec<(String, String)> {
         let Some(state) = self.input.agreed.as_ref() else { return Vec::new() };
         if !self.input.knows_fleet() {
@@ -32,7 +32,7 @@ impl View<'_> {
         members.filter_map(|node| Some((self.input.name(*node), why(node)?))).collect()
     }
 
-    /// The silent nodes that were to stop a replica while others run theirs (AV-53).
+    /// The unreachable nodes that should have stopped a replica while other nodes run theirs (AV-53).
     pub(super) fn unfenced(&self, record: &WorkloadRecord) -> Vec<String> {
         let may_overlap = record.is_wanted() && record.spec.policy.mode().allows_overlap() && self.input.knows_fleet();
         if !may_overlap {
@@ -42,8 +42,8 @@ impl View<'_> {
         leaving.filter(|node| self.input.is_silent(*node)).map(|node| self.input.name(node)).collect()
     }
 
-    /// Whether a takeover by this node still needs a step of the leader, or a snapshot. The replica's host may be the
-    /// only control node, and would take both with it.
+    /// Whether a takeover by this node still needs an action by the leader, or a snapshot. The replica's host may be
+    /// the only control node, in which case losing it would prevent both.
     pub(super) fn is_pending(&self, record: &WorkloadRecord, node: NodeId) -> bool {
         if record.adoption_under_way().is_some() {
             return true;
@@ -51,7 +51,7 @@ impl View<'_> {
         let lease = &record.lease;
         let knows = |node: NodeId| self.input.reports.get(&node).map(|report| report.snapshot.0 >= lease.revision);
         let voters = || lease.voters.iter().filter_map(|voter| knows(voter.relay()));
-        // Voters that are unreachable are named as such.
+        // Unreachable voters are reported separately.
         let needed = voters().count().min(lease.voters.len() / 2 + 1);
         let is_known = knows(node) == Some(true) && voters().filter(|knows| *knows).count() >= needed;
         record.has_lease() && record.is_wanted() && !(lease.admits(node) && is_known && record.unconfirmed().is_none())

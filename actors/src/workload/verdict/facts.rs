@@ -1,5 +1,5 @@
-//! What a verdict needs of the agreed state and the reports. Nodes go by their names, and those that do not report are
-//! left out, since they are lost already.
+//! The inputs for a survival verdict, taken from the replicated state and the reports. Nodes are identified by name.
+//! Nodes that do not report are omitted, because they are already lost.
 
 use std::collections::BTreeMap;
 
@@ -27,14 +27,14 @@ impl Fleet {
     }
 }
 
-/// A group that decides by a majority of `all` its members, whether or not they work.
+/// A group that decides by a majority of `all` its members, including those that are down.
 pub(crate) struct Voters {
     pub(crate) all: usize,
     pub(crate) working: Vec<String>,
 }
 
 pub(crate) struct Workload {
-    /// The nodes with a healthy replica. If there is none, the nodes that are to start one.
+    /// The nodes with a healthy replica. If there are none, the nodes that are about to start one.
     pub(crate) replicas: Vec<String>,
     /// Whether it has no healthy replica.
     pub(crate) awaits_start: bool,
@@ -42,9 +42,9 @@ pub(crate) struct Workload {
     pub(crate) succession: Succession,
     /// How long the lease, the leader or an automatic promotion waits for a lost node.
     pub(crate) waits_seconds: u64,
-    /// What a replica takes of its host.
+    /// The resources that a replica needs on its host.
     pub(crate) need: Amount,
-    /// The room of each host that reports it, apart from this workload.
+    /// The capacity of each host that reports it, excluding this workload.
     pub(crate) capacities: BTreeMap<String, Capacity>,
     /// The nodes that accept connections for it.
     pub(crate) consumers: Vec<String>,
@@ -55,20 +55,20 @@ pub(crate) struct Workload {
 pub(crate) struct Lease {
     /// The relays that could elect another holder.
     pub(crate) voters: Voters,
-    /// The relays that renew the lease of the present holder.
+    /// The relays that renew the current holder's lease.
     pub(crate) supporters: Voters,
 }
 
 /// How a lost replica is replaced.
 pub(crate) enum Succession {
-    /// Not at all, whichever other nodes are left.
+    /// It is never replaced, regardless of which other nodes remain.
     Never(Reason),
     /// Another candidate wins the lease.
     ByLease(FreeNodes),
-    /// The leader places a replica. Without a leader, relays let a spare step in.
+    /// The leader places a replica. Without a leader, the relays activate a spare.
     ByPlacement {
         free: FreeNodes,
-        /// Whether the leader passes over a node that has filled up.
+        /// Whether the leader skips a node that is full.
         prefers_room: bool,
         /// An error if the cluster cannot have spares.
         spares: Result<Spares, Reason>,
@@ -79,14 +79,14 @@ pub(crate) enum Succession {
 
 /// The nodes that could run a replica, and have none.
 pub(crate) struct FreeNodes {
-    /// In the order in which they would get one.
+    /// In the order in which they would get a replica.
     pub(crate) ready: Vec<String>,
-    /// Those that wait for a step of the leader, or for a snapshot.
+    /// The nodes that are waiting for an action by the leader, or for a snapshot.
     pub(crate) pending: Vec<String>,
 }
 
 pub(crate) struct Spares {
-    /// The spares that know that they are one, in their order.
+    /// The spares that know about their role, in order.
     pub(crate) nodes: Vec<String>,
     pub(crate) voters: Voters,
 }
@@ -99,6 +99,7 @@ pub(crate) struct Standby {
     pub(crate) is_lease_confirmed: bool,
     /// How many seconds of writes the leader would count as lost.
     pub(crate) loss_seconds: u64,
-    /// How many an automatic promotion may lose. Without this limit, only an operator promotes.
+    /// The maximum seconds of writes that an automatic promotion may lose. Without this limit, only an operator can
+    /// promote.
     pub(crate) max_loss_seconds: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! The losses that a verdict considers, each with the nodes that fail together.
+//! The failure scenarios that a verdict considers, each with the nodes that fail together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ impl<'a> Loss<'a> {
         self.nodes.contains(node)
     }
 
-    /// Whether there are any such nodes, and none would be left.
+    /// Whether `nodes` is non-empty and all of them would be lost.
     pub(super) fn takes_all(&self, nodes: &[String]) -> bool {
         !nodes.is_empty() && nodes.iter().all(|node| self.takes(node))
     }
@@ -34,7 +34,7 @@ impl<'a> Loss<'a> {
         nodes.iter().map(String::as_str).filter(|node| !self.takes(node)).collect()
     }
 
-    /// How many of the voters would be left, if that is no majority.
+    /// The number of voters that would remain, if they are not a quorum.
     pub(super) fn minority_left(&self, voters: &Voters) -> Option<usize> {
         let mut left = voters.working.iter().filter(|voter| !self.takes(voter)).count();
         let mut needed = voters.all / 2 + 1;
@@ -49,7 +49,7 @@ impl<'a> Loss<'a> {
 
 pub(super) struct Losses<'a> {
     pub(super) hosts: BTreeMap<&'a str, Loss<'a>>,
-    /// A site of one host is left out, since its loss is that of the host.
+    /// A site with only one host is omitted, because losing it is the same as losing that host.
     pub(super) sites: Vec<Loss<'a>>,
     pub(super) control_nodes: Loss<'a>,
 }

@@ -1,5 +1,5 @@
-//! Which nodes could replace a lost replica after a loss, and who would decide that. Each function here mirrors one
-//! mechanism: the lease, the leader's placements, spares, and promotions.
+//! Determines which nodes could replace a lost replica, and who would make that decision. Each function here mirrors
+//! one mechanism: the lease, the leader's placements, spares, and promotions.
 
 use postroad_api::status::workload::verdict::Reason;
 
@@ -8,19 +8,20 @@ use super::{
     losses::Loss,
 };
 
-/// How much later than a leader a spare starts a replica. Relays must first miss the lost node, and then vote.
+/// How much later a spare starts a replica than a leader would. The relays must first detect the lost node, and then
+/// vote.
 const SPARE_LATER_SECONDS: u64 = 5;
 
 /// The line of succession.
 pub(super) struct Line<'a> {
-    /// The first one gets the first replica.
+    /// The first node gets the first replica.
     pub(super) nodes: Vec<&'a str>,
     pub(super) decider: Decider,
     /// Why there are no nodes, or why an operator has to decide.
     pub(super) reasons: Vec<Reason>,
 }
 
-/// Who lets a successor start.
+/// Who allows a successor to start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decider {
     LeaseVoters,
@@ -31,7 +32,7 @@ pub(super) enum Decider {
 }
 
 impl Decider {
-    /// About how long that takes.
+    /// The approximate time until the successor starts.
     pub(super) const fn delay_seconds(self, workload: &Workload) -> Option<u64> {
         match self {
             Self::LeaseVoters | Self::Leader { .. } | Self::Promotion => Some(workload.waits_seconds),
@@ -77,7 +78,7 @@ fn by_leader<'a>(free: &'a FreeNodes, prefers_room: bool, loss: &Loss<'_>) -> Li
     Line { nodes: loss.survivors(&free.ready), decider: Decider::Leader { prefers_room }, reasons: Vec::new() }
 }
 
-/// The last reason says why no spare steps in.
+/// The last reason explains why no spare is activated.
 fn without_leader<'a>(
     free: &FreeNodes,
     spares: Result<&'a Spares, &Reason>,
@@ -100,7 +101,7 @@ fn without_leader<'a>(
     }
 }
 
-/// The spares that could step in.
+/// The spares that could be activated.
 fn stand_ins<'a>(spares: &'a Spares, loss: &Loss<'_>) -> Result<Vec<&'a str>, Reason> {
     let nodes = loss.survivors(&spares.nodes);
     if nodes.is_empty() {
@@ -112,7 +113,8 @@ fn stand_ins<'a>(spares: &'a Spares, loss: &Loss<'_>) -> Result<Vec<&'a str>, Re
     Ok(nodes)
 }
 
-/// A promotion needs both majorities: the voters prove the end of the old lease, and the leader names the new owner.
+/// A promotion needs both quorums: the voters prove that the old lease has ended, and the leader appoints the new
+/// owner.
 fn by_promotion<'a>(fleet: &Fleet, workload: &Workload, standby: &'a Standby, loss: &Loss<'_>) -> Line<'a> {
     let mut reasons = Vec::new();
     match &standby.node {

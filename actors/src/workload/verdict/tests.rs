@@ -1,4 +1,4 @@
-//! Tables of fleets, workloads and losses. Each letter is a node.
+//! Table-driven tests of verdicts for fleets, workloads and losses. Each letter is a node.
 
 use postroad_cluster::{failure_domain::FailureDomain, workload::view::Capacity};
 
@@ -11,7 +11,7 @@ fn nodes(letters: &str) -> Vec<String> {
     letters.chars().map(String::from).collect()
 }
 
-/// A dash stands for a voter that does not work.
+/// A dash stands for a voter that is down.
 fn voters(letters: &str) -> Voters {
     Voters { all: letters.len(), working: nodes(&letters.replace('-', "")) }
 }
@@ -70,7 +70,7 @@ fn placed(replicas: &str, others: &str, relays: &str) -> Workload {
     workload(replicas, Succession::ByPlacement { free: free(others), prefers_room: true, spares: Ok(spares) })
 }
 
-/// The owner is d, and the standby e has a copy that may be promoted by itself.
+/// The owner is d, and the standby e has a copy that may be promoted automatically.
 fn with_data(edit: impl FnOnce(&mut Standby)) -> Workload {
     let mut standby = Standby {
         node: Some("e".to_owned()),

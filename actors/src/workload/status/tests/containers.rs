@@ -1,4 +1,4 @@
-//! Tests of what is shown of containers.
+//! Tests of the container part of the workload status.
 
 use postroad_cluster::workload::container::{
     ContainerSpec, EngineReport,
