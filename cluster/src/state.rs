@@ -62,7 +62,7 @@ macro_rules! cluster_state {
             pub version: Version,
             /// The time of that entry. It never decreases.
             pub time: WallTime,
-            /// The issue time of the current grants. Only lease renewals move it.
+            /// When the grants were last reissued: by a lease renewal, a lifetime change, a time reset or a restore.
             pub grants_issued: WallTime,
             /// Nodes by ID.
             pub nodes: BTreeMap<NodeId, NodeRecord>,
@@ -276,9 +276,8 @@ impl ClusterState {
         }
     }
 
-    /// Checks that this node may propose this action. Certified control nodes and operators may propose anything, and
-    /// other nodes only actions about themselves. `apply` checks again, because the node may have been removed in the
-    /// meantime.
+    /// Checks that a node may propose this action. Certified control nodes and operators may propose anything, and
+    /// other nodes only actions about themselves. `apply` checks again, because the node may have since been removed.
     ///
     /// # Errors
     /// `NOT_FOUNDED`, `ALREADY_FOUNDED`, or `NOT_ALLOWED` with what is missing.
