@@ -1,11 +1,12 @@
-//! The integrations that notify people of problems: over the web, through a program of the operator's, or by mail.
+//! Alert integrations, which notify people of problems through a webhook, an operator's command, or email.
 //!
-//! - `render`: an alert message as text and as JSON, the same for every integration
-//! - `webhook`: the formats of messages over the web, and their signature
-//! - `chat`: those of them that people read: Slack, Discord, Teams and ntfy
-//! - `endpoint`: an address on the web, and what its answers mean
-//! - `errors`: how all of them fail
-//! - `command`, `mail`: the other integrations; `smtp`: a session with a mail server
+//! - `render`: renders an alert message as text and as JSON, for all integrations
+//! - `webhook`: webhook payload formats and their signature
+//! - `chat`: the payload formats for Slack, Discord, Teams and ntfy
+//! - `endpoint`: sends HTTP requests and interprets the responses
+//! - `errors`: error constructors shared by all integrations
+//! - `command`, `mail`: the command and email integrations
+//! - `smtp`: a session with a mail server
 
 mod chat;
 mod command;
@@ -25,7 +26,7 @@ use postroad_host::{config::alert::Alert, output::errors::Failure};
 
 use self::{endpoint::Endpoint, errors::not_configured, mail::Mailer, webhook::Webhook};
 
-/// The integrations of this host.
+/// Delivers alerts through the integrations that are configured on this host.
 #[derive(Debug)]
 pub struct SystemAlertSender {
     config: Arc<Alert>,
@@ -35,10 +36,9 @@ pub struct SystemAlertSender {
 }
 
 impl SystemAlertSender {
-    /// Checks the keys of `[alert]` together.
+    /// Validates the `[alert]` section and sets up its integrations.
     ///
-    /// # Errors
-    /// When an integration is configured by halves, or an address cannot be used.
+    /// # Errors Fails if an integration is only partly configured, or if an address is invalid.
     pub fn new(config: &Alert) -> Result<Self, Failure> {
         if config.secret_file.is_some() && config.webhook.is_none() {
             return Err(Failure::refused("ALERT_INCOMPLETE", "alert.secret_file signs nothing without alert.webhook")

@@ -1,5 +1,5 @@
-//! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
-//! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
+//! Deprecated aliases for items that had other names in earlier releases. Each `in_PATH` module is re-exported at that
+//! path. `docs/reference/compatibility.md` lists the names that could not keep their old meaning.
 
 use std::{
     io,
@@ -71,7 +71,7 @@ pub(crate) mod in_workload_output_log {
 
     use crate::workload::output_log::read_timed;
 
-    /// Reads what was written after a position, or the newest part.
+    /// Reads the output after the given position, or the most recent output if there is no position.
     pub fn read(path: &Path, after: Option<u64>) -> io::Result<OutputPart> {
         let place = after.map_or(OutputPlace::Newest, OutputPlace::After);
         Ok(read_timed(path, &place)?.part)
@@ -100,7 +100,7 @@ impl Password {
 }
 
 impl Tool {
-    /// Describes the project of these files, as `docker compose` would read them in this process's shell.
+    /// Describes the project in these files, as `docker compose` would read them in this process's environment.
     pub async fn read_files(&self, files: &[PathBuf]) -> Description {
         let (description, _) = self.read_project(files, &Origin::default()).await;
         description

@@ -1,4 +1,5 @@
-//! The real handover port: the supervisor holds the parcels between two workers.
+//! Implements the handover port. The supervisor holds the parcels (sockets and their state) while one worker replaces
+//! another.
 
 use std::io;
 
@@ -11,14 +12,14 @@ use postroad_host::{
 };
 use tokio::runtime::Handle;
 
-/// The port of this process. Without a supervisor it has nothing to take, and refuses every deposit.
+/// This process's handover port. Without a supervisor, it returns no parcels and rejects every deposit.
 #[derive(Debug)]
 pub struct SystemHandover {
     io_runtime: Handle,
 }
 
 impl SystemHandover {
-    /// The connections that are taken run on `io_runtime`.
+    /// Creates the port. Connections that it takes over are registered with `io_runtime`.
     pub const fn new(io_runtime: Handle) -> Self {
         Self { io_runtime }
     }

@@ -1,12 +1,14 @@
-//! Signed releases on this host. `docs/reference/updates.md` describes the archive and the directory.
+//! Stores, verifies and installs signed releases on this host. `docs/reference/updates.md` describes the archive format
+//! and the directory layout.
 //!
 //! - [`signature`]: keys and signatures in minisign's format
-//! - [`archive`]: what an archive holds
-//! - `directory`: where releases lie, and how much of the disk they may take
-//! - `spool`: archives as they arrive
-//! - `program`: a program that is unpacked and tried
-//! - [`choice`]: which program the supervisor starts; `record`: what it shares with the worker for that
-//! - [`store`]: the port of the node
+//! - [`archive`]: reads and writes release archives
+//! - `directory`: the layout of the release directory, and its disk space check
+//! - `spool`: stores archives as they are transferred
+//! - `program`: unpacks and test-runs a release's binary
+//! - [`choice`]: selects the binary that the supervisor starts
+//! - `record`: the installation state that the supervisor and the worker share
+//! - [`store`]: implements the node's release port
 
 pub mod archive;
 pub mod choice;

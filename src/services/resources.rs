@@ -1,6 +1,6 @@
-//! Measures what this process has left of CPU, memory and file descriptors, for the relay (RP-20). What cannot be read
-//! counts as plenty, so that an unusual host never refuses connections for that. It also measures the whole host, for
-//! the placement of replicas.
+//! Measures the CPU, memory and file descriptors that this process has left, for the relay (RP-20). A value that cannot
+//! be read counts as plentiful, so that an unusual host does not reject connections because of it. This module also
+//! measures the entire host for replica placement.
 
 use std::{
     fs, io,
@@ -23,10 +23,10 @@ use rustix::{
     time::{ClockId, clock_gettime},
 };
 
-/// An average over a longer time says nothing about the present.
+/// An average over a longer window does not reflect the current load.
 const CPU_WINDOW_MAX: Duration = Duration::from_secs(30);
 
-/// What a cgroup's `memory.stat` calls the caches of files and of their names. They fill any limit in time.
+/// The `memory.stat` fields for the page cache and the dentry and inode caches. These caches eventually fill any limit.
 const CACHES: [&str; 3] = ["active_file", "inactive_file", "slab_reclaimable"];
 
 #[derive(Debug, Default)]
@@ -35,14 +35,14 @@ pub struct SystemResources(Mutex<Measurements>);
 #[derive(Debug, Default)]
 struct Measurements {
     last: Option<MonotonicTime>,
-    /// When the present average began, and the CPU time of the process then.
+    /// The start of the current averaging window, and the process's CPU time at that point.
     window: Option<(MonotonicTime, Duration)>,
     cpu_percent: u8,
 }
 
 impl ResourceMeter for SystemResources {
     fn measure(&self, now: MonotonicTime) -> Option<Resources> {
-        // A request does not wait for the measurement that another has begun.
+        // Do not make a request wait for a measurement that is already in progress.
         let mut known = self.0.try_lock().ok()?;
         if known.last.is_some_and(|last| now.duration_since(last) < RESOURCES_INTERVAL) {
             return None;
@@ -85,19 +85,19 @@ fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// The number after a line's first word.
+/// Parses the number that follows `name` at the start of a line.
 fn field(text: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().map(str::split_whitespace);
     lines.find_map(|mut words| if words.next()? == name { words.next()?.parse().ok() } else { None })
 }
 
-/// The directories of the process's cgroup of version 2 and of those around it, since each may have limits.
+/// Returns the directories of the process's v2 cgroup and its ancestors, because each may have limits.
 fn cgroups(root: &Path, listed: &str) -> Vec<PathBuf> {
     let own = listed.lines().find_map(|line| line.strip_prefix("0::/")).map(Path::new);
     own.into_iter().flat_map(Path::ancestors).map(|group| root.join(group)).collect()
 }
 
-/// How many processors the strictest cgroup allows.
+/// Returns the number of CPUs that the most restrictive cgroup allows.
 fn cpu_quota(groups: &[PathBuf]) -> f64 {
     let quota = |group: &PathBuf| {
         let limit = text(group.join("cpu.max"));
@@ -107,7 +107,8 @@ fn cpu_quota(groups: &[PathBuf]) -> f64 {
     groups.iter().filter_map(quota).fold(f64::INFINITY, f64::min)
 }
 
-/// The memory of the host or of a cgroup, whichever has the least left. The kernel gives its caches up first.
+/// Returns the memory of the host or the cgroup that has the least available. Caches count as available, because the
+/// kernel reclaims them first.
 fn memory(meminfo: &str, groups: &[PathBuf]) -> Supply {
     let kibibytes = field(meminfo, "MemAvailable:").zip(field(meminfo, "MemTotal:"));
     let of_host = kibibytes.map(|(left, total)| Supply { left: left << 10, total: total << 10 });
@@ -122,8 +123,8 @@ fn memory(meminfo: &str, groups: &[PathBuf]) -> Supply {
     groups.iter().filter_map(of_group).chain(of_host).min_by_key(|supply| supply.left).unwrap_or_default()
 }
 
-/// Replicas run outside the node's own cgroup, so only the `root` counts, which has limits if the host is a container.
-/// The load is the average of five minutes, since a replica stays for long.
+/// Measures the host's capacity. Replicas run outside the node's own cgroup, so only the `root` cgroup applies, which
+/// has limits if the host is a container. The five-minute load average is used because replicas are long-lived.
 fn host(meminfo: &str, stat: &str, loadavg: &str, root: &[PathBuf]) -> Option<Capacity> {
     let Supply { left, total } = memory(meminfo, root);
     let processors = stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu ")).count() as f64;
@@ -146,7 +147,8 @@ fn descriptors() -> Supply {
     }
 }
 
-/// Counting takes long for many, so the size of their table stands in for the count while that is far from the limit.
+/// Estimates the number of open descriptors. Counting many is slow, so the size of the descriptor table is used instead
+/// while it is far below the limit.
 fn open_descriptors(limit: u64) -> io::Result<u64> {
     match field(&fs::read_to_string("/proc/self/status")?, "FDSize:") {
         Some(table) if table <= limit / 2 => Ok(table),

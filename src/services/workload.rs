@@ -1,26 +1,33 @@
-//! Replicas of workloads on this host, each with a keeper: a small process that stops the replica by its deadline,
-//! whether or not the node still runs.
+//! Runs workload replicas on this host. Each replica has a keeper: a small watchdog process that stops the replica by
+//! its deadline, even if the node is no longer running.
+//!
+//! In the node:
 //!
 //! - [`runner`]: the port through which the node's actors run replicas
-//! - [`replicas`]: what a node does: start a replica, find those that run, talk to their keepers, learn of their end
-//! - [`message`]: what is passed between them, among it how a host holds the processes of a replica together
-//! - `keeper`: the keeper's process; `countdown`: how it follows [`postroad_cluster::workload::lease::keeper`]
-//! - [`activation`]: keepers that systemd starts, each as a unit of its own
-//! - `containment`: the ways to hold a program together; `enclosure`: the gate and the cgroups around containers
-//! - `first_process`: how a replica's first process comes to be where it belongs
-//! - `init`: what that process does while the replica runs
-//! - `launch`: how the program gets its user (`account`), its variables (`environment_file`) and its [`secret_files`]
-//! - `check`: how the command of a health check runs, and leaves nothing behind
-//! - `command`: how an operator's command runs there; `command_streams`: the node's side of it
-//! - `listeners`: whether a replica's port is its own; `tcp_table`: which sockets listen
-//! - `kill_timer`: how the kernel stops the replica of a keeper that stands still
-//! - `freezer`: how a keeper pauses its replica for a copy; `thawer`: who ends that pause if the keeper cannot
-//! - `data`: where the data of workloads is, and whether it can be copied
-//! - `restic`: the program that stores backups; `backup_file`: the cluster's own backup
-//! - `prerequisites`: what a standby lacks for a process
-//! - `script`: why the system did not execute a script
-//! - [`docker`]: replicas that consist of containers
-//! - `connection`, `cgroup`, `descriptors`, `process`, `signals`, `output_log`, `output_times`: parts of these
+//! - [`replicas`]: starts replicas, finds running ones, talks to their keepers, and reports exits
+//! - [`message`]: the protocol between node and keeper, including the kinds of containment
+//! - `command_streams`: the node's side of an operator's command
+//! - `listeners`: checks that a replica owns its port; `tcp_table`: lists listening sockets
+//! - `data`: locates workload data, and checks whether it can be copied
+//! - `restic`: runs restic to store backups; `backup_file`: the backup of the cluster itself
+//! - `prerequisites`: checks what a standby is missing to run a process
+//!
+//! In the keeper and the replica:
+//!
+//! - `keeper`: the keeper process; `countdown`: runs [`postroad_cluster::workload::lease::keeper`] in it
+//! - [`activation`]: keepers that systemd starts as separate units
+//! - `containment`: the ways to contain a program's processes; `enclosure`: the gate and cgroups for containers
+//! - `first_process`: starts a replica's first process inside its containment
+//! - `init`: what the first process does while the replica runs
+//! - `launch`: sets up the program's user (`account`), environment (`environment_file`) and [`secret_files`]
+//! - `script`: diagnoses a script that could not be executed
+//! - `check`: runs a health check command and cleans up after it
+//! - `command`: runs an operator's command inside the replica
+//! - `kill_timer`: makes the kernel stop the replica if the keeper hangs
+//! - `freezer`: pauses a replica for a copy; `thawer`: resumes the replica if the keeper cannot
+//!
+//! [`docker`] implements container replicas. `connection`, `cgroup`, `descriptors`, `process`, `signals`, `output_log`
+//! and `output_times` are shared helpers.
 
 mod account;
 pub mod activation;

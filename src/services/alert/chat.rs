@@ -1,5 +1,5 @@
-//! Formats messages for chat services. Problems quote text from servers and nodes, so that text must not be able to add
-//! formatting, links or mentions.
+//! Formats alerts for chat services. Problems quote text from servers and nodes, so that text must not be able to
+//! inject formatting, links or mentions.
 
 use data_encoding::BASE64;
 use postroad_actors::ports::alert::OutgoingAlert;
@@ -8,27 +8,27 @@ use serde_json::{Value, json};
 
 use super::{endpoint::Payload, render};
 
-// Limits are counted in bytes, of which a text has at least as many as characters, however a service counts those.
+// Limits are enforced in bytes. A text never has more characters than bytes, however a service counts characters.
 
 /// Slack splits longer messages.
 const SLACK_BYTES_MAX: usize = 4_000;
 
-/// Discord refuses longer ones.
+/// Discord rejects longer messages.
 const DISCORD_BYTES_MAX: usize = 2_000;
 
-/// Teams takes 28 KB for the whole card, in which each line has its own markup.
+/// Teams accepts 28 KB for the entire card, and each line adds its own markup.
 const TEAMS_BYTES_MAX: usize = 6_000;
 
-/// From 4,096 bytes on, ntfy makes an attachment of a message.
+/// ntfy turns a message of 4,096 bytes or more into an attachment.
 const NTFY_BYTES_MAX: usize = 4_000;
 
-/// It takes a title of 1 KB, and a telephone shows far less.
+/// ntfy accepts a title of 1 KB, but a phone displays far less.
 const NTFY_TITLE_CHARACTERS_MAX: usize = 160;
 
-/// Discord's flag for a message without previews of its links.
+/// The Discord message flag that disables link previews.
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
-/// What ends a text that was cut.
+/// The suffix of a truncated text.
 const CUT: &str = "…\nThe rest: postroad alert list";
 
 pub(super) fn json(body: &Value) -> Payload {
@@ -51,7 +51,7 @@ pub(super) fn discord(outgoing: &OutgoingAlert) -> Payload {
     json(&json!({ "content": content, "allowed_mentions": { "parse": [] }, "flags": SUPPRESS_EMBEDS }))
 }
 
-/// An Adaptive Card. A `TextRun` is the one element whose text is no Markdown.
+/// Builds an Adaptive Card. It uses `TextRun` because that is the only element whose text is not parsed as Markdown.
 pub(super) fn teams(outgoing: &OutgoingAlert) -> Payload {
     let text = fitted(&render::text(outgoing), TEAMS_BYTES_MAX, String::from);
     let block = |(number, line): (usize, &str)| {
@@ -69,7 +69,7 @@ pub(super) fn teams(outgoing: &OutgoingAlert) -> Payload {
     json(&json!({ "type": "message", "attachments": [attachment] }))
 }
 
-/// Plain text for the address of a topic.
+/// Builds a plain-text message for an ntfy topic URL.
 pub(super) fn ntfy(outgoing: &OutgoingAlert) -> Payload {
     let (priority, tag) = match (outgoing.message.kind, outgoing.message.severity()) {
         (AlertKind::Begin, Some(Severity::Failing)) => ("5", "rotating_light"),
@@ -78,7 +78,7 @@ pub(super) fn ntfy(outgoing: &OutgoingAlert) -> Payload {
         (AlertKind::End | AlertKind::Test, _) => ("3", "white_check_mark"),
     };
     let title: String = render::title(outgoing).chars().take(NTFY_TITLE_CHARACTERS_MAX).collect();
-    // RFC 2047, which ntfy decodes in every header.
+    // Encode the title according to RFC 2047, which ntfy decodes in every header.
     let is_plain = title.is_ascii() && !title.contains("=?");
     let title = if is_plain { title } else { format!("=?UTF-8?B?{}?=", BASE64.encode(title.as_bytes())) };
     let headers = vec![
@@ -90,7 +90,7 @@ pub(super) fn ntfy(outgoing: &OutgoingAlert) -> Payload {
     Payload { headers, body: fitted(&render::details(outgoing), NTFY_BYTES_MAX, String::from) }
 }
 
-/// The escaped text within `bytes_max`. It is cut between two letters, so that no escape is broken.
+/// Escapes `text` and truncates it to `bytes_max`. Truncation never splits a character or an escape sequence.
 fn fitted(text: &str, bytes_max: usize, escape: impl Fn(char) -> String) -> String {
     let mut escaped = String::new();
     let mut fitting = 0;
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
     use crate::alert::render::tests::outgoing;
 
-    /// A message of ten problems with this text.
+    /// Builds a message with ten problems that all have this text.
     fn saying(text: &str) -> OutgoingAlert {
         let mut outgoing = outgoing(AlertKind::Begin, &[(Severity::Failing, None); 10]);
         for item in &mut outgoing.message.items {

@@ -1,4 +1,4 @@
-//! Messages through a program of the operator's.
+//! Delivers alerts by running a command that the operator configured.
 
 use postroad_actors::ports::alert::OutgoingAlert;
 use postroad_cluster::alert::message::{DeliveryError, Integration, Severity};
@@ -9,14 +9,16 @@ use super::{
     render,
 };
 
-/// The longest text that is passed on: what a pipe holds, so that writing to a program that does not read blocks nothing.
+/// The maximum size of the command's input. It fits in a pipe buffer, so the write cannot block if the command never
+/// reads.
 const INPUT_BYTES_MAX: usize = 60 << 10;
 
-/// Runs the program. What it writes to its standard error goes to the node's log.
+/// Runs the command. Its standard error goes to the node's log.
 pub(super) async fn run(config: &Alert, outgoing: &OutgoingAlert) -> Result<(), DeliveryError> {
     let program = config.command.as_deref().ok_or_else(|| not_configured(Integration::Command))?;
     let mut outgoing = outgoing.clone();
-    // Only a compromised node writes so much, so the longest problems are left out. The alert message still counts them.
+    // Only a compromised node reports this much text, so drop the longest problems. The message's count still includes
+    // them.
     while render::json(&outgoing).to_string().len() > INPUT_BYTES_MAX && outgoing.message.items.len() > 1 {
         let lengths = outgoing.message.items.iter().map(|item| {
             item.problem.message.len() + item.problem.hint.len() + render::consequences(&item.problem).concat().len()

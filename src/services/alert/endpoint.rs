@@ -1,4 +1,4 @@
-//! An address on the web that takes alerts or heartbeats, and what its answers mean.
+//! Sends alerts and heartbeats to an HTTP endpoint, and interprets its responses.
 
 use std::{fmt, sync::LazyLock, time::Duration};
 
@@ -14,26 +14,28 @@ use postroad_host::{
 
 use super::errors::{failed, invalid};
 
-/// The authorities that this host trusts.
+/// The root CAs that this host trusts.
 static TRUSTED: LazyLock<TrustStore> = LazyLock::new(TrustStore::default);
 
-/// How long a request may take: time for a name server that is down, and less than a delivery has, so that the host is named.
+/// The request timeout. It is long enough to get past a DNS server that is down, and shorter than the delivery timeout
+/// so that the error can name the host.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How much of an answer is read, and shown as the reason of a refusal.
+/// How much of a response body is read and shown as the reason for a rejection.
 const ANSWER_BYTES_MAX: usize = 200;
 
-/// Words by which receivers refuse with the status 200: healthchecks.io, and the older webhooks of Teams.
+/// Response bodies that indicate a rejection despite status 200. They come from healthchecks.io and legacy Teams
+/// webhooks.
 const REFUSALS: [&str; 3] = ["OK (not found)", "OK (rate limited)", "Microsoft Teams endpoint returned HTTP error"];
 
-/// What is sent.
+/// The headers and body of a request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Payload {
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) body: String,
 }
 
-/// No more of it than its host is ever shown, since the rest may be a secret.
+/// An endpoint's URL. Only the host is ever displayed, because the rest may be a secret.
 pub(super) struct Endpoint(Url);
 
 impl fmt::Debug for Endpoint {
@@ -42,7 +44,7 @@ impl fmt::Debug for Endpoint {
     }
 }
 
-/// Reads the address in a key of `[alert]`.
+/// Parses the URL in a key of `[alert]`.
 pub(super) fn parse(key: &str, address: &str) -> Result<Url, Failure> {
     Url::parse(address)
         .map_err(|error| invalid(key, format_args!("{error}; in a password, write # as %23, / as %2F and ? as %3F")))
@@ -63,18 +65,18 @@ impl Endpoint {
 
     pub(super) async fn post(&self, payload: Payload) -> Result<(), DeliveryError> {
         let (status, body) = self.request(Method::POST, payload).await?;
-        // Only these statuses are final, since they reject the message itself. Any other may end once the configuration
-        // or the receiver is corrected.
+        // Only these statuses are permanent failures, because they reject the message itself. Any other error may go
+        // away once the configuration or the receiver is fixed.
         self.judge(status, &body, matches!(status.as_u16(), 400 | 413 | 422))
     }
 
-    /// Sends a heartbeat. Any refusal is final, unless the receiver itself is in trouble.
+    /// Sends a heartbeat. Every rejection is permanent except a server error.
     pub(super) async fn ping(&self) -> Result<(), DeliveryError> {
         let (status, body) = self.request(Method::GET, Payload::default()).await?;
         self.judge(status, &body, !status.is_server_error())
     }
 
-    /// The status of the answer, and the beginning of its body.
+    /// Sends a request, and returns the response status and the start of the body.
     async fn request(&self, method: Method, payload: Payload) -> Result<(StatusCode, String), DeliveryError> {
         let unsent = |why: String| failed(format!("{}: {why}", self.host()));
         let tls = TRUSTED.config(Some(ALPN)).await.map_err(unsent)?;
@@ -88,7 +90,7 @@ impl Endpoint {
         }
         let mut answer = request.send().await.map_err(web::explain).map_err(unsent)?;
         let mut body = Vec::new();
-        // The status is enough where its reasons do not arrive.
+        // If the body cannot be read, the status is enough.
         while body.len() < ANSWER_BYTES_MAX
             && let Ok(Some(chunk)) = answer.chunk().await
         {

@@ -1,4 +1,4 @@
-//! How deliveries fail, and how keys of `[alert]` are refused.
+//! Constructs the errors for failed deliveries and for invalid `[alert]` keys.
 
 use std::fmt;
 
@@ -11,18 +11,18 @@ use postroad_cluster::{
 };
 use postroad_host::output::errors::Failure;
 
-/// Why something was not delivered, with the receiver's own words made fit to be shown.
+/// Returns a temporary delivery error. The reason is sanitized for display, because it may quote the receiver.
 pub(super) fn failed(reason: impl AsRef<str>) -> DeliveryError {
     DeliveryError::temporary(cleaned(reason.as_ref(), ERROR_CHARACTERS_MAX))
 }
 
-/// Refuses a key of `[alert]`. The reason may not quote its value, which can hold a password.
+/// Returns the error for an invalid `[alert]` key. `reason` must not quote the value, which can contain a password.
 pub(super) fn invalid(key: &str, reason: impl fmt::Display) -> Failure {
     Failure::refused("ALERT_INVALID", format!("alert.{key} cannot be used: {reason}"))
         .hint("Every key with an example: postroad config example")
 }
 
-/// Nobody asks for an integration that the sender does not list.
+/// Returns the error for an unconfigured integration. Callers only use the integrations that the sender lists.
 pub(super) fn not_configured(integration: Integration) -> DeliveryError {
     failed(format!("{integration} is not configured"))
 }

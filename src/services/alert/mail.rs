@@ -1,4 +1,4 @@
-//! Sends alerts by mail. Each recipient gets each message once, even if delivery to the others fails.
+//! Sends alerts by email. Each recipient gets each message once, even if delivery to other recipients fails.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,20 +27,20 @@ use super::{
     smtp::Server,
 };
 
-/// The last result of one message, by the recipient's place in the list.
+/// The latest delivery results of one message, keyed by recipient index.
 type Results = BTreeMap<usize, Result<(), DeliveryError>>;
 
-/// Sends mails by one server.
+/// Sends email through one mail server.
 pub(super) struct Mailer {
     to: Vec<Mailbox>,
     from: Mailbox,
     server: Server,
-    /// Messages that will be tried again for some recipients, by their ids, oldest first.
+    /// The IDs and results of messages that must be retried for some recipients, oldest first.
     unfinished: Mutex<VecDeque<(String, Results)>>,
 }
 
 impl fmt::Debug for Mailer {
-    /// The server's address may hold a password.
+    /// Omits the server, because its address may contain a password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mailer").field("to", &self.to).finish_non_exhaustive()
     }
@@ -51,10 +51,9 @@ fn is_settled(result: &Result<(), DeliveryError>) -> bool {
 }
 
 impl Mailer {
-    /// The mailer of a configuration; none if it names no recipients.
+    /// Creates the mailer, or returns `None` if email is not configured.
     ///
-    /// # Errors
-    /// When only some of its keys are set, or one is invalid.
+    /// # Errors Fails if only some of the mail keys are set, or if a key is invalid.
     pub(super) fn new(config: &Alert) -> Result<Option<Self>, Failure> {
         let (addresses, from, server) = match (&config.mail_to, &config.mail_from, &config.mail_server) {
             (None, None, None) => return Ok(None),
@@ -82,7 +81,7 @@ impl Mailer {
         Ok(Some(Self { to, from, server: Server::new(server)?, unfinished: Mutex::default() }))
     }
 
-    /// Sends a message to the recipients that have not received it and were not permanently refused.
+    /// Sends a message to the recipients that have not received it yet and were not permanently rejected.
     pub(super) async fn send(&self, outgoing: &OutgoingAlert) -> Result<(), DeliveryError> {
         let known = lock(&self.unfinished).iter().find(|(id, _)| *id == outgoing.id).map(|(_, known)| known.clone());
         let mut results = known.unwrap_or_default();
@@ -96,8 +95,8 @@ impl Mailer {
         if !results.values().all(is_settled) {
             unfinished.push_back((outgoing.id.clone(), results));
         }
-        // The entries of tests and of abandoned messages are never finished, so the oldest entry is dropped. Twice the
-        // size of the outbox leaves room for every message that still waits.
+        // Entries for test messages and abandoned messages never complete, so evict the oldest. Twice the outbox size
+        // is enough for every message that is still pending.
         if unfinished.len() > 2 * OUTBOX_MAX {
             unfinished.pop_front();
         }
@@ -105,7 +104,7 @@ impl Mailer {
     }
 
     fn mail(&self, outgoing: &OutgoingAlert) -> Result<Message, DeliveryError> {
-        // Mail programs show one message for two with the same number.
+        // Mail clients deduplicate messages that have the same Message-ID.
         let number = format!("<{}@{}.postroad>", outgoing.id, outgoing.cluster);
         let mail = Message::builder().from(self.from.clone()).subject(render::title(outgoing)).message_id(Some(number));
         let mail = self.to.iter().fold(mail, |mail, to| mail.to(to.clone())).header(ContentType::TEXT_PLAIN);
@@ -113,7 +112,7 @@ impl Mailer {
     }
 }
 
-/// The results of all recipients as one.
+/// Combines the results of all recipients into a single result.
 fn summary(results: &Results) -> Result<(), DeliveryError> {
     let mut reasons: Vec<&str> =
         results.values().filter_map(|result| Some(result.as_ref().err()?.reason.as_str())).collect();

@@ -1,4 +1,4 @@
-//! An alert message as text for people, and as JSON for programs.
+//! Renders an alert message as human-readable text and as JSON.
 
 use postroad_actors::ports::alert::OutgoingAlert;
 use postroad_cluster::alert::message::{AlertItem, AlertKind, Problem};
@@ -6,16 +6,16 @@ use postroad_core::time::WallTime;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// The version of the JSON. New fields do not change it.
+/// The version of the JSON format. Adding a field does not change it.
 const VERSION: u32 = 1;
 
-/// A time as programs write it: `2026-03-01T12:00:00Z`.
+/// Formats a time as RFC 3339, such as `2026-03-01T12:00:00Z`.
 pub(super) fn timestamp(time: WallTime) -> String {
     let time = OffsetDateTime::from_unix_timestamp((time.0 / 1_000).cast_signed()).ok();
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| "9999-12-31T23:59:59Z".to_owned())
 }
 
-/// The alert message in one line.
+/// Returns a one-line summary of the alert message.
 pub(super) fn title(outgoing: &OutgoingAlert) -> String {
     let cluster = &outgoing.cluster;
     let message = &outgoing.message;
@@ -31,12 +31,12 @@ pub(super) fn title(outgoing: &OutgoingAlert) -> String {
     }
 }
 
-/// The alert message as some lines.
+/// Returns the full text of the alert message: the title, followed by the details.
 pub(super) fn text(outgoing: &OutgoingAlert) -> String {
     format!("{}\n\n{}", title(outgoing), details(outgoing))
 }
 
-/// What a problem has caused, a line for each.
+/// Lists the consequences of a problem, one per line.
 pub(super) fn consequences(problem: &Problem) -> Vec<String> {
     let worst = &problem.consequences.worst;
     let mut lines: Vec<String> = worst
@@ -50,7 +50,7 @@ pub(super) fn consequences(problem: &Problem) -> Vec<String> {
     lines
 }
 
-/// The lines below the title.
+/// Returns the text that follows the title.
 pub(super) fn details(outgoing: &OutgoingAlert) -> String {
     let message = &outgoing.message;
     let mut lines = Vec::new();
@@ -76,7 +76,7 @@ pub(super) fn details(outgoing: &OutgoingAlert) -> String {
     lines.join("\n")
 }
 
-/// The alert message for programs, as `docs/reference/monitoring.md` describes it.
+/// Returns the alert message in the JSON format that `docs/reference/monitoring.md` documents.
 pub(super) fn json(outgoing: &OutgoingAlert) -> Value {
     let message = &outgoing.message;
     let problem = |AlertItem { problem, was }: &AlertItem| {
@@ -113,7 +113,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// An alert message about relays of these severities.
+    /// Builds an alert message with one relay problem for each of these severities.
     pub(crate) fn outgoing(kind: AlertKind, problems: &[(Severity, Option<Severity>)]) -> OutgoingAlert {
         let item = |(severity, was): &(Severity, Option<Severity>)| AlertItem {
             problem: Problem {

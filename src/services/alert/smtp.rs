@@ -1,5 +1,5 @@
-//! One session with a mail server. The library's own transport is not used, because it abandons a mail when any
-//! recipient is refused.
+//! Runs one SMTP session with a mail server. The mail library's own transport is not used, because it aborts the entire
+//! email if any recipient is rejected.
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ use super::{
     errors::{failed, invalid},
 };
 
-/// How long a session may take: it ends before its delivery is cancelled, to name the step that got no answer.
+/// The session timeout. It is shorter than the delivery timeout, so that the error can name the step that timed out.
 const SESSION_TIMEOUT: Duration = DELIVERY_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
-/// How long the answer to `QUIT` is awaited. It changes nothing.
+/// How long to wait for the reply to `QUIT`. The reply does not affect the result.
 const QUIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 const KEY: &str = "mail_server";
@@ -45,7 +45,7 @@ enum Encryption {
     StartTls { parameters: TlsParameters, is_required: bool },
 }
 
-/// For each recipient, in their order, whether the server has taken the mail.
+/// Whether the server accepted the email for each recipient, in recipient order.
 type Results = Vec<Result<(), DeliveryError>>;
 
 impl Server {
@@ -73,7 +73,8 @@ impl Server {
         };
         let greeting = match url.path().trim_matches('/') {
             "" => match ClientId::default() {
-                // Strict servers accept a full name or an address, and refuse a name without a domain for good.
+                // Strict servers require a fully qualified name or an IP address, and permanently reject a bare
+                // hostname.
                 ClientId::Domain(name) if !name.contains('.') => ClientId::Ipv4(std::net::Ipv4Addr::LOCALHOST),
                 host => host,
             },
@@ -82,10 +83,9 @@ impl Server {
         Ok(Self { address: format!("{host}:{}", url.port().unwrap_or(port)), encryption, greeting, credentials })
     }
 
-    /// Hands a mail to the server for those recipients that it accepts.
+    /// Submits an email for the recipients that the server accepts.
     ///
-    /// # Errors
-    /// When the session fails as a whole, so that nobody gets it.
+    /// # Errors Fails if the entire session fails, in which case no recipient gets the email.
     pub(super) async fn send(&self, from: &Address, to: &[&Address], mail: &[u8]) -> Result<Results, DeliveryError> {
         let deadline = Instant::now() + SESSION_TIMEOUT;
         let connected = timeout_at(deadline, self.connect()).await.unwrap_or_else(|_| Err(dial::NO_ANSWER.to_owned()));
@@ -125,7 +125,7 @@ impl Server {
         if let Some(credentials) = &self.credentials {
             step("the login", deadline, connection.auth(DEFAULT_MECHANISMS, credentials)).await?;
         }
-        // The mail's headers name all addresses, and are the only part of it that can have other letters than ASCII.
+        // Only the headers can contain non-ASCII characters, because they list all the addresses.
         let extensions = [
             (Extension::SmtpUtfEight, MailParameter::SmtpUtfEight),
             (Extension::EightBitMime, MailParameter::Body(MailBodyParameter::EightBitMime)),
@@ -148,7 +148,8 @@ impl Server {
     }
 }
 
-/// Waits for the server to accept `what`. A reply of the class 5 is final: the same request would get it again (RFC 5321).
+/// Waits for the server to accept `what`. A 5xx reply is permanent, because a retry would get the same reply (RFC
+/// 5321).
 async fn step<T>(
     what: &str,
     deadline: Instant,

@@ -1,4 +1,4 @@
-//! Webhooks: their message formats, and the signature that lets a receiver verify them.
+//! Delivers alerts to a webhook in the configured format, and signs them so that the receiver can verify them.
 
 use std::{
     fs,
@@ -29,28 +29,28 @@ use super::{
     render,
 };
 
-/// `t=SECONDS,v1=HMAC`, of which the HMAC-SHA256 is over `SECONDS.BODY`, so that a receiver can refuse a recorded
-/// message by its age.
+/// The signature header. Its value is `t=SECONDS,v1=HMAC`, where the HMAC-SHA256 covers `SECONDS.BODY`. The timestamp
+/// lets a receiver reject replayed messages.
 const SIGNATURE: &str = "postroad-signature";
 
-/// How long Alertmanager keeps an alert that is not repeated, before it reports the alert as resolved. This is long,
-/// because nothing is repeated while the control nodes have no majority. The end of a problem is sent explicitly, so
-/// the timeout only clears alerts whose end was lost.
+/// How long Alertmanager keeps an alert that is not repeated before it marks the alert as resolved. This is long
+/// because nothing is repeated while the control nodes have no quorum. Resolutions are sent explicitly, so the timeout
+/// only clears alerts whose resolution was lost.
 const ALERTMANAGER_KEEPS: Duration = Duration::from_hours(24);
 
-/// How long it shows a test.
+/// How long Alertmanager shows a test alert.
 const TEST_LASTS: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(super) struct Webhook {
-    /// One, or each instance of a cluster of Alertmanagers.
+    /// A single endpoint, or one for each instance of an Alertmanager cluster.
     endpoints: Vec<Endpoint>,
     format: WebhookFormat,
     secret_file: Option<PathBuf>,
 }
 
 impl Webhook {
-    /// The webhook of a configuration, if it has one.
+    /// Creates the webhook, or returns `None` if none is configured.
     pub(super) fn new(config: &Alert) -> Result<Option<Self>, Failure> {
         const MORE: &str = "more_alertmanagers";
         let more = config.more_alertmanagers.iter().flat_map(|addresses| addresses.split(','));
@@ -67,7 +67,7 @@ impl Webhook {
         Ok(Some(Self { endpoints, format: config.format, secret_file: config.secret_file.clone() }))
     }
 
-    /// Whether the receiver keeps the state of each alert, and so needs reminders.
+    /// Returns whether the receiver tracks the state of each alert, and therefore needs reminders.
     pub(super) fn keeps_states(&self) -> bool {
         self.format == WebhookFormat::Alertmanager
     }
@@ -93,7 +93,7 @@ impl Webhook {
         if error.is_final && self.format == WebhookFormat::Postroad {
             error.reason.push_str("; a chat service needs its own alert.format");
         }
-        // An instance that was down catches up by the reminders.
+        // An instance that was down catches up when it receives the reminders.
         Err(DeliveryError { is_final: error.is_final || is_partial, is_partial, ..error })
     }
 }
@@ -103,7 +103,7 @@ fn signature(secret: &[u8], seconds: u64, body: &str) -> String {
     format!("t={seconds},v1={}", hmac_sha256(secret, &[seconds.as_bytes(), b".", body.as_bytes()]))
 }
 
-/// The secret, without a byte order mark and the end of its line.
+/// Reads the secret, and strips a byte order mark and trailing whitespace.
 fn secret(file: &Path) -> Result<Vec<u8>, DeliveryError> {
     let unusable = |what: String| failed(format!("could not use the secret in {}: {what}", file.display()));
     let mode = fs::metadata(file).map_err(|error| unusable(error.to_string()))?.permissions().mode();
@@ -111,7 +111,7 @@ fn secret(file: &Path) -> Result<Vec<u8>, DeliveryError> {
         return Err(unusable("other users can read it; run chmod 600".to_owned()));
     }
     let bytes = input::read_bytes(file, input::SECRET_BYTES_MAX).map_err(|error| unusable(error.to_string()))?;
-    // Random bytes stay as they are, also those that happen to read as UTF-16.
+    // Use a binary secret unchanged, even if it happens to be valid UTF-16.
     let text = input::decode(&bytes).ok().filter(|text| text.is_ascii() || str::from_utf8(&bytes).is_ok());
     let secret = text.map_or(bytes, String::into_bytes);
     match secret.trim_ascii_end() {
@@ -120,12 +120,12 @@ fn secret(file: &Path) -> Result<Vec<u8>, DeliveryError> {
     }
 }
 
-/// How far the end of an alert is backdated. Alertmanager keeps the later of two end times while the new one is in its
-/// own future. If its clock were behind this node's, the alert would keep firing for a day.
+/// How far an alert's end time is backdated. Alertmanager keeps the later of two end times as long as the new one is in
+/// the future by its own clock. Without this margin, the alert would keep firing for a day if that clock were behind.
 const CLOCK_MARGIN: Duration = Duration::from_mins(1);
 
-/// The body for Alertmanager's `/api/v2/alerts`. Alertmanager identifies an alert by its labels, so a problem that got
-/// worse is a new alert, and the alert with the old severity is ended.
+/// Builds the request body for Alertmanager's `/api/v2/alerts`. Alertmanager identifies an alert by its labels, so a
+/// problem that got worse becomes a new alert, and the alert with the old severity is resolved.
 fn alertmanager(outgoing: &OutgoingAlert, now: WallTime) -> Value {
     let message = &outgoing.message;
     let alert = |item: &AlertItem, severity: Severity, ends: WallTime| {
@@ -146,7 +146,7 @@ fn alertmanager(outgoing: &OutgoingAlert, now: WallTime) -> Value {
     };
     let mut alerts = Vec::new();
     for item in &message.items {
-        // After the start, or Alertmanager would take it for another alert.
+        // The end must be after the start, or Alertmanager would treat this as a different alert.
         let ended = now.before(CLOCK_MARGIN).max(item.problem.since.after(Duration::from_secs(1))).min(now);
         let severity = item.problem.severity;
         let was = item.was.filter(|was| *was != item.problem.severity);
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn the_signature_covers_time_and_body() {
-        // As `printf '1700000000.{}' | openssl dgst -sha256 -hmac secret` prints it.
+        // The output of `printf '1700000000.{}' | openssl dgst -sha256 -hmac secret`.
         let expected = "b8569b78799ff9e3cbff0fc2d63a33a2b57f3282abd07c37ae5e8e7d79a5f163";
         assert_eq!(signature(b"secret", 1_700_000_000, "{}"), format!("t=1700000000,v1={expected}"));
     }

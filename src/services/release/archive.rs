@@ -1,7 +1,7 @@
-//! Reads and writes the archive of a release: a gzipped tar file with a program and its description.
+//! Reads and writes release archives. An archive is a gzipped tar file that contains a binary and its description.
 //!
-//! No name in the archive ever becomes a path on this host. The program is copied to a file that the caller has opened,
-//! and every other member is skipped.
+//! Names in the archive are never used as paths on this host. The binary is copied to a file that the caller opened,
+//! and nothing else is extracted.
 
 use std::{
     cell::Cell,
@@ -19,22 +19,22 @@ use postroad_cluster::{
 use postroad_core::level::Level;
 use postroad_trust::Sha256;
 
-/// The members, below the archive's top directory.
+/// The paths of the members, relative to the archive's top-level directory.
 const PROGRAM: &str = "bin/postroad";
 const DESCRIPTION: &str = "share/postroad/release.json";
 
-/// A description has 200 bytes; later releases may add to it.
+/// A description is about 200 bytes, but later releases may extend it.
 const DESCRIPTION_BYTES_MAX: u64 = 64 << 10;
 
-/// How much is decompressed in all, manuals included.
+/// The limit on the total decompressed size, including manual pages.
 const CONTENT_BYTES_MAX: u64 = 2 * PROGRAM_BYTES_MAX;
 
-/// The headers before a member, which are read into memory. A path has 4 KiB at most.
+/// The limit on the headers that precede a member, which are read into memory. A path is at most 4 KiB.
 const HEADER_BYTES_MAX: u64 = 64 << 10;
 
 const BUFFER_BYTES: usize = 128 << 10;
 
-/// Why a program was not unpacked.
+/// An error from unpacking a binary.
 #[derive(Debug)]
 pub(super) enum UnpackError {
     Damaged(Refusal),
@@ -47,20 +47,18 @@ impl From<io::Error> for UnpackError {
     }
 }
 
-/// The hash and the size of all that `input` has.
+/// Reads `input` to the end, and returns its hash and size.
 ///
-/// # Errors
-/// Those of reading.
+/// # Errors Fails if reading fails.
 pub fn digest(input: impl Read) -> io::Result<(Digest, u64)> {
     let mut hashing = Hashing::new(input);
     io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, &mut hashing), &mut io::sink())?;
     Ok(hashing.finish())
 }
 
-/// The description of the program that runs this function.
+/// Describes the currently running binary.
 ///
-/// # Errors
-/// When its file cannot be read.
+/// # Errors Fails if the binary cannot be read.
 pub fn describe_own_program(version: &str) -> io::Result<Description> {
     let (program_sha256, program_bytes) = digest(File::open("/proc/self/exe")?)?;
     let version = version.to_owned();
@@ -68,11 +66,10 @@ pub fn describe_own_program(version: &str) -> io::Result<Description> {
     Ok(Description { version, level: Level::NEWEST, architecture, program_bytes, program_sha256 })
 }
 
-/// The archive of a program, with nothing but its description. The same program gives the same bytes, so an upload
-/// that was interrupted goes on.
+/// Builds an archive that contains only a binary and its description. The output is reproducible, so an interrupted
+/// upload can resume.
 ///
-/// # Errors
-/// Those of encoding.
+/// # Errors Fails if encoding fails.
 #[doc(hidden)]
 pub fn pack(description: &Description, program: &[u8]) -> io::Result<Vec<u8>> {
     let text = serde_json::to_vec(description)?;
@@ -87,10 +84,9 @@ pub fn pack(description: &Description, program: &[u8]) -> io::Result<Vec<u8>> {
     members.into_inner()?.finish()
 }
 
-/// Reads a whole archive, and returns its description if the program matches that.
+/// Reads an entire archive, checks that the binary matches the description, and returns the description.
 ///
-/// # Errors
-/// `RELEASE_DAMAGED`.
+/// # Errors Fails with `RELEASE_DAMAGED` if the archive is invalid.
 pub fn inspect(file: &File) -> Result<Description, Refusal> {
     unpack(file, PROGRAM_BYTES_MAX, &mut io::sink()).map_err(|error| match error {
         UnpackError::Damaged(refusal) => refusal,
@@ -98,7 +94,7 @@ pub fn inspect(file: &File) -> Result<Description, Refusal> {
     })
 }
 
-/// The same, while the program is written to `output`.
+/// Like [`inspect`], but also writes the binary to `output`.
 pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) -> Result<Description, UnpackError> {
     let refuse = |defect: &str| UnpackError::Damaged(damaged(defect));
     file.rewind()?;
@@ -109,7 +105,8 @@ pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) ->
     let mut text = None;
     for member in members.entries()? {
         let member = member?;
-        // Of the two sizes that a member can state, the smaller one leaves no room for a longer header.
+        // A member can declare two sizes. Use the smaller one, so that the difference cannot be spent on an oversized
+        // header.
         allowed.set(member.size().min(member.header().entry_size()?).saturating_add(HEADER_BYTES_MAX));
         let path = member.path()?.into_owned();
         let Some(name) = [PROGRAM, DESCRIPTION].into_iter().find(|name| is_member(&path, name)) else { continue };
@@ -125,7 +122,7 @@ pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) ->
             program = Some(copy(member, output)?);
         }
     }
-    // The checksum of gzip follows the end of the tar file.
+    // Read to the end, because the gzip checksum comes after the tar data.
     io::copy(&mut members.into_inner().input, &mut io::sink())?;
     let program = program.ok_or_else(|| refuse(&format!("it has no {PROGRAM}")))?;
     let text = text.ok_or_else(|| refuse(&format!("it has no {DESCRIPTION}")))?;
@@ -140,13 +137,13 @@ pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) ->
     Ok(description)
 }
 
-/// Whether `path` is `name`, at the top of the archive or in one directory there.
+/// Returns whether `path` is `name`, either at the archive's root or inside one top-level directory.
 fn is_member(path: &Path, name: &str) -> bool {
     let depth = path.components().filter(|part| *part != Component::CurDir).count();
     path.ends_with(name) && depth <= Path::new(name).components().count() + 1
 }
 
-/// Unlike `io::copy`, this tells a damaged archive from a full disk.
+/// Copies and hashes `input`. Unlike `io::copy`, it distinguishes a corrupt archive from a full disk.
 fn copy(input: impl Read, output: &mut dyn Write) -> Result<(Digest, u64), UnpackError> {
     let mut hashing = Hashing::new(input);
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -158,7 +155,8 @@ fn copy(input: impl Read, output: &mut dyn Write) -> Result<(Digest, u64), Unpac
     }
 }
 
-/// Decompresses one gzip stream after another, up to the end or to the zeros with which tar may fill its last block.
+/// Decompresses concatenated gzip streams. It stops at the end of the input, or at the zeros that tar may add as
+/// padding.
 struct Gunzip<R>(Option<GzDecoder<R>>);
 
 impl<R: BufRead> Read for Gunzip<R> {
@@ -175,7 +173,7 @@ impl<R: BufRead> Read for Gunzip<R> {
     }
 }
 
-/// Fails once it has read as many bytes as were last allowed.
+/// A reader that fails once it has used up the byte budget in `allowed`.
 struct Rationed<'a, R> {
     input: R,
     allowed: &'a Cell<u64>,

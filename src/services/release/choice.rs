@@ -1,10 +1,10 @@
-//! Chooses the program that the supervisor starts.
+//! Selects the binary that the supervisor starts.
 //!
-//! The rule: a release that an update has installed comes before the host's own program. The host's own program wins if
-//! it has been replaced since that update, and is not older than the installed release.
+//! A release that an update installed takes precedence over the host's own binary. The exception is a host binary that
+//! was replaced after that update and is not older than the installed release.
 //!
-//! A release counts as installed only once it has been healthy. So a host that loses power in the middle of an update
-//! starts the program that it ran before.
+//! A release counts as installed only after it has become healthy. If a host loses power during an update, it therefore
+//! starts the previous binary.
 
 use std::{
     io,
@@ -24,34 +24,34 @@ use super::{
     record::{self, Program, Record, Stamp},
 };
 
-/// The program to run.
+/// The selected binary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Choice {
     pub program: PathBuf,
-    /// Why it is this one, as a clause for `status`.
+    /// Why this binary was selected, as a clause for `status`.
     pub reason: String,
-    /// Whether this choice carries out the update that is pending in `before`.
+    /// Whether this choice applies the update that is pending in `before`.
     is_update: bool,
-    /// The stamp of the host's own program when the choice was made.
+    /// The size and modification time of the host's own binary when the choice was made.
     host: Option<Stamp>,
-    /// Whether the host's own program was chosen although a release is installed.
+    /// Whether the host's own binary was selected even though a release is installed.
     overrides: bool,
-    /// The record when the choice was made, which a rollback restores.
+    /// The record at the time of the choice. A rollback restores it.
     before: Record,
 }
 
-/// How a reload has ended.
+/// The outcome of a reload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
     Healthy,
-    /// The old worker could not hand over, and why.
+    /// The old worker could not hand over, for the given reason.
     Deferred(String),
-    /// The new program was refused or rolled back, and why.
+    /// The new binary was rejected or rolled back, for the given reason.
     Failed(String),
 }
 
 impl Ending {
-    /// What the update that has asked for the reload is told.
+    /// Converts this into the outcome that is reported to the update that requested the reload.
     fn into_outcome(self) -> Outcome {
         match self {
             Self::Healthy => Outcome::Done,
@@ -67,7 +67,7 @@ impl Ending {
 
 const HOST_PROGRAM: &str = "it is the host's own program";
 
-/// Chooses the program for a supervisor that starts. `host_program` is the path by which that was started.
+/// Selects the binary when the supervisor starts. `host_program` is the path that the supervisor was started with.
 ///
 /// An update that is still pending was interrupted, so it is recorded as deferred.
 pub fn for_start(data: &Path, host_program: &Path) -> Choice {
@@ -85,7 +85,7 @@ pub fn for_start(data: &Path, host_program: &Path) -> Choice {
     choice
 }
 
-/// Chooses the program for a reload: that of a pending update, if there is one. Call [`settle`] when the reload ends.
+/// Selects the binary for a reload, preferring that of a pending update. Call [`settle`] when the reload finishes.
 pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
     let directory = Directory::within(data);
     let usual = choose_without_update(&directory, host_program);
@@ -106,10 +106,10 @@ pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
     Choice { program, reason, is_update: true, overrides: false, ..usual }
 }
 
-/// Records how the reload to `choice` has ended. A program that was healthy at first may later be recorded as failed.
+/// Records the outcome of the reload to `choice`. A binary that was healthy at first may later be recorded as failed.
 ///
-/// # Errors
-/// When the record cannot be read or written. After a reboot the node then starts the program that it ran before.
+/// # Errors Fails if the record cannot be read or written. In that case, the node starts its previous binary after a
+/// reboot.
 pub fn settle(data: &Path, choice: &Choice, ending: Ending) -> io::Result<()> {
     let directory = Directory::within(data);
     if !directory.0.exists() {
@@ -118,8 +118,8 @@ pub fn settle(data: &Path, choice: &Choice, ending: Ending) -> io::Result<()> {
     Record::change(&directory, |record| record_outcome(record, choice, ending.into_outcome()))
 }
 
-/// Writes the outcome of a reload into the record. An update that is done becomes the installed release, and any other
-/// outcome restores what the record had before the choice.
+/// Writes the outcome of a reload to the record. A successful update becomes the installed release. Any other outcome
+/// restores the state from before the choice.
 fn record_outcome(record: &mut Record, choice: &Choice, outcome: Outcome) {
     let before = &choice.before;
     let is_done = outcome == Outcome::Done;
@@ -137,7 +137,7 @@ fn record_outcome(record: &mut Record, choice: &Choice, outcome: Outcome) {
         record.previous.clone_from(&before.previous);
         record.host = before.host;
     }
-    // The worker may have asked for another update meanwhile, and that one stays pending.
+    // The worker may have requested another update in the meantime, which must stay pending.
     if record.pending.as_ref().is_some_and(|pending| pending.number == update.number) {
         record.pending = None;
     }
@@ -148,7 +148,7 @@ fn installed_by_update(program: &Program) -> String {
     format!("an update has installed release {}", program.version)
 }
 
-/// Chooses between the installed release and the host's own program, and ignores a pending update.
+/// Chooses between the installed release and the host's own binary, ignoring any pending update.
 fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
     let mut choice = Choice {
         program: host_program.to_owned(),
@@ -168,7 +168,7 @@ fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
     let mut reason = installed_by_update(installed);
     let is_host_program_replaced = choice.host.is_some() && choice.host != choice.before.host;
     if is_host_program_replaced {
-        // A host that has already returned to its own program stays with it, whichever release that is.
+        // A host that has already switched back to its own binary keeps using it, regardless of its version.
         let objection =
             if choice.before.is_overridden { None } else { objection_to_host_program(host_program, version) };
         let Some(objection) = objection else {
@@ -186,10 +186,11 @@ fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
     Choice { program: directory.program(id), reason, ..choice }
 }
 
-/// Why the host's new program must not replace the installed release, in words that follow its path in a sentence.
+/// Returns the reason why the host's new binary must not replace the installed release, phrased to follow the binary's
+/// path.
 ///
-/// An older program is refused, because a routine upgrade of the host's packages would otherwise undo an update. The
-/// older release might not even read the data.
+/// An older binary is rejected, because a routine package upgrade on the host would otherwise undo an update. The older
+/// release might not even be able to read the data.
 fn objection_to_host_program(host_program: &Path, installed: &str) -> Option<String> {
     match program::version_of(host_program) {
         Some(own) if ReleaseVersion::parse(&own) >= ReleaseVersion::parse(installed) => None,
@@ -198,8 +199,8 @@ fn objection_to_host_program(host_program: &Path, installed: &str) -> Option<Str
     }
 }
 
-/// The version of the release that an update has installed below `data`, if that differs from `own` and is not older.
-/// Such a release may know keys of the configuration that a program of version `own` does not.
+/// Returns the version of the release that an update installed under `data`, if it differs from `own` and is not older.
+/// That release may support configuration keys that version `own` does not know.
 pub fn later_release(data: &Path, own: &str) -> Option<String> {
     let record = Record::read(&Directory::within(data)).ok()?;
     let is_in_use = record.installed().is_some();

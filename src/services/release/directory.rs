@@ -1,4 +1,4 @@
-//! The directory of releases, inside the data directory because a service may write nowhere else.
+//! Manages the release directory. It is inside the data directory, because the service may not write anywhere else.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -14,7 +14,7 @@ use postroad_cluster::{
 };
 use postroad_host::output::format;
 
-/// The endings of the names that begin with the hash of an archive.
+/// File name suffixes. Each name starts with the hash of an archive.
 pub(super) const PARTIAL: &str = ".part";
 pub(super) const WHOLE: &str = ".tar.gz";
 pub(super) const UNPACKED: &str = "";
@@ -39,7 +39,7 @@ impl Directory {
         self.path(id, UNPACKED).join("postroad")
     }
 
-    /// The archives that have a name with this ending.
+    /// Lists the hashes of the archives that have an entry with this suffix.
     pub(super) fn list(&self, ending: &str) -> io::Result<Vec<Digest>> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -49,12 +49,12 @@ impl Directory {
         Ok(entries.flatten().filter_map(id).collect())
     }
 
-    /// Checks that `bytes` can be written without taking the space that the node needs to run.
+    /// Checks that writing `bytes` would leave the node enough disk space to run.
     pub(super) fn check_space(&self, bytes: u64) -> Result<(), Refusal> {
         let found = rustix::fs::statvfs(&self.0).map_err(|error| self.failed(&error.into()))?;
         let free = found.f_bavail.saturating_mul(found.f_frsize);
         let needed = bytes + RELEASE_FREE_BYTES_MIN;
-        // A file system without a size, such as ramfs, reports no blocks at all.
+        // A file system without a fixed size, such as ramfs, reports zero blocks.
         if free >= needed || found.f_blocks == 0 {
             return Ok(());
         }
@@ -80,7 +80,7 @@ fn no_space(message: String) -> Refusal {
     Refusal::new(code::RELEASE_NO_SPACE, message, "Free some space on that disk, and try again")
 }
 
-/// Makes a directory that is closed to others, unless it exists.
+/// Creates a directory with mode 0700, unless it already exists.
 pub(super) fn create(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -88,7 +88,7 @@ pub(super) fn create(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces a small file, so that a power cut leaves the old content or the new one.
+/// Atomically replaces a small file. After a power loss, the file has either the old or the new content.
 pub(super) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
@@ -102,7 +102,7 @@ pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-/// Counts a removal as done if there was nothing to remove.
+/// Treats "not found" as a successful removal.
 pub(super) fn removed(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

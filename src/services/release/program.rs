@@ -1,4 +1,4 @@
-//! The program of a release on this host: unpacked, tried, and then marked as prepared.
+//! Prepares a release's binary on this host: unpacks it, test-runs it, and marks it as prepared.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
@@ -23,21 +23,21 @@ use super::{
     directory::{self, Directory, UNPACKED},
 };
 
-/// How much of what a failing program prints is passed on.
+/// How much of a failing binary's output is reported.
 const OUTPUT_CHARS_MAX: usize = 300;
 
-/// The pause before a program is started again that the kernel still finds open for writing.
+/// The delay before retrying a binary that the kernel reports as still open for writing.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long the supervisor waits for a program's version. It must not miss the watchdog of systemd meanwhile.
+/// How long the supervisor waits for a binary to print its version. The wait must not trigger systemd's watchdog.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The file that is written last.
+/// Returns the path of the marker file, which is written last.
 fn mark(directory: &Directory, id: Digest) -> PathBuf {
     directory.path(id, UNPACKED).join("archive.json")
 }
 
-/// The archive of a program that has passed every check, is still as it was unpacked, and may still be executed.
+/// Returns the archive's metadata if its binary passed every check, is unmodified, and is still executable.
 pub(super) fn prepared(directory: &Directory, id: Digest) -> Option<Archive> {
     rustix::fs::access(directory.program(id), rustix::fs::Access::EXEC_OK).ok()?;
     let archive: Archive = serde_json::from_slice(&fs::read(mark(directory, id)).ok()?).ok()?;
@@ -53,7 +53,7 @@ pub(super) fn remove(directory: &Directory, id: Digest) -> io::Result<()> {
     directory::removed(fs::remove_dir_all(directory.path(id, UNPACKED)))
 }
 
-/// Unpacks the program from `file`, whose signature the caller has verified.
+/// Unpacks the binary from `file`. The caller must have verified the signature.
 pub(super) fn unpack(directory: &Directory, archive: &Archive, file: &File) -> Result<(), Refusal> {
     let failed = |error: io::Error| directory.failed(&error);
     let claimed = &archive.description;
@@ -68,16 +68,16 @@ pub(super) fn unpack(directory: &Directory, archive: &Archive, file: &File) -> R
         Err(UnpackError::Damaged(refusal)) => return Err(refusal),
         Err(UnpackError::Write(error)) => return Err(failed(error)),
     }
-    // The helpers of workloads run this file as other users. The directory keeps everybody else out.
+    // Workload helper processes run this file as other users. The directory's mode keeps everyone else out.
     program.set_permissions(Permissions::from_mode(0o755)).and_then(|()| program.sync_all()).map_err(failed)
 }
 
-/// The signed description differs from the one that came with the order to install.
+/// Returns the error for a signed description that differs from the description in the install request.
 pub(super) fn other_release() -> Refusal {
     damaged("it holds another release than the update names")
 }
 
-/// Checks that this host can run the program, and that the program is of this version.
+/// Checks that the binary runs on this host and reports the expected version.
 pub(super) async fn try_out(program: &Path, version: &str) -> Result<(), Refusal> {
     const TRY_BY_HAND: &str = "Unpack the archive on that host, and run bin/postroad --version";
     let (why, hint) = match tokio::time::timeout(PROGRAM_TRIAL_TIMEOUT, ask_version(program)).await {
@@ -104,14 +104,14 @@ async fn ask_version(program: &Path) -> io::Result<Output> {
     loop {
         match Command::new(program).arg("--version").env_clear().stdin(Stdio::null()).kill_on_drop(true).output().await
         {
-            // A process that another thread was starting has inherited the open file for a moment.
+            // A child process that another thread is spawning has briefly inherited the open file.
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => tokio::time::sleep(BUSY_PAUSE).await,
             output => return output,
         }
     }
 }
 
-/// The version that a program announces. This is for the supervisor, which has no runtime.
+/// Returns the version that a binary reports. This blocking variant is for the supervisor, which has no async runtime.
 pub(super) fn version_of(program: &Path) -> Option<String> {
     let mut command = std::process::Command::new(program);
     command.arg("--version").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -123,7 +123,7 @@ pub(super) fn version_of(program: &Path) -> Option<String> {
         }
         thread::sleep(VERSION_TIMEOUT / 1_000);
     }
-    // A process that the program has left behind may keep the pipe open.
+    // Do not block, because a leftover child of the binary may keep the pipe open.
     let mut output = child.stdout.take()?;
     let mut line = [0; OUTPUT_CHARS_MAX];
     rustix::io::ioctl_fionbio(&output, true).ok()?;

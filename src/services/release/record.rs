@@ -1,5 +1,5 @@
-//! The record of what is installed. The worker writes what it wants to run next, and the supervisor how that has ended.
-//! Programs of different releases share the file, so a reader ignores the fields that it does not know.
+//! The on-disk record of which release is installed. The worker writes what it wants to run next, and the supervisor
+//! writes the outcome. Binaries of different releases share the file, so readers ignore unknown fields.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -19,21 +19,21 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::{self, Directory};
 
-/// How long a process waits for the other one to finish a change. The supervisor must outlast a worker that hangs.
+/// How long to wait for the other process to release the lock. A hung worker must not block the supervisor forever.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Program {
-    /// Nothing for the host's own program.
+    /// `None` means the host's own binary.
     pub(super) archive: Option<Digest>,
     pub(super) version: String,
 }
 
-/// The size and the modification time of a file. They show when a package or an administrator has replaced it.
+/// A file's size and modification time, used to detect that a package or an administrator replaced the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     bytes: u64,
-    /// In whole seconds, which is all that every backup keeps.
+    /// In whole seconds, because not every backup tool preserves more precision.
     modified: i64,
 }
 
@@ -43,14 +43,14 @@ impl Stamp {
     }
 }
 
-/// A change of the program that has not ended.
+/// A binary switch that is in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Pending {
     pub(super) number: u64,
     pub(super) to: Program,
-    /// The program to which a rollback returns once this change has succeeded.
+    /// The binary that a rollback returns to once this switch has succeeded.
     pub(super) previous: Option<Program>,
-    /// Whether the supervisor has begun it.
+    /// Whether the supervisor has started the switch.
     pub(super) is_begun: bool,
 }
 
@@ -58,10 +58,10 @@ pub(super) struct Pending {
 #[serde(default)]
 pub(super) struct Record {
     pub(super) current: Option<Program>,
-    /// The host's own program at the time when `current` was installed.
+    /// The stamp of the host's own binary at the time that `current` was installed.
     pub(super) host: Option<Stamp>,
-    /// Whether the host's own program runs instead of `current`. `current` is kept all the same, since the node may
-    /// have been started by another program only once.
+    /// Whether the host's own binary runs instead of `current`. `current` is still kept, because the node may have been
+    /// started from a different binary just this once.
     pub(super) is_overridden: bool,
     pub(super) previous: Option<Program>,
     pub(super) pending: Option<Pending>,
@@ -81,7 +81,7 @@ impl Record {
         }
     }
 
-    /// Changes the record under a lock. A damaged record counts as empty, as it does when the node starts.
+    /// Modifies the record under a file lock. A corrupt record is treated as empty, as it is at node startup.
     pub(super) fn change<T>(directory: &Directory, change: impl FnOnce(&mut Self) -> T) -> io::Result<T> {
         directory.create()?;
         let lock = File::open(&directory.0)?;
@@ -93,7 +93,7 @@ impl Record {
             thread::sleep(LOCK_TIMEOUT / 500);
         }
         let changed = Self::change_locked(directory, change);
-        // Closing would not release the lock while a process that is being started shares the open file.
+        // Unlock explicitly. Closing the file would not release the lock while a child that is being spawned shares it.
         lock.unlock().and(changed)
     }
 
@@ -110,7 +110,7 @@ impl Record {
         Ok(result)
     }
 
-    /// The archive whose program runs.
+    /// Returns the archive that the running binary came from.
     pub(super) fn installed(&self) -> Option<Digest> {
         self.current.as_ref().filter(|_| !self.is_overridden)?.archive
     }
@@ -119,14 +119,14 @@ impl Record {
         self.previous.as_ref().filter(|_| self.installed().is_some())
     }
 
-    /// Whether the program of this archive runs, or may be about to.
+    /// Returns whether this archive's binary is running, or may be needed for a pending switch or a rollback.
     pub(super) fn needs(&self, id: Digest) -> bool {
         let programs =
             [self.current.as_ref(), self.previous.as_ref(), self.pending.as_ref().map(|pending| &pending.to)];
         programs.into_iter().flatten().any(|program| program.archive == Some(id))
     }
 
-    /// Ends the pending change without success.
+    /// Marks the pending switch as failed.
     pub(super) fn fail(&mut self, refusal: Refusal) {
         if let Some(pending) = self.pending.take() {
             self.last = Some((pending.number, Outcome::Failed(refusal)));

@@ -1,4 +1,5 @@
-//! Keys and signatures in the format of minisign, so that either program can sign and either can verify.
+//! Signs and verifies releases. Keys and signatures use minisign's format, so Postroad and minisign are
+//! interchangeable.
 
 use std::{fs::File, io::Seek as _};
 
@@ -9,19 +10,19 @@ use postroad_cluster::{
     refusal::{Refusal, code},
 };
 
-/// The largest file with a signature of the legacy kind, which covers the file itself and not its hash. Such a file is
-/// verified in memory.
+/// The size limit for a file with a legacy signature. Such a signature covers the content instead of its hash, so the
+/// file is verified in memory.
 const LEGACY_BYTES_MAX: u64 = 64 << 20;
 
-/// The bytes of an Ed25519 signature.
+/// The length of an Ed25519 signature.
 const SIGNATURE_BYTES: usize = 64;
 
-/// A key's id as minisign shows it.
+/// Formats a key ID the way minisign displays it.
 fn key_id(number: &[u8]) -> String {
     number.iter().rev().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().concat()
 }
 
-/// Refuses an archive for its signature; `why` is a whole clause.
+/// Returns the error for an invalid signature. `why` must be a complete clause.
 pub fn invalid(why: &str) -> Refusal {
     let hint = "Copy the archive and its .minisig file again, or sign it: postroad update sign ARCHIVE --key FILE";
     Refusal::new(code::RELEASE_SIGNATURE_INVALID, why, hint)
@@ -30,15 +31,15 @@ pub fn invalid(why: &str) -> Refusal {
 /// The content of a `.minisig` file.
 pub struct Signature {
     parsed: SignatureBox,
-    /// Whether the trusted comment ends in a space. minisign signs that space, and the library verifies without it.
+    /// Whether the trusted comment has trailing whitespace. minisign signs that whitespace, but the library strips it
+    /// before verifying.
     has_padded_comment: bool,
 }
 
 impl Signature {
-    /// # Errors
-    /// `RELEASE_SIGNATURE_INVALID`.
+    /// # Errors Fails with `RELEASE_SIGNATURE_INVALID` if the text is not a minisign signature.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
-        // The library panics on a short signature of the comment.
+        // The library panics if the trusted comment's signature is too short.
         let of_comment = text.lines().nth(3).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
         let parsed = of_comment
             .filter(|signature| signature.len() == SIGNATURE_BYTES)
@@ -47,7 +48,7 @@ impl Signature {
         Ok(Self { parsed, has_padded_comment: text.lines().nth(2).is_some_and(|line| line.ends_with([' ', '\t'])) })
     }
 
-    /// The id of the key that it names.
+    /// Returns the ID of the key that the signature claims to be from.
     pub fn key(&self) -> String {
         key_id(self.parsed.keynum())
     }
@@ -58,8 +59,7 @@ impl Signature {
 pub struct TrustedKeys(Vec<PublicKey>);
 
 impl TrustedKeys {
-    /// # Errors
-    /// `RELEASE_KEY_UNKNOWN`, if a text is not a public key.
+    /// # Errors Fails with `RELEASE_KEY_UNKNOWN` if any entry is not a public key.
     pub fn parse(texts: &[String]) -> Result<Self, Refusal> {
         let malformed = |_| {
             let hint = "Use the second line of the .pub file, which begins with RW";
@@ -72,19 +72,17 @@ impl TrustedKeys {
         self.0.iter().map(|key| key_id(key.keynum()))
     }
 
-    /// Checks that a key has this id. That proves nothing yet, since anybody can write any id into a signature.
+    /// Checks that a trusted key has this ID. This alone proves nothing, because anyone can put any ID in a signature.
     ///
-    /// # Errors
-    /// `RELEASE_KEY_UNKNOWN`.
+    /// # Errors Fails with `RELEASE_KEY_UNKNOWN` if no key matches.
     pub fn check_id(&self, id: &str) -> Result<(), Refusal> {
         let known: Vec<String> = self.ids().collect();
         if known.iter().any(|known| known == id) { Ok(()) } else { Err(unknown_key(id, known)) }
     }
 
-    /// Checks that one of the keys has signed the file.
+    /// Verifies that the file was signed by one of the trusted keys.
     ///
-    /// # Errors
-    /// `RELEASE_KEY_UNKNOWN` or `RELEASE_SIGNATURE_INVALID`.
+    /// # Errors Fails with `RELEASE_KEY_UNKNOWN` or `RELEASE_SIGNATURE_INVALID`.
     pub fn verify(&self, signature: &Signature, mut file: &File) -> Result<(), Refusal> {
         self.check_id(&signature.key())?;
         let is_small = file.metadata().is_ok_and(|found| found.len() <= LEGACY_BYTES_MAX);
@@ -105,18 +103,17 @@ impl TrustedKeys {
     }
 }
 
-/// The two files of a new key.
+/// A newly generated key pair, with the contents of its two files.
 pub struct NewKey {
     pub secret_file: String,
     pub public_file: String,
-    /// The public key as one word, for `update.keys`.
+    /// The public key in Base64, for `update.keys`.
     pub public: String,
     pub id: String,
 }
 
 impl NewKey {
-    /// # Errors
-    /// When the system has no random numbers.
+    /// # Errors Fails if the system's random number generator is unavailable.
     pub fn generate(passphrase: Option<String>) -> Result<Self, String> {
         let generate = || -> minisign::Result<Self> {
             let KeyPair { pk, sk } = match passphrase {
@@ -134,16 +131,15 @@ impl NewKey {
     }
 }
 
-/// The secret key of a signer. Its errors are clauses about the key's file.
+/// A secret signing key. Its error messages are clauses that describe the key file.
 pub struct Signer(SecretKey);
 
 impl Signer {
-    /// Reads the content of a secret key's file; the key may still need [`Self::unlock`].
+    /// Parses the content of a secret key file. The key may still need [`Self::unlock`].
     ///
-    /// # Errors
-    /// When it is no such key.
+    /// # Errors Fails if the text is not a minisign secret key.
     pub fn parse(text: &str) -> Result<Self, String> {
-        // Not by the library's own reader, which demands a checksum that `minisign -G -W` leaves empty.
+        // The library's own parser is not used, because it requires a checksum that `minisign -G -W` leaves empty.
         let bytes = text.lines().nth(1).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
         let key = bytes.filter(|bytes| bytes.starts_with(b"Ed")).and_then(|bytes| SecretKey::from_bytes(&bytes).ok());
         key.map(Self).ok_or_else(|| "it is not a secret key in minisign's format".to_owned())
@@ -153,19 +149,17 @@ impl Signer {
         self.0.is_encrypted()
     }
 
-    /// # Errors
-    /// When the passphrase is wrong.
+    /// # Errors Fails if the passphrase is wrong.
     pub fn unlock(self, passphrase: String) -> Result<Self, String> {
         let key = self.0.to_box(None).and_then(|locked| SecretKeyBox::into_secret_key(locked, Some(passphrase)));
         key.map(Self).map_err(|_| "the passphrase is wrong, or the key is damaged".to_owned())
     }
 
-    /// The content of the `.minisig` file for `file`. The signature covers `comment` too.
+    /// Signs `file`, and returns the content of its `.minisig` file. The signature also covers `comment`.
     ///
-    /// # Errors
-    /// When the file cannot be read, or the key is damaged.
+    /// # Errors Fails if the file cannot be read or the key is corrupt.
     pub fn sign(&self, file: File, comment: &str) -> Result<String, String> {
-        // With the public key, the library verifies what it has signed.
+        // Passing the public key makes the library verify the signature that it produced.
         let signed = PublicKey::from_secret_key(&self.0)
             .and_then(|public| minisign::sign(Some(&public), &self.0, file, Some(comment), Some("signed by postroad")));
         signed.map(SignatureBox::into_string).map_err(|error| error.to_string())

@@ -1,5 +1,5 @@
-//! Archives as they arrive. A file gets its final name only once its hash is right, so a transfer can stop at any byte
-//! and go on from there.
+//! Stores release archives as they are transferred. A file gets its final name only after its hash is verified, so a
+//! transfer can be interrupted at any byte and resumed.
 
 use std::{
     collections::BTreeSet,
@@ -23,12 +23,12 @@ use super::{
     directory::{self, Directory, PARTIAL, WHOLE},
 };
 
-/// How long an archive is kept that no update names: an upload comes before its update.
+/// How long to keep an archive that no update refers to. An archive is uploaded before its update is created.
 const UNUSED_KEPT: Duration = Duration::from_hours(1);
 
 pub(super) fn held(directory: &Directory, id: Digest) -> Held {
     let size = |ending| fs::metadata(directory.path(id, ending)).map(|found| found.len());
-    // In this order, since the last part renames the file meanwhile.
+    // Check the partial file first, because a concurrent write of the last chunk renames it.
     let partial = size(PARTIAL).unwrap_or(0);
     size(WHOLE).map_or(Held { bytes: partial, is_whole: false }, |bytes| Held { bytes, is_whole: true })
 }
@@ -64,7 +64,7 @@ pub(super) fn append(
     let appended =
         directory.check_space(total.saturating_sub(offset)).and_then(|()| write(directory, id, total, bytes));
     if appended.is_err() {
-        // What has arrived is wrong, or takes space that the node needs.
+        // The partial file is corrupt, or uses disk space that the node needs.
         directory::removed(fs::remove_file(directory.path(id, PARTIAL))).map_err(failed)?;
     }
     appended
@@ -89,7 +89,7 @@ fn write(directory: &Directory, id: Digest, total: u64, bytes: &[u8]) -> Result<
     Ok(Held { bytes: total, is_whole: true })
 }
 
-/// Every archive, whole or not, with the time of its last byte; the oldest first.
+/// Lists all complete and partial archives with their modification times, oldest first.
 fn by_age(directory: &Directory) -> io::Result<Vec<(SystemTime, Digest, PathBuf)>> {
     let mut all = Vec::new();
     for ending in [PARTIAL, WHOLE] {

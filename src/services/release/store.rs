@@ -1,5 +1,5 @@
-//! The real side of the release port. It believes the node's own keys and nothing else: whoever asks may be a control
-//! node that is compromised.
+//! Implements the release port on a real host. It trusts only the node's own keys, because a request may come from a
+//! compromised control node.
 
 use std::{
     collections::BTreeSet,
@@ -30,24 +30,24 @@ use super::{
     spool,
 };
 
-/// Asks the supervisor for a reload, and does not wait for its end. The argument is [`Attempt::force`].
+/// Asks the supervisor for a reload, without waiting for it to finish. The argument is [`Attempt::force`].
 pub type AskReload = Box<dyn Fn(bool) -> Result<(), String> + Send + Sync>;
 
-/// The releases below a data directory.
+/// The release store inside a data directory.
 #[derive(Clone)]
 pub struct SystemReleases(Arc<Shared>);
 
 struct Shared {
     directory: Directory,
     keys: TrustedKeys,
-    /// That of the running program.
+    /// The version of the running binary.
     version: String,
     /// See [`host_program`].
     host_program: Option<PathBuf>,
     ask_reload: AskReload,
     /// Held while archives are written or removed.
     spooling: Mutex<()>,
-    /// Held while programs are unpacked, removed or chosen.
+    /// Held while binaries are unpacked, removed or selected.
     installing: tokio::sync::Mutex<()>,
 }
 
@@ -58,11 +58,11 @@ impl fmt::Debug for SystemReleases {
 }
 
 impl SystemReleases {
-    /// Opens the releases for a worker of `version` that starts. It creates nothing until an archive arrives.
+    /// Opens the store when a worker of `version` starts. Nothing is created on disk until an archive arrives.
     pub fn open(data: &Path, keys: TrustedKeys, version: &str, ask_reload: AskReload) -> Self {
         let directory = Directory::within(data);
-        // An update that is pending and not begun was interrupted: the previous worker has ended before the supervisor
-        // got its request.
+        // A pending update that never started was interrupted: the previous worker exited before the supervisor
+        // received its request.
         if Record::read(&directory).is_ok_and(|record| record.pending.is_some_and(|pending| !pending.is_begun)) {
             let refusal = record::deferred("it restarted before the handover began");
             if let Err(error) = Record::change(&directory, |record| record.fail(refusal)) {
@@ -95,8 +95,8 @@ impl SystemReleases {
         })
     }
 
-    /// Runs `work` alone among its kind, and to its end even if the caller stops waiting: its thread would go on
-    /// anyway.
+    /// Runs `work` under the installation lock. It runs to completion even if the caller stops waiting, because its
+    /// blocking thread cannot be canceled.
     fn exclusively(&self, work: ReleaseFuture<()>) -> ReleaseFuture<()> {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
@@ -117,7 +117,7 @@ impl SystemReleases {
             shared.check_fit(&wanted)?;
             match program::prepared(&shared.directory, id) {
                 Some(known) if known.description != wanted.description => Err(program::other_release()),
-                // It has been signed again, and may be running: only the signature is new.
+                // The archive was re-signed. Its binary may be running, so update only the signature.
                 Some(known) if known.key != wanted.key => {
                     shared.open_signed(&wanted)?;
                     program::mark_prepared(&shared.directory, &wanted)
@@ -154,12 +154,14 @@ impl Shared {
         self.directory.failed(&error)
     }
 
-    /// A damaged record counts as empty. The supervisor has then started the host's own program, and `status` says why.
+    /// Reads the record, treating a corrupt record as empty. In that case the supervisor has started the host's own
+    /// binary, and `status` reports why.
     fn record(&self) -> Record {
         Record::read(&self.directory).unwrap_or_default()
     }
 
-    /// Checks what an archive claims. Whether the claims are true is checked when it is unpacked.
+    /// Checks that an archive's metadata is acceptable for this node. Unpacking later verifies that the metadata is
+    /// true.
     fn check_fit(&self, archive: &Archive) -> Result<(), Refusal> {
         archive.check()?;
         self.keys.check_id(&archive.key)?;
@@ -170,7 +172,7 @@ impl Shared {
             let hint = "Name an archive for each architecture of the fleet: postroad update start ARCHIVE...";
             return Err(Refusal::new(code::RELEASE_ARCHITECTURE, message, hint));
         }
-        // Old releases stay signed, and so do their defects.
+        // Reject downgrades, because an old release with known bugs still has a valid signature.
         if ReleaseVersion::parse(version) < ReleaseVersion::parse(&self.version) {
             let message = format!("release {version} is older than {}, which this node runs", self.version);
             let hint = "To undo the last update: postroad update restore";
@@ -179,7 +181,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The archive's file, if a key of this node has signed it.
+    /// Opens the archive and verifies that it was signed by one of this node's trusted keys.
     fn open_signed(&self, archive: &Archive) -> Result<File, Refusal> {
         let signature = Signature::parse(&archive.signature)?;
         let path = self.directory.path(archive.id, WHOLE);
@@ -194,13 +196,13 @@ impl Shared {
         if file.rewind().and_then(|()| archive::digest(&file)).is_ok_and(|(found, _)| found == archive.id) {
             return Err(refusal);
         }
-        // The disk is to blame and not the signer. Without the file, the next try fetches it again.
+        // The file was corrupted on disk, so the signer is not at fault. Remove it, so that a retry fetches it again.
         fs::remove_file(path).map_err(|error| self.failed(error))?;
         Err(damaged("this node's copy has changed on its disk"))
     }
 
-    /// Refuses to go back to the host's own program if that is of another release by now. The attempt would use up the
-    /// way back.
+    /// Rejects a rollback to the host's own binary if that binary is now a different release. The attempt would use up
+    /// the only rollback.
     fn check_host_program(&self, previous: &Program) -> Result<(), Refusal> {
         let Some(path) = &self.host_program else { return Ok(()) };
         let version = &previous.version;
@@ -225,8 +227,8 @@ impl Shared {
         unused.try_for_each(|id| program::remove(&self.directory, id)).map_err(|error| self.failed(error))
     }
 
-    /// Asks the supervisor to change the program. `choose` returns the new program and the one for a rollback, or
-    /// `None` if the wanted program runs already.
+    /// Asks the supervisor to switch binaries. `choose` returns the new binary and the rollback target, or `None` if
+    /// the desired binary is already running.
     fn change(
         &self,
         attempt: Attempt,
@@ -255,8 +257,8 @@ impl Shared {
     }
 }
 
-/// The program that systemd starts for this node, and for its keepers. A supervisor of any release keeps its command
-/// line, so that has the path.
+/// Returns the path of the binary that systemd starts for this node and its keepers. The path is read from the
+/// supervisor's command line, which the supervisors of all releases preserve.
 fn host_program() -> Option<PathBuf> {
     if worker::launch().is_none() || !systemd::is_service() {
         return None;
@@ -331,7 +333,7 @@ impl ReleaseStore for SystemReleases {
                 }
                 let archive = program::prepared(&shared.directory, id)
                     .ok_or_else(|| unavailable("the release's program is not unpacked on this node, or has changed"))?;
-                // The keys and the running program may have changed since it was prepared.
+                // The trusted keys and the running binary may have changed since the release was prepared.
                 shared.check_fit(&archive)?;
                 let running = Program { archive: record.installed(), version: shared.version.clone() };
                 Ok(Some((Program { archive: Some(id), version: archive.description.version }, Some(running))))

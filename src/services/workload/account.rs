@@ -1,4 +1,4 @@
-//! The user and the groups of a replica, as far as this host allows them.
+//! Resolves the user and groups that a replica runs as, and checks that this host allows them.
 
 use std::{ffi::CString, io};
 
@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use super::message::StartError;
 
-/// Who a replica is.
+/// The account that a replica runs as.
 #[derive(Debug, Default)]
 pub(super) struct Account {
-    /// Nothing if the replica keeps the node's user and groups.
+    /// `None` if the replica keeps the node's user and groups.
     pub(super) identity: Option<Identity>,
-    /// The user's entry in the host's database, if it has one and the settings need it.
+    /// The user's passwd entry, if there is one and the settings need it.
     pub(super) entry: Option<User>,
 }
 
-/// The numbers of a user, its group and its supplementary groups.
+/// A user ID, a primary group ID and the supplementary group IDs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub(super) user: u32,
@@ -26,7 +26,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Changes this process for good. The kernel takes all capabilities from a process that leaves root this way.
+    /// Permanently switches this process to the identity. The kernel drops all capabilities when a process leaves root
+    /// this way.
     pub(super) fn assume(&self) -> io::Result<()> {
         let user = Uid::from_raw(self.user);
         let group = Gid::from_raw(self.group);
@@ -37,7 +38,7 @@ impl Identity {
 }
 
 impl Account {
-    /// Looks up the user and the group of the settings, for a node that runs as `own`. `allowed` is the host's
+    /// Looks up the user and group in `settings`. `own` is the node's identity, and `allowed` is the host's
     /// `workload.users`.
     pub(super) fn find(
         settings: &ProcessSettings,
@@ -65,7 +66,7 @@ impl Account {
                 let error = format!("workload.users of this host does not allow the user {name}");
                 return Err(StartError::not_set_up(error, hint));
             }
-            // A group such as `disk` or `docker` is as good as root.
+            // Check the group too, because a group such as `disk` or `docker` is equivalent to root.
             let mut groups = primary.map_or(Ok(Vec::new()), |primary| groups_of(entry.as_ref(), primary))?;
             groups.extend(listed.iter().filter_map(|(_, group)| find_group((*group)?).ok()));
             if !groups.contains(&group) {
@@ -86,7 +87,8 @@ impl Account {
     }
 }
 
-/// A number needs no entry, because the static program cannot look up the users of LDAP or SSSD.
+/// Resolves a user name or ID. A numeric ID needs no passwd entry, because the static binary cannot look up LDAP or
+/// SSSD users.
 fn find_user(text: &str) -> Result<(Uid, Option<User>), StartError> {
     if let Some(user) = number(text).map(Uid::from_raw) {
         return Ok((user, User::from_uid(user).ok().flatten()));
@@ -99,7 +101,8 @@ fn find_group(text: &str) -> Result<Gid, StartError> {
     number(text).map_or_else(|| Ok(found("group", text, Group::from_name(text))?.gid), |id| Ok(Gid::from_raw(id)))
 }
 
-/// The highest number is no id: the kernel would read it as "no change", and the replica would stay root.
+/// Parses a numeric ID. `u32::MAX` is rejected, because the kernel treats it as "no change" and the replica would stay
+/// root.
 fn number(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
@@ -113,7 +116,7 @@ fn found<T>(what: &str, name: &str, result: nix::Result<Option<T>>) -> Result<T,
     }
 }
 
-/// This group, and all groups that list the user as a member.
+/// Returns `group` and all groups that list the user as a member.
 fn groups_of(entry: Option<&User>, group: Gid) -> Result<Vec<Gid>, StartError> {
     let Some(User { name, .. }) = entry else { return Ok(vec![group]) };
     let groups = CString::new(name.as_str()).map_err(io::Error::from).and_then(|name| Ok(getgrouplist(&name, group)?));
@@ -126,11 +129,11 @@ fn groups_of(entry: Option<&User>, group: Gid) -> Result<Vec<Gid>, StartError> {
 mod tests {
     use super::*;
 
-    /// Numbers that no user database has.
+    /// IDs that are not in any user database.
     const APP: &str = "4000001";
     const STAFF: &str = "4000002";
 
-    /// The user and group to which a replica changes, or the error.
+    /// Returns the user and group that a replica switches to, or the error.
     fn outcome(node: u32, user: Option<&str>, group: Option<&str>, allowed: Option<&str>) -> String {
         let (user, group) = (user.map(str::to_owned), group.map(str::to_owned));
         let settings = ProcessSettings { user, group, ..ProcessSettings::default() };
